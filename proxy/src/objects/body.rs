@@ -8,6 +8,7 @@ use heliofs_proto::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use heliofs_proto::v1;
 use md5::{Digest, Md5};
 
+use super::name::hex;
 use super::{Error, Objects};
 
 /// Frames of one body that are being stored.
@@ -49,7 +50,7 @@ impl Written {
 
     /// The sum as ETags have it.
     pub fn etag(&self) -> String {
-        self.md5.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(&self.md5)
     }
 }
 

@@ -56,6 +56,11 @@ impl Key {
     }
 }
 
+/// Sums, as ETags and keys have them.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// For URLs and listings: all but letters, digits, `-_.~/`.
 pub fn escape(text: &str) -> String {
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~/".contains(byte);

@@ -75,12 +75,7 @@ pub fn joined_etag<'a>(parts: impl Iterator<Item = &'a str>) -> String {
         );
         count += 1;
     }
-    let sum: String = sum
-        .finalize()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
-    format!("{sum}-{count}")
+    format!("{}-{count}", name::hex(&sum.finalize()))
 }
 
 /// Longest record of sizes; where they differ too often they are forgotten.
@@ -264,13 +259,8 @@ impl Objects {
             range.start,
             range.end,
         );
-        let etag: String = Md5::digest(format!("{of:?}"))
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        let joined = self
-            .joined(upload.ino, &[(Ino(source.attr.ino), range)])
-            .await?;
+        let etag = name::hex(&Md5::digest(format!("{of:?}")));
+        let joined = self.joined(upload.ino, &[(source.attr, range)]).await?;
         let put = v1::Put {
             from_parent: upload.ino.0,
             from_name: joined,
@@ -334,7 +324,7 @@ impl Objects {
             if part.attr.size < PART_BYTES_MIN && index + 1 < wanted.len() {
                 return Err(Error::SmallPart(*number));
             }
-            sources.push((Ino(part.attr.ino), 0..part.attr.size));
+            sources.push((part.attr, 0..part.attr.size));
         }
         let new = New {
             meta: upload.meta.clone().into_iter().collect(),
@@ -354,7 +344,7 @@ impl Objects {
         &self,
         bucket: &str,
         key: &str,
-        sources: &[(Ino, Range<u64>)],
+        sources: &[(v1::Attr, Range<u64>)],
         etag: Option<String>,
         new: &New<'_>,
     ) -> Result<Object, Error> {
@@ -373,7 +363,7 @@ impl Objects {
         bucket: &str,
         key: &str,
         directory: Ino,
-        sources: &[(Ino, Range<u64>)],
+        sources: &[(v1::Attr, Range<u64>)],
         etag: String,
         new: &New<'_>,
     ) -> Result<Object, Error> {
@@ -388,7 +378,13 @@ impl Objects {
     }
 
     /// Makes a file in `directory` that has these bytes, one after the other; returns its name.
-    async fn joined(&self, directory: Ino, sources: &[(Ino, Range<u64>)]) -> Result<Bytes, Error> {
+    ///
+    /// Errors: `Unavailable` if a source is not what it was when it was looked at.
+    async fn joined(
+        &self,
+        directory: Ino,
+        sources: &[(v1::Attr, Range<u64>)],
+    ) -> Result<Bytes, Error> {
         let name = Bytes::from(format!("joined-{}", random_name()));
         let create = Op::Create(v1::Create {
             parent: directory.0,
@@ -416,7 +412,7 @@ impl Objects {
 
     async fn share(
         &self,
-        source: Ino,
+        source: v1::Attr,
         range: Range<u64>,
         target: u64,
         to: u64,
@@ -424,7 +420,7 @@ impl Objects {
         let mut done = 0;
         while range.start + done < range.end {
             let copy = Op::CopyRange(v1::CopyRange {
-                source: source.0,
+                source: source.ino,
                 source_offset: range.start + done,
                 target,
                 target_offset: to + done,
@@ -436,7 +432,18 @@ impl Objects {
                 copied => done += copied,
             }
         }
-        Ok(())
+        // The pieces came one by one, and what they make gets the ETag of what was looked at.
+        let (now, _) = self
+            .session()
+            .get_attr(Ino(source.ino))
+            .await
+            .map_err(no_upload)?;
+        match now.data_seq == source.data_seq {
+            true => Ok(()),
+            false => Err(Error::Unavailable(
+                "the source changes while it is copied".to_owned(),
+            )),
+        }
     }
 
     /// Gives an upload up, with all its parts.

@@ -188,7 +188,7 @@ impl Objects {
                 error: Error::TooManyParts,
                 ..
             }) => {
-                let range = (Ino(source.attr.ino), 0..whole);
+                let range = (source.attr, 0..whole);
                 let etag = (!own).then(|| source.etag.clone());
                 self.join(bucket, key, &[range], etag, new).await
             }

@@ -10,15 +10,12 @@ use subtle::ConstantTimeEq;
 
 use super::{Answer, Asking, Refusal, Swift, put};
 use crate::keys::Holder;
+use crate::objects::name::hex;
 
 /// Seconds that a token is good for.
 const GOOD_FOR: u64 = 24 * 3600;
 
 const PREFIX: &str = "AUTH_tk";
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
 
 fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);

@@ -3,12 +3,12 @@
 use axum::body::Body;
 use axum::http::StatusCode;
 use futures::{StreamExt, TryStreamExt};
-use heliofs_proto::ids::Ino;
 use md5::{Digest, Md5};
 use serde::Deserialize;
 
 use super::content::created;
 use super::{Answer, Asking, Refusal, Swift};
+use crate::objects::name::hex;
 use crate::objects::{New, Object};
 
 /// As `/info` says them.
@@ -53,14 +53,10 @@ impl Swift {
         let found: Vec<Object> = found.buffered(AT_ONCE).try_collect().await?;
         let mut sum = Md5::new();
         found.iter().for_each(|object| sum.update(&object.etag));
-        let sum: String = sum
-            .finalize()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let sum = hex(&sum.finalize());
         let sources: Vec<_> = found
             .iter()
-            .map(|object| (Ino(object.attr.ino), 0..object.attr.size))
+            .map(|object| (object.attr, 0..object.attr.size))
             .collect();
         let new = New {
             meta,

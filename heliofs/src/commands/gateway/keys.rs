@@ -47,7 +47,7 @@ impl OfTokens {
             secret: secret(self.cluster.token().secret()),
             read_only: self.read_only,
         };
-        let mut keys = HashMap::from([(OWN.to_owned(), own)]);
+        let mut keys = HashMap::new();
         match self.cluster.tokens().await {
             Ok(tokens) => keys.extend(tokens.iter().filter_map(|token| self.holder(token))),
             // The gateway's token is for its volume alone.
@@ -57,6 +57,8 @@ impl OfTokens {
                 return OWN.to_owned();
             }
         }
+        // Whatever tokens are called, the gateway's own is good.
+        keys.insert(OWN.to_owned(), own);
         let mut names: Vec<&str> = keys.keys().map(String::as_str).collect();
         names.sort_unstable();
         let names = names.join(", ");

@@ -281,8 +281,8 @@ fn names_by_name(command: &v1::Command) -> bool {
     }
 }
 
-/// The directories that a command removes, moves or puts something into; and the file that takes another one's place, which is stored before that: after a
-/// crash of who wrote it neither would be there.
+/// The directories that a command removes, moves or puts something into; and the file that takes another one's place, which is stored
+/// before that: after a crash of who wrote it neither would be there.
 fn named(
     view: &impl View,
     volume: &VolumeSessions,
