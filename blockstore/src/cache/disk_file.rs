@@ -2,7 +2,7 @@
 //! docs/design/format.md holds the byte map. Written beside its name and renamed, never synced: a torn file fails verification.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -155,8 +155,10 @@ pub(super) fn read(
         let at = HEADER_BYTES as u64 + u64::from(pages.start - key.first) * stride as u64;
         let want = (pages.end - pages.start) as usize * stride;
         let left = file.metadata()?.len().saturating_sub(at).min(want as u64) as usize;
-        let mut raw = vec![0; left];
-        file.read_exact_at(&mut raw, at)?;
+        // Not zeroed: the allocator does that by giving the memory back, which costs a fault for each page.
+        let mut raw = Vec::with_capacity(left);
+        (&file).seek(SeekFrom::Start(at))?;
+        file.take(left as u64).read_to_end(&mut raw)?;
         let mut raw = Bytes::from(raw);
         let mut found = Vec::with_capacity((pages.end - pages.start) as usize);
         for page in pages.clone() {

@@ -49,6 +49,13 @@ enum Head {
     Encoded(Arc<FrameHead>),
 }
 
+/// Whether pages that are fetched go into the memory tier.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reuse {
+    Likely,
+    Unlikely,
+}
+
 /// What the tasks of one store share.
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -128,6 +135,7 @@ impl Shared {
         segment: SegmentId,
         frame: FrameNumber,
         wanted: Range<u32>,
+        reuse: Reuse,
     ) -> Result<Vec<Bytes>, StoreError> {
         let mut found: Vec<Option<Bytes>> = match &this.memory {
             Some(memory) => wanted
@@ -152,7 +160,7 @@ impl Shared {
             .metrics()
             .memory_hits
             .inc_by((wanted.len() - missing.len()) as u64);
-        for (page, flight) in Self::enlist(this, segment, frame, missing) {
+        for (page, flight) in Self::enlist(this, segment, frame, missing, reuse) {
             let run = flight.await.map_err(|_| this.broken_off(segment))?;
             let result = run
                 .page(page)
@@ -181,7 +189,13 @@ impl Shared {
                 .as_ref()
                 .is_some_and(|memory| memory.contains(&key))
         };
-        let flights = Self::enlist(this, segment, frame, wanted.filter(absent).collect());
+        let flights = Self::enlist(
+            this,
+            segment,
+            frame,
+            wanted.filter(absent).collect(),
+            Reuse::Likely,
+        );
         let this = Arc::clone(this);
         async move {
             for (page, flight) in flights {
@@ -200,6 +214,7 @@ impl Shared {
         segment: SegmentId,
         frame: FrameNumber,
         missing: Vec<u32>,
+        reuse: Reuse,
     ) -> Vec<(u32, Flight)> {
         if missing.is_empty() {
             return Vec::new();
@@ -230,7 +245,7 @@ impl Shared {
             let task = Arc::clone(this);
             // A task of its own: a reader that goes away leaves the others their pages.
             this.runtime.spawn(async move {
-                let fetched = task.fetch(segment, frame, run).await;
+                let fetched = task.fetch(segment, frame, run, reuse).await;
                 landing.land(fetched);
             });
         }
@@ -253,6 +268,7 @@ impl Shared {
         segment: SegmentId,
         frame: FrameNumber,
         wanted: Range<u32>,
+        reuse: Reuse,
     ) -> Run {
         // Pages that were decoded have buffers of their own; others may share one.
         let (pages, shared) = match self.find_head(segment, frame, &wanted).await {
@@ -267,7 +283,7 @@ impl Shared {
             Err(error) => (vec![Err(error); wanted.len()], false),
         };
         for (page, data) in wanted.clone().zip(&pages) {
-            if let Ok(data) = data {
+            if let (Ok(data), Reuse::Likely) = (data, reuse) {
                 self.remember(segment, frame, page, data.clone(), shared);
             }
         }

@@ -24,7 +24,7 @@ mod stored;
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::StreamExt;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::limits::FRAME_BYTES_MAX;
@@ -42,7 +42,7 @@ use crate::segment::page::Compression;
 use crate::{
     EncodedSegment, FrameNumber, FrameRange, SegmentBuilder, StoreError, StoreOptions, VolumeKey,
 };
-use fetch::Shared;
+use fetch::{Reuse, Shared};
 pub use second::CopyNews;
 use second::Second;
 
@@ -284,17 +284,30 @@ impl SegmentStore {
     /// Errors: `NotFound` (the object is gone: refresh extents once), `Corrupt`, `Denied`,
     /// `Unavailable`, `Invalid` (longer than a frame can be).
     pub async fn read(&self, at: FrameRange) -> Result<Bytes, StoreError> {
+        let pages = self.read_pages(at, Reuse::Likely).await?;
+        Ok(match &pages[..] {
+            [only] => only.clone(),
+            pages => pages.concat().into(),
+        })
+    }
+
+    /// As [`Self::read`], for bytes that stream through: page by page, and without a copy in the memory tier.
+    pub async fn read_once(&self, at: FrameRange) -> Result<Vec<Bytes>, StoreError> {
+        self.read_pages(at, Reuse::Unlikely).await
+    }
+
+    async fn read_pages(&self, at: FrameRange, reuse: Reuse) -> Result<Vec<Bytes>, StoreError> {
         if u64::from(at.offset) + u64::from(at.length) > FRAME_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
                 "{at:?} is outside of any frame"
             )));
         }
         if at.length == 0 {
-            return Ok(Bytes::new());
+            return Ok(Vec::new());
         }
         let wanted = at.pages();
         let first = wanted.start;
-        let pages = Shared::pages(&self.shared, at.segment, at.frame, wanted).await?;
+        let pages = Shared::pages(&self.shared, at.segment, at.frame, wanted, reuse).await?;
         let beyond = |page: u32| {
             self.shared.corrupt(
                 &at,
@@ -311,14 +324,10 @@ impl SegmentStore {
                 .then(|| data.slice(from..to))
                 .ok_or_else(|| beyond(page))
         };
-        if let [only] = &pages[..] {
-            return part(first, only);
-        }
-        let mut bytes = BytesMut::with_capacity(at.length as usize);
-        for (page, data) in (first..).zip(&pages) {
-            bytes.extend_from_slice(&part(page, data)?);
-        }
-        Ok(bytes.freeze())
+        (first..)
+            .zip(&pages)
+            .map(|(page, data)| part(page, data))
+            .collect()
     }
 
     /// The frames of a segment, in order of place, from its footer in the bucket.
