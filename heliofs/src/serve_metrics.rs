@@ -58,7 +58,11 @@ impl Listener for Door {
                 Some(Ok(accepted)) if accepted.caller().is_refused() => {
                     tokio::spawn(refuse(accepted));
                 }
-                Some(Ok(accepted)) => return (accepted, self.address),
+                Some(Ok(accepted)) => {
+                    if let Some(address) = accepted.caller().address() {
+                        return (accepted, address);
+                    }
+                }
                 Some(Err(error)) => {
                     // Open files are short, say: a moment later there may be one.
                     tracing::warn!(%error, "a connection was not taken");

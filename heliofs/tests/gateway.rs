@@ -1,6 +1,8 @@
 //! Files as objects, and objects as files, through clients that we did not write.
 
+mod beside_programs;
 mod served;
+mod transfers;
 
 use crate::support;
 
@@ -17,9 +19,25 @@ use object_store::path::Path;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use served::{Gateway, secret_key};
 use support::cluster::run;
-use support::{Cluster, noise, wait_for};
+use support::{Cluster, Mount, noise, wait_for};
 
 const VOLUME: &str = "shared";
+
+/// A volume with the bucket `bucket`, whose objects are deleted as soon as nothing needs them.
+fn volume() -> (Cluster, Mount) {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &["--deletion-grace", "0s"]);
+    let mount = cluster.mount(VOLUME);
+    fs::create_dir(mount.join("bucket")).unwrap();
+    (cluster, mount)
+}
+
+/// In one part, so that it is joined.
+async fn put_in_parts(store: &AmazonS3, key: &str, data: Bytes) {
+    let mut upload = store.put_multipart(&key.into()).await.unwrap();
+    upload.put_part(data.into()).await.unwrap();
+    upload.complete().await.unwrap();
+}
 
 fn wait<T>(task: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread();
@@ -38,12 +56,9 @@ async fn keys(store: &AmazonS3) -> Vec<String> {
 
 #[test]
 fn files_are_objects_and_objects_are_files() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file(VOLUME, &[]);
-    let mount = cluster.mount(VOLUME);
+    let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
-    fs::create_dir(mount.join("bucket")).unwrap();
-    let store = gateway.bucket(&cluster, "bucket");
+    let store = gateway.bucket("bucket");
     wait(async {
         let odd = Path::parse("a b/c+d/ü%25.txt").unwrap();
         let put = store
@@ -98,12 +113,9 @@ fn files_are_objects_and_objects_are_files() {
 
 #[test]
 fn an_upload_in_parts_is_one_file_whichever_gateway_is_asked() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file(VOLUME, &[]);
-    let mount = cluster.mount(VOLUME);
-    fs::create_dir(mount.join("bucket")).unwrap();
+    let (cluster, mount) = volume();
     let gateways = [0, 1].map(|_| Gateway::of(&cluster, VOLUME, &[]));
-    let stores = gateways.each_ref().map(|it| it.bucket(&cluster, "bucket"));
+    let stores = gateways.each_ref().map(|it| it.bucket("bucket"));
     let data = noise(17 << 20, 2);
     wait(async {
         use object_store::multipart::MultipartStore;
@@ -133,12 +145,9 @@ fn an_upload_in_parts_is_one_file_whichever_gateway_is_asked() {
 /// Iceberg, Delta and Terraform commit by this.
 #[test]
 fn one_of_many_makes_an_object_that_is_not_there() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file(VOLUME, &[]);
-    let mount = cluster.mount(VOLUME);
-    fs::create_dir(mount.join("bucket")).unwrap();
+    let (cluster, mount) = volume();
     let gateways = [0, 1].map(|_| Gateway::of(&cluster, VOLUME, &[]));
-    let stores = gateways.each_ref().map(|it| it.bucket(&cluster, "bucket"));
+    let stores = gateways.each_ref().map(|it| it.bucket("bucket"));
     let rounds = std::env::var("HELIOFS_RACES").map_or(200, |rounds| rounds.parse().unwrap());
     wait(async {
         for round in 0..rounds {
@@ -175,7 +184,7 @@ fn a_gateway_that_is_killed_leaves_no_half_object_and_no_garbage() {
     let mount = cluster.mount(VOLUME);
     fs::create_dir(mount.join("bucket")).unwrap();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
-    let store = gateway.bucket(&cluster, "bucket");
+    let store = gateway.bucket("bucket");
     let bucket = cluster.directory.join("bucket").join(VOLUME);
     let stored = || {
         run(Command::new("find")
@@ -222,10 +231,7 @@ fn a_gateway_that_is_killed_leaves_no_half_object_and_no_garbage() {
 
 #[test]
 fn a_key_does_what_its_token_may_for_as_long_as_that_is_good() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file(VOLUME, &[]);
-    let mount = cluster.mount(VOLUME);
-    fs::create_dir(mount.join("bucket")).unwrap();
+    let (cluster, mount) = volume();
     fs::write(mount.join("bucket/file"), "text").unwrap();
     let url = cluster.url();
     let create = [
@@ -328,5 +334,8 @@ fn swift_shows_the_same_objects() {
     );
     assert!(joined.starts_with("HTTP/1.1 201"), "{joined}");
     assert_eq!(fs::read(mount.join("photos/twice")).unwrap(), b"hellohello");
+    let head = ask("/photos/twice", &["-I"]);
+    assert!(header(&head, "etag").ends_with("-2"), "it is no MD5");
+    assert_eq!(header(&head, "x-static-large-object"), "True");
     mount.unmount();
 }

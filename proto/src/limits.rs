@@ -32,6 +32,18 @@ pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 /// Largest decoded frame: offsets inside it are 32 bits, and a reader may have to hold one.
 pub const FRAME_BYTES_MAX: u64 = 64 << 20;
 
+/// Extents of one `Put`, each in a segment of its own: 600 records.
+pub const PUT_EXTENTS_MAX: usize = 300;
+
+/// Names of the path of one `Put`; a directory that it makes is four records.
+pub const PUT_NAMES_MAX: usize = 60;
+
+/// Extended attributes of one `Put`.
+pub const PUT_XATTRS_MAX: usize = 50;
+
+/// Longest key; what lies deeper has none. Source: the limit of S3.
+pub const KEY_BYTES_MAX: usize = 1024;
+
 /// Mutations of one session whose replies are not acknowledged; more wait in the client. Bounds the reply cache, and with it
 /// the command that ends a session (a command changes at most 1,000 records).
 pub const IN_FLIGHT_MAX: usize = 256;

@@ -1,32 +1,30 @@
 //! The way into a gateway: one port for both protocols and `/healthz`, which counts what is asked, and writes a line of each request.
 
-use std::fmt;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
-use axum::error_handling::HandleError;
-use axum::extract::{Request, State};
-use axum::http::{HeaderValue, StatusCode};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
-use axum::routing::get;
-use axum::serve::Listener;
+use axum::Router;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::http::HeaderValue;
+use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::serve::{Listener, ListenerExt};
 use prometheus::{HistogramOpts, HistogramVec, Registry};
-use s3s::HttpError;
 use s3s::service::S3Service;
 use tokio_util::sync::CancellationToken;
-use tower::ServiceExt;
+use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
 use crate::swift::Swift;
 
-/// Which operation a request turned out to be.
+/// Which operation a request turned out to be, and whose key it has.
 #[derive(Clone, Default)]
-pub(crate) struct Asked(Arc<OnceLock<String>>);
+pub(crate) struct Asked(Arc<OnceLock<(String, String)>>);
 
 impl Asked {
-    pub(crate) fn set(&self, operation: &str) {
-        self.0.get_or_init(|| operation.to_owned());
+    pub(crate) fn set(&self, operation: String, key: String) {
+        self.0.get_or_init(|| (operation, key));
     }
 }
 
@@ -35,9 +33,13 @@ impl Asked {
 pub struct Line {
     /// As the client was told it.
     pub id: String,
+    /// Where the request came from.
+    pub client: SocketAddr,
+    /// The name of its key; empty: it proved none.
+    pub key: String,
     /// Of HTTP.
     pub method: String,
-    /// Path and query, without what signs it.
+    /// Without the query, which may sign it.
     pub path: String,
     /// Of the protocol; empty: it was refused before that was known.
     pub operation: String,
@@ -70,7 +72,12 @@ impl Observer {
     }
 }
 
-async fn observe(State(observer): State<Observer>, mut request: Request, next: Next) -> Response {
+async fn observe(
+    State(observer): State<Observer>,
+    ConnectInfo(client): ConnectInfo<SocketAddr>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let (begun, asked) = (Instant::now(), Asked::default());
     request.extensions_mut().insert(asked.clone());
     let (method, path) = (
@@ -87,7 +94,7 @@ async fn observe(State(observer): State<Observer>, mut request: Request, next: N
         response.headers_mut().insert("x-amz-id-2", value.clone());
         response.headers_mut().insert("x-trans-id", value);
     }
-    let operation = asked.0.get().cloned().unwrap_or_default();
+    let (operation, key) = asked.0.get().cloned().unwrap_or_default();
     let (status, seconds) = (response.status(), begun.elapsed().as_secs_f64());
     observer
         .seconds
@@ -96,6 +103,8 @@ async fn observe(State(observer): State<Observer>, mut request: Request, next: N
     if let Some(log) = &observer.log {
         log(Line {
             id,
+            client,
+            key,
             method,
             path,
             operation,
@@ -106,42 +115,60 @@ async fn observe(State(observer): State<Observer>, mut request: Request, next: N
     response
 }
 
-async fn broken(error: HttpError) -> StatusCode {
-    tracing::warn!(?error, "a request was not answered");
-    StatusCode::INTERNAL_SERVER_ERROR
+/// Lets scripts of pages from these origins ask, or of all with `*`. They sign as every client does.
+fn browsers(origins: Vec<HeaderValue>) -> CorsLayer {
+    let is_allowed =
+        move |origin: &HeaderValue, _: &_| origins.iter().any(|it| it == origin || it == "*");
+    CorsLayer::new()
+        .allow_origin(AllowOrigin::predicate(is_allowed))
+        .allow_methods(AllowMethods::mirror_request())
+        .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers(Any)
 }
 
-/// Serves until `stop`. Buckets called `healthz`, `info` and `auth` can't be reached by all paths.
-pub async fn serve<L: Listener<Addr: fmt::Debug>>(
+/// Answers balancers. A signed request for this path means a bucket or a key of that name.
+async fn health(request: Request, next: Next) -> Response {
+    let is_signed =
+        request.headers().contains_key("authorization") || request.uri().query().is_some();
+    match request.uri().path() == "/healthz" && request.method().is_safe() && !is_signed {
+        true => "ok\n".into_response(),
+        false => next.run(request).await,
+    }
+}
+
+/// All that a gateway answers. `origins`: of web pages whose scripts may ask.
+pub fn routes(
     s3: S3Service,
     swift: Arc<Swift>,
     observer: Observer,
-    listener: L,
-    stop: CancellationToken,
-) -> io::Result<()> {
-    let s3 = HandleError::new(s3, broken);
-    let answer = move |request: Request| {
-        let (s3, swift) = (s3.clone(), Arc::clone(&swift));
-        async move {
-            match Swift::is_asked(&request) {
-                true => swift.answer(request).await,
-                false => {
-                    let Ok(mut response) = s3.oneshot(request).await;
-                    // The library says 200 to a HEAD of a part.
-                    if response.headers().contains_key("content-range") && response.status() == 200
-                    {
-                        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-                    }
-                    response
-                }
-            }
+    origins: Vec<HeaderValue>,
+) -> Router {
+    let answer = move |request: Request| async move {
+        match Swift::is_asked(&request) {
+            true => swift.answer(request).await,
+            false => crate::s3::answer(&s3, request).await,
         }
     };
-    let router = axum::Router::new()
-        .fallback(answer)
+    let mut router = Router::new().fallback(answer);
+    if !origins.is_empty() {
+        router = router.layer(browsers(origins));
+    }
+    router
         .layer(from_fn_with_state(observer, observe))
-        .route("/healthz", get(|| async { "ok\n" }));
-    axum::serve(listener, router)
-        .with_graceful_shutdown(stop.cancelled_owned())
-        .await
+        .layer(from_fn(health))
+}
+
+/// Serves until `stop`.
+pub async fn serve(
+    router: Router,
+    listener: impl Listener<Addr = SocketAddr>,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    // The library tells the client's address only for a listener that is tapped.
+    axum::serve(
+        listener.tap_io(|_| {}),
+        router.into_make_service_with_connect_info::<SocketAddr>(),
+    )
+    .with_graceful_shutdown(stop.cancelled_owned())
+    .await
 }

@@ -5,26 +5,29 @@
 //! - [`name`]: keys and the names that they are made of
 //! - [`body`]: bytes that come in; [`put`]: what becomes of them, copies, removals
 //! - [`find`]: one object; [`read`]: its bytes; [`list`]: many
-//! - [`parts`]: uploads in parts, joined without moving a byte
+//! - [`parts`]: uploads in parts; `join`: one file of several, without moving a byte
 
 pub mod body;
 pub mod error;
 pub mod find;
+mod join;
 pub mod list;
 pub mod name;
 pub mod parts;
 pub mod put;
 pub mod read;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use fuse_client::Fs;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_client::{ClientError, Session};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use self::body::Written;
 pub use self::error::Error;
@@ -36,12 +39,22 @@ pub use self::put::{Condition, New};
 /// Entries of the root in one answer.
 const ENTRIES: u32 = 1024;
 
+/// A longer body is a transfer: it takes some 16 MiB of memory, so that there is a limit on their number.
+const SMALL_BYTES: u64 = 1 << 20;
+
+/// How long a transfer waits for its turn. SDKs wait for 30 s and more.
+const TURN_WITHIN: Duration = Duration::from_secs(10);
+
+/// A client that sends or takes nothing for so long loses its turn.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+
 /// A volume's objects. Cheap to share.
 pub struct Objects {
     fs: Arc<Fs>,
     /// Buckets that are no directories of the root, with their paths.
     shares: BTreeMap<String, Vec<Bytes>>,
     owner: v1::Caller,
+    transfers: Arc<Semaphore>,
 }
 
 /// A bucket as listings show it.
@@ -64,14 +77,21 @@ impl fmt::Debug for Objects {
 }
 
 impl Objects {
-    /// Of the volume that `fs` has open. `shares`: more buckets, and where they are; `owner`: whose what is new becomes.
-    pub fn new(fs: Arc<Fs>, shares: BTreeMap<String, String>, owner: (u32, u32)) -> Self {
+    /// Of the volume that `fs` has open. `shares`: more buckets, and where they are; `owner`: of new files; `transfers_max`: large
+    /// bodies at once.
+    pub fn new(
+        fs: Arc<Fs>,
+        shares: BTreeMap<String, String>,
+        owner: (u32, u32),
+        transfers_max: u32,
+    ) -> Self {
         let names = |path: String| {
             let names = path.split('/').filter(|name| !name.is_empty());
             names.map(|name| Bytes::from(name.to_owned())).collect()
         };
         Self {
             fs,
+            transfers: Arc::new(Semaphore::new(transfers_max as usize)),
             shares: shares
                 .into_iter()
                 .map(|(name, path)| (name, names(path)))
@@ -87,6 +107,15 @@ impl Objects {
 
     fn session(&self) -> Session {
         self.fs.session()
+    }
+
+    /// Errors: `Busy`.
+    async fn turn(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let turn = Arc::clone(&self.transfers).acquire_owned();
+        match tokio::time::timeout(TURN_WITHIN, turn).await {
+            Ok(turn) => Ok(turn.expect("nobody closes the semaphore")),
+            Err(_) => Err(Error::Busy),
+        }
     }
 
     async fn change(&self, op: Op) -> Result<v1::Reply, ClientError> {
@@ -170,21 +199,48 @@ impl Objects {
         }
     }
 
-    /// Removes an empty bucket; uploads that have begun don't count. Errors: `BucketNotEmpty`.
-    pub async fn remove_bucket(&self, bucket: &str) -> Result<(), Error> {
-        let top = Ino(self.bucket(bucket).await?.ino);
-        let ask = Ask {
-            max: 1,
+    /// Removes the directories of a bucket that has no files. Those of programs appear in listings only when a client has deleted all
+    /// that it saw.
+    ///
+    /// Errors: `BucketNotEmpty`.
+    async fn remove_directories(&self, bucket: &str) -> Result<(), Error> {
+        let mut ask = Ask {
+            max: ENTRIES as usize,
             ..Ask::default()
         };
-        if !self.list(bucket, &ask).await?.is_empty() {
-            return Err(Error::BucketNotEmpty);
+        let mut directories = BTreeSet::new();
+        loop {
+            let page = self.list(bucket, &ask).await?;
+            for list::Entry { key, .. } in page.objects {
+                if !key.ends_with('/') {
+                    return Err(Error::BucketNotEmpty);
+                }
+                directories.extend(key.match_indices('/').map(|(at, _)| key[..=at].to_owned()));
+            }
+            match page.next {
+                Some(next) => ask.after = next,
+                None => break,
+            }
         }
-        self.remove_uploads(top).await?;
+        // The deepest first. One that has got a file meanwhile stays.
+        for key in directories.iter().rev() {
+            match self.remove(bucket, key, None).await {
+                Ok(()) | Err(Error::NotFound) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a bucket without files; uploads that have begun don't count. Errors: `BucketNotEmpty`.
+    pub async fn remove_bucket(&self, bucket: &str) -> Result<(), Error> {
+        let top = Ino(self.bucket(bucket).await?.ino);
         let mut path = self.base(bucket)?;
         let Some(name) = path.pop() else {
             return Err(Error::BadName("the root is a bucket here, and stays"));
         };
+        self.remove_directories(bucket).await?;
+        self.remove_uploads(top).await?;
         let above = self
             .session()
             .find(Ino::ROOT, path.join(&b'/').into(), 0)
@@ -218,7 +274,7 @@ impl Objects {
         let attr = found
             .attrs
             .last()
-            .filter(|_| found.attrs.len() > base.len());
+            .filter(|attr| found.attrs.len() > base.len() && attr.kind() == FileKind::Directory);
         let ino = Ino(attr.ok_or(Error::NoBucket)?.ino);
         let meta = found.xattrs.iter().filter_map(|xattr| {
             let name = std::str::from_utf8(&xattr.name)

@@ -2,8 +2,9 @@
 //!
 //! - `keys`: who may ask
 //! - `buckets`, `content`, `listing`, `uploads`: what is answered; what the volume has no such thing of is refused, never ignored
-//! - `conditions`, `headers`, `sums`: what requests say besides; `errors`: refusals by their S3 names
+//! - `body`, `conditions`, `headers`, `sums`: what requests say besides; `errors`: refusals by their S3 names
 
+mod body;
 mod buckets;
 mod conditions;
 mod content;
@@ -16,12 +17,19 @@ mod uploads;
 
 use std::sync::Arc;
 
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse, Response};
+use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::*;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{S3, S3Request, S3Response, S3Result, s3_error};
 
 use crate::keys::Keys;
 use crate::objects::Objects;
+
+/// Longest file of a browser's form, which the library keeps in memory. A presigned PUT takes longer ones.
+const FORM_BYTES_MAX: u64 = 256 << 20;
 
 /// Answers S3 requests.
 #[derive(Clone)]
@@ -38,6 +46,9 @@ pub fn service(
     domains: &[String],
 ) -> Result<S3Service, String> {
     let mut builder = S3ServiceBuilder::new(Answers { objects });
+    let mut config = S3Config::default();
+    config.post_object_max_file_size = FORM_BYTES_MAX;
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
     builder.set_auth(keys::Guard(Arc::clone(keys)));
     builder.set_access(keys::Guard(Arc::clone(keys)));
     if !domains.is_empty() {
@@ -45,6 +56,29 @@ pub fn service(
         builder.set_host(host.map_err(|error| error.to_string())?);
     }
     Ok(builder.build())
+}
+
+/// Answers a request, with what the library leaves undone.
+pub(crate) async fn answer(service: &S3Service, request: Request) -> Response {
+    let answered = match body::check_deletion(request).await {
+        Ok(request) => service.call(request.map(s3s::Body::http_body_unsync)).await,
+        Err(refusal) => refusal
+            .to_http_response()
+            .map_err(|error| s3s::HttpError::new(error.into())),
+    };
+    match answered {
+        Ok(mut response) => {
+            // The library says 200 to a HEAD of a part.
+            if response.headers().contains_key("content-range") && response.status() == 200 {
+                *response.status_mut() = http_status(206);
+            }
+            response.map(|body| Body::new(errors::explained(body)))
+        }
+        Err(error) => {
+            tracing::warn!(error = %s3s::StdError::from(error), "a request was not answered");
+            http_status(500).into_response()
+        }
+    }
 }
 
 type Answer<T> = S3Result<S3Response<T>>;
@@ -162,7 +196,7 @@ impl S3 for Answers {
     }
 
     async fn copy_object(&self, request: S3Request<CopyObjectInput>) -> Answer<CopyObjectOutput> {
-        self.copy(request.input).await
+        self.copy(request).await
     }
 
     async fn delete_object(
@@ -242,7 +276,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<CompleteMultipartUploadInput>,
     ) -> Answer<CompleteMultipartUploadOutput> {
-        self.complete(request.input).await
+        self.complete(request).await
     }
 
     async fn abort_multipart_upload(

@@ -23,16 +23,14 @@ use serde_json::json;
 
 use crate::door::Asked;
 use crate::keys::Keys;
-use crate::objects::{Error, Objects};
+use crate::objects::name::unescape;
+use crate::objects::{Error, Objects, body, parts};
 
 /// Longest names, values and lists of metadata, as `/info` says them.
 const META_NAME_MAX: usize = 128;
 const META_VALUE_MAX: usize = 256;
 const META_COUNT_MAX: usize = 45;
 const META_BYTES_MAX: usize = 4096;
-
-/// Longest body of one request.
-const OBJECT_BYTES_MAX: u64 = 5 << 30;
 
 /// Names in one list.
 const LIST_MAX: usize = 10_000;
@@ -64,7 +62,10 @@ impl From<Error> for Refusal {
             Error::Broken(_) => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
             Error::ReadOnly => StatusCode::FORBIDDEN,
             Error::NoRoom(_) => StatusCode::INSUFFICIENT_STORAGE,
-            Error::TooManyParts | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Error::Busy | Error::TooManyParts | Error::Unavailable(_) => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Error::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self(status, error.to_string())
@@ -125,22 +126,6 @@ impl Asking {
             )),
         }
     }
-}
-
-fn decode(text: &str) -> Option<String> {
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((byte, after)) = rest.split_first() {
-        rest = after;
-        if *byte != b'%' {
-            bytes.push(*byte);
-            continue;
-        }
-        let code = std::str::from_utf8(after.get(..2)?).ok()?;
-        bytes.push(u8::from_str_radix(code, 16).ok()?);
-        rest = &after[2..];
-    }
-    String::from_utf8(bytes).ok()
 }
 
 fn put(response: &mut Response, name: &str, value: &str) {
@@ -207,7 +192,7 @@ impl Swift {
             .split('&')
             .filter_map(|pair| {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((decode(name)?, decode(&value.replace('+', " "))?))
+                Some((unescape(name)?, unescape(&value.replace('+', " "))?))
             });
         let asking = Asking {
             method: parts.method,
@@ -221,14 +206,18 @@ impl Swift {
         if path.starts_with("/auth/") {
             return self.login(&asking, &parts.uri);
         }
-        self.admit(&asking)?;
+        let key = self.admit(&asking)?;
+        // Metrics have a label for each.
+        if !["GET", "HEAD", "PUT", "POST", "DELETE", "COPY"].contains(&asking.method.as_str()) {
+            return Err(not_allowed());
+        }
         let unreadable = || {
             Refusal(
                 StatusCode::PRECONDITION_FAILED,
                 "the path is no text".to_owned(),
             )
         };
-        let path = decode(path).ok_or_else(unreadable)?;
+        let path = unescape(path).ok_or_else(unreadable)?;
         let mut names = path.splitn(5, '/').skip(2);
         let account = names.next().unwrap_or_default();
         if account.is_empty() {
@@ -252,7 +241,7 @@ impl Swift {
             (Some(_), None) => "Container",
             (Some(_), Some(_)) => "Object",
         };
-        asked.set(&format!("{}{what}", asking.method));
+        asked.set(format!("{}{what}", asking.method), key);
         match names {
             (None, _) => self.account(&asking).await,
             (Some(container), None) => self.container(&asking, container).await,
@@ -273,7 +262,7 @@ fn info() -> Response {
     let limits = json!({
         "swift": {
             "version": "2.38",
-            "max_file_size": OBJECT_BYTES_MAX,
+            "max_file_size": body::BYTES_MAX,
             "max_meta_name_length": META_NAME_MAX,
             "max_meta_value_length": META_VALUE_MAX,
             "max_meta_count": META_COUNT_MAX,
@@ -293,6 +282,7 @@ fn info() -> Response {
             "max_manifest_size": manifests::BYTES_MAX,
             "min_segment_size": 1,
         },
+        "s3api": { "allow_multipart_uploads": true, "min_segment_size": parts::PART_BYTES_MIN, "max_upload_part_num": parts::PARTS_MAX },
         "tempauth": { "account_acls": false },
     });
     let mut response = limits.to_string().into_response();
@@ -323,12 +313,5 @@ mod tests {
         assert!(!asks("/auth/v1.0", "authorization"));
         assert!(!asks("/info", "authorization"));
         assert!(!asks("/v12/a", "host"));
-    }
-
-    #[test]
-    fn paths_are_decoded_once() {
-        assert_eq!(decode("a%20b%2525+c").as_deref(), Some("a b%25+c"));
-        assert_eq!(decode("%zz"), None);
-        assert_eq!(decode("%ff"), None);
     }
 }

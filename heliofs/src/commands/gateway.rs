@@ -62,6 +62,12 @@ pub(crate) struct Options {
     /// Requests may name the bucket in front of this domain, as in BUCKET.s3.example.com.
     #[arg(long, value_name = "DOMAIN")]
     domain: Vec<String>,
+    /// Scripts of web pages from there may ask (CORS), as in https://app.example.com; * for all.
+    #[arg(long, value_name = "ORIGIN")]
+    allow_origin: Vec<axum::http::HeaderValue>,
+    /// Uploads and downloads of more than 1 MiB at once; each takes some 16 MiB of memory. Others wait for 10 s, then get 503.
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
+    max_transfers: u32,
     /// Gets a line of JSON for each request.
     #[arg(long, value_name = "FILE")]
     access_log: Option<PathBuf>,
@@ -147,6 +153,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         Arc::clone(&fs),
         shares,
         options.owner.unwrap_or(user),
+        options.max_transfers,
     ));
     let swift = Swift::new(Arc::clone(&objects), keys.keys(), &target.volume, scheme);
     let s3 = s3::service(objects, keys.keys(), &options.domain).map_err(Failure::usage)?;
@@ -170,7 +177,8 @@ async fn serve(options: Options, json: bool) -> Outcome {
     service_manager::tell(service_manager::READY);
     tokio::spawn(keys.follow());
     let entry = Door::new(listener, tls).while_("look at the own address")?;
-    let mut serving = tokio::spawn(door::serve(s3, swift, observer, entry, stop.clone()));
+    let routes = door::routes(s3, swift, observer, options.allow_origin);
+    let mut serving = tokio::spawn(door::serve(routes, entry, stop.clone()));
     let signal = tokio::select! {
         ended = &mut serving => {
             return ended.map_err(std::io::Error::other).flatten().while_("serve");
@@ -203,7 +211,7 @@ async fn raise_level(target: &Target, session: &Session) -> Outcome {
         return Err(Failure::new(format!(
             "not all metadata nodes know objects (core level {CORE_LEVEL_OBJECTS}), or one does not answer"
         ))
-        .hint("upgrade them first; --read-only serves without that"));
+        .hint("upgrade or start them first"));
     }
     let slots = target.cluster.list_slots(Some(&target.volume)).await;
     if !slots.as_ref().is_ok_and(Vec::is_empty) {
@@ -237,6 +245,8 @@ fn access_log(path: &Path) -> Outcome<Log> {
         let line = json!({
             "time": units::show_time(now()),
             "id": line.id,
+            "client": line.client.ip(),
+            "key": line.key,
             "method": line.method,
             "path": line.path,
             "operation": line.operation,

@@ -13,6 +13,7 @@ use crate::support::{Cluster, Process, free_ports, scratch, wait_for};
 pub(super) struct Gateway {
     pub(super) url: String,
     pub(super) process: Process,
+    secret: String,
     _scratch: tempfile::TempDir,
 }
 
@@ -50,13 +51,30 @@ impl Gateway {
         Self {
             url,
             process,
+            secret: secret_key(&cluster.token_file),
             _scratch: scratch,
         }
     }
 
+    /// A signed request that no library makes so: the status, and the whole answer.
+    pub(super) fn ask(&self, method: &str, path: &str, headers: &[&str]) -> (u16, String) {
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "-i", "-X", method, &format!("{}/{path}", self.url)])
+            .args([
+                "--aws-sigv4",
+                "aws:amz:us-east-1:s3",
+                "--user",
+                &format!("heliofs:{}", self.secret),
+            ])
+            .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
+            .args(headers.iter().flat_map(|header| ["-H", header]));
+        let answer = run(&mut curl).success().out;
+        (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
+    }
+
     /// A client of one bucket, with the key of the cluster's token.
-    pub(super) fn bucket(&self, cluster: &Cluster, name: &str) -> AmazonS3 {
-        self.bucket_for(name, ("heliofs", &secret_key(&cluster.token_file)))
+    pub(super) fn bucket(&self, name: &str) -> AmazonS3 {
+        self.bucket_for(name, ("heliofs", &self.secret))
     }
 
     pub(super) fn bucket_for(&self, name: &str, (access, secret): (&str, &str)) -> AmazonS3 {
@@ -65,6 +83,7 @@ impl Gateway {
             ..object_store::RetryConfig::default()
         };
         AmazonS3Builder::new()
+            .with_client_options(object_store::ClientOptions::new().with_timeout_disabled())
             .with_endpoint(&self.url)
             .with_allow_http(true)
             .with_region("us-east-1")

@@ -44,15 +44,6 @@ pub const CORE_LEVEL_ENCLOSURES: u32 = 8;
 /// From this level on files are put whole.
 pub const CORE_LEVEL_OBJECTS: u32 = 9;
 
-/// Extents of one `Put`, each in a segment of its own: 600 records.
-pub const PUT_EXTENTS_MAX: usize = 300;
-
-/// Names of the path of one `Put`; a directory that it makes is four records.
-pub const PUT_NAMES_MAX: usize = 60;
-
-/// Extended attributes of one `Put`.
-pub const PUT_XATTRS_MAX: usize = 50;
-
 /// Changes of one `Batch`; a rename over something changes some ten records, a create in the place of another fewer.
 pub const CHANGES_PER_BATCH_MAX: usize = 64;
 

@@ -185,6 +185,11 @@ impl Default for Known {
 }
 
 impl Caller {
+    /// Where it calls from, unless it was gone before that was known.
+    pub fn address(&self) -> Option<std::net::SocketAddr> {
+        self.tcp.remote_addr()
+    }
+
     /// Whether it is to be told only that TLS is required.
     pub fn is_refused(&self) -> bool {
         self.known.is_refused

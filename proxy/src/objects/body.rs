@@ -1,21 +1,31 @@
 //! Bytes of objects that come in: stored while they arrive, and named by nothing until somebody puts them.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use fuse_client::Placed;
-use futures::stream::FuturesOrdered;
 use futures::{Stream, StreamExt};
 use heliofs_proto::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use heliofs_proto::v1;
 use md5::{Digest, Md5};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
 use super::name::hex;
-use super::{Error, Objects};
+use super::{Error, Objects, SILENCE_MAX, SMALL_BYTES};
 
 /// Frames of one body that are being stored.
 const STORING_MAX: usize = 3;
 
-/// So many frames have the usual size; then they grow, so that the largest object has few enough for one command.
-const USUAL_FRAMES: usize = 100;
+/// Longest body. Source: the limit of S3 and of Swift.
+pub const BYTES_MAX: u64 = 5 << 30;
+
+/// The length of the frame that begins at `offset`. Frames grow with the body, so that the longest has few enough for one command.
+fn frame_bytes(offset: u64, segment_bytes: u64) -> u64 {
+    let grown = (offset / 48 + 1).next_multiple_of(1 << 20);
+    grown.max(segment_bytes).min(FRAME_BYTES_MAX)
+}
 
 /// A whole body. Dropped without being put, it is deleted again.
 #[derive(Debug, Default)]
@@ -57,14 +67,24 @@ impl Written {
 /// Pieces that wait to become a frame.
 #[derive(Default)]
 struct Frame {
+    offset: u64,
     pieces: Vec<Bytes>,
     length: u64,
+}
+
+/// A frame on its way to the bucket. It has a task, since a client that pauses must not stop an upload that others wait behind.
+type Storing = JoinHandle<Result<Placed, Error>>;
+
+async fn stored(storing: Storing) -> Result<Placed, Error> {
+    storing
+        .await
+        .map_err(|error| Error::Failed(error.to_string()))?
 }
 
 impl Objects {
     /// Stores a body. `seen` is shown every byte.
     ///
-    /// Errors: `Broken`, if the body ends with an error; `Unavailable`, `NoRoom`.
+    /// Errors: `Broken`, if the body ends with an error or falls silent; `TooLarge`, `Busy`, `Unavailable`, `NoRoom`.
     pub async fn write<S, E>(
         &self,
         body: S,
@@ -74,55 +94,75 @@ impl Objects {
         S: Stream<Item = Result<Bytes, E>> + Send,
         E: std::fmt::Display,
     {
+        let body = body.map(|piece| piece.map_err(|error| Error::Broken(error.to_string())));
         let mut body = std::pin::pin!(body);
-        let usual = self.fs.session().storage().segment_bytes.max(1 << 20);
-        let (mut md5, mut offset) = (Md5::new(), 0);
-        let (mut frame, mut frames) = (Frame::default(), 0);
-        let mut storing = FuturesOrdered::new();
-        let mut placed = Vec::new();
-        while let Some(piece) = body.next().await {
-            let mut piece = piece.map_err(|error| Error::Broken(error.to_string()))?;
+        let segment_bytes = self.session().storage().segment_bytes;
+        let (mut written, mut md5) = (Written::default(), Md5::new());
+        let (mut frame, mut storing, mut turn) = (Frame::default(), VecDeque::new(), None);
+        let silent = |_| Error::Broken("the client sends nothing".to_owned());
+        while let Some(piece) = timeout(SILENCE_MAX, body.next()).await.map_err(silent)? {
+            let mut piece = piece?;
+            written.length += piece.len() as u64;
+            if written.length > BYTES_MAX {
+                return Err(Error::TooLarge);
+            }
+            if written.length > SMALL_BYTES && turn.is_none() {
+                turn = Some(self.turn().await?);
+            }
             md5.update(&piece);
             seen(&piece);
             while !piece.is_empty() {
-                let growth = 2 * (frames / USUAL_FRAMES) as u32;
-                let whole = usual
-                    .saturating_mul(1 << growth.min(16))
-                    .min(FRAME_BYTES_MAX);
-                let room = usize::try_from(whole - frame.length).unwrap_or(usize::MAX);
-                let part = piece.split_to(piece.len().min(room));
+                let whole = frame_bytes(frame.offset, segment_bytes);
+                let part = piece.split_to(piece.len().min((whole - frame.length) as usize));
                 frame.length += part.len() as u64;
                 frame.pieces.push(part);
                 if frame.length == whole {
-                    let full = std::mem::take(&mut frame);
-                    storing.push_back(self.fs.place(offset, full.pieces));
-                    offset += full.length;
-                    frames += 1;
-                    while storing.len() >= STORING_MAX {
-                        if let Some(stored) = storing.next().await {
-                            placed.push(stored?);
-                        }
-                    }
+                    storing.push_back(self.store(&mut frame));
+                }
+                if storing.len() >= STORING_MAX
+                    && let Some(first) = storing.pop_front()
+                {
+                    written.placed.push(stored(first).await?);
                 }
             }
         }
-        let length = offset + frame.length;
-        let mut written = Written {
-            length,
-            md5: md5.finalize().into(),
-            ..Written::default()
-        };
-        if length <= INLINE_BYTES_MAX as u64 {
+        written.md5 = md5.finalize().into();
+        if written.length <= INLINE_BYTES_MAX as u64 {
             written.inline = frame.pieces.concat().into();
-            return Ok(written);
+        } else if frame.length > 0 {
+            storing.push_back(self.store(&mut frame));
         }
-        if frame.length > 0 {
-            storing.push_back(self.fs.place(offset, frame.pieces));
+        for frame in storing {
+            written.placed.push(stored(frame).await?);
         }
-        while let Some(stored) = storing.next().await {
-            placed.push(stored?);
-        }
-        written.placed = placed;
         Ok(written)
+    }
+
+    /// Sends a frame off, and leaves the next one in its place.
+    fn store(&self, frame: &mut Frame) -> Storing {
+        let Frame {
+            offset,
+            pieces,
+            length,
+        } = std::mem::take(frame);
+        frame.offset = offset + length;
+        let fs = Arc::clone(&self.fs);
+        tokio::spawn(async move { Ok(fs.place(offset, pieces).await?) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use heliofs_proto::limits::PUT_EXTENTS_MAX;
+
+    use super::*;
+
+    #[test]
+    fn the_longest_body_fits_one_command_whatever_the_size_of_segments() {
+        for segment_bytes in [64 << 10, 1 << 20, 4 << 20, 64 << 20] {
+            let next = |offset: &u64| Some(offset + frame_bytes(*offset, segment_bytes));
+            let frames = std::iter::successors(Some(0), next).take_while(|at| *at < BYTES_MAX);
+            assert!(frames.count() <= PUT_EXTENTS_MAX, "{segment_bytes}");
+        }
     }
 }

@@ -43,6 +43,12 @@ pub enum Error {
     /// One command can't name all the places where its bytes are.
     #[error("the object lies in too many places")]
     TooManyParts,
+    /// More than one request may bring.
+    #[error("a request brings 5 GiB at most: upload larger objects in parts")]
+    TooLarge,
+    /// Too many transfers are under way.
+    #[error("the gateway has too many transfers under way: try again")]
+    Busy,
     /// The body ended early.
     #[error("the body ended early: {0}")]
     Broken(String),
@@ -68,7 +74,7 @@ impl From<FsError> for Error {
             FsError::IsDirectory => Self::IsDirectory,
             FsError::Exists | FsError::Changed => Self::NotAsExpected,
             FsError::NameTooLong => Self::BadName("a part of the key is longer than 255 bytes"),
-            FsError::ReadOnly => Self::ReadOnly,
+            FsError::ReadOnly | FsError::NotPermitted => Self::ReadOnly,
             FsError::NoSpace => Self::NoRoom("the volume is full"),
             FsError::QuotaExceeded => Self::NoRoom("a quota is used up"),
             // Ids of a session that is over: what was stored under them is lost, and the client has it still.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Error, Key, Objects};
 
@@ -20,7 +21,7 @@ const EMPTY_MD5: &str = "d41d8cd98f00b204e9800998ecf8427e";
 /// What there is under a key.
 #[derive(Clone, Debug, Default)]
 pub struct Object {
-    /// Attributes of the file or directory.
+    /// Attributes of the file or directory; a directory's size is 0.
     pub attr: v1::Attr,
     /// Says which content it is: as it was put, the MD5 of its bytes, or of its parts' MD5s and how many those were.
     pub etag: String,
@@ -32,20 +33,45 @@ pub struct Object {
     pub(crate) extents: v1::ExtentPage,
 }
 
-/// The ETag of a file's content, and what else was said of it. `record`: as the cluster keeps it.
-pub(super) fn etag(attr: &v1::Attr, record: &[u8]) -> (String, String) {
-    if attr.kind() == FileKind::Directory {
-        return (EMPTY_MD5.to_owned(), String::new());
+impl Object {
+    /// Without metadata and extents. `record`: its ETag and sums, as the cluster keeps them.
+    pub(super) fn of(mut attr: v1::Attr, record: &[u8]) -> Self {
+        let record = String::from_utf8_lossy(record);
+        let (etag, sums) = record.split_once(' ').unwrap_or((&record, ""));
+        let etag = if attr.kind() == FileKind::Directory {
+            attr.size = 0;
+            EMPTY_MD5.to_owned()
+        } else if etag.is_empty() {
+            // Nobody takes this for an MD5. After a forced promotion a `data_seq` is given again, at another time.
+            let content =
+                [attr.data_seq, attr.size, attr.mtime.cast_unsigned()].map(u64::to_be_bytes);
+            format!(
+                "{:016x}{:016x}-0",
+                attr.ino,
+                xxh3_64(content.as_flattened())
+            )
+        } else {
+            etag.to_owned()
+        };
+        Self {
+            attr,
+            etag,
+            sums: sums.to_owned(),
+            ..Self::default()
+        }
     }
-    let record = String::from_utf8_lossy(record);
-    match record.split_once(' ') {
-        Some((etag, sums)) => (etag.to_owned(), sums.to_owned()),
-        None if !record.is_empty() => (record.into_owned(), String::new()),
-        // Whoever wrote it has not said. This names the content, and nobody takes it for an MD5.
-        None => (
-            format!("{:016x}{:016x}-0", attr.ino, attr.data_seq),
-            String::new(),
-        ),
+
+    /// Whether its ETag is the MD5 of its bytes.
+    pub fn has_md5(&self) -> bool {
+        !self.etag.contains('-')
+    }
+
+    /// Names just this content of just this file.
+    pub(super) fn version(&self) -> v1::Expected {
+        v1::Expected {
+            ino: self.attr.ino,
+            data_seq: self.attr.data_seq,
+        }
     }
 }
 
@@ -86,17 +112,14 @@ impl Objects {
                 Some(extents) => &extents.elsewhere,
                 None => &[],
             });
-            let (etag, sums) = etag(&last, &found.etag);
             let meta = found.xattrs.into_iter().filter_map(|xattr| {
                 let name = std::str::from_utf8(&xattr.name).ok()?;
                 Some((name.strip_prefix("user.")?.to_owned(), xattr.value))
             });
             return Ok(Object {
-                attr: last,
-                etag,
-                sums,
                 meta: meta.collect(),
                 extents: found.extents.unwrap_or_default(),
+                ..Object::of(last, &found.etag)
             });
         }
         Err(Error::NotFound)
@@ -144,9 +167,19 @@ mod tests {
             data_seq: 17,
             ..v1::Attr::default()
         };
-        let made = etag(&attr, b"").0;
-        assert_eq!(made, "00000000000000050000000000000011-0");
-        assert_eq!(etag(&attr, b"abc crc32=x").0, "abc");
-        assert_eq!(etag(&attr, b"abc crc32=x").1, "crc32=x");
+        let made = Object::of(attr, b"");
+        assert!(made.etag.len() == 34 && !made.has_md5());
+        for other in [
+            v1::Attr { ino: 6, ..attr },
+            v1::Attr {
+                data_seq: 18,
+                ..attr
+            },
+            v1::Attr { mtime: 1, ..attr },
+        ] {
+            assert_ne!(Object::of(other, b"").etag, made.etag);
+        }
+        let put = Object::of(attr, b"abc crc32=x");
+        assert_eq!((&put.etag[..], &put.sums[..]), ("abc", "crc32=x"));
     }
 }

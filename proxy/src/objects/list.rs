@@ -1,15 +1,13 @@
 //! Lists keys in the order of their bytes, a page at a time.
 
+use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
 
-use super::{Error, Objects, find, name};
+use super::{Error, Object, Objects, name};
 
-/// Keys of one question to the cluster.
-const KEYS: usize = 1000;
-
-/// Comes behind every character that a key may have.
-const LAST: char = char::MAX;
+/// Keys of one question to the cluster: a page of S3, and one that tells whether there are more.
+const KEYS: usize = 1001;
 
 /// Which keys.
 #[derive(Clone, Debug, Default)]
@@ -70,108 +68,80 @@ fn group<'a>(key: &'a str, ask: &Ask) -> Option<&'a str> {
     Some(&key[..ask.prefix.len() + at + ask.delimiter.len()])
 }
 
+/// Comes behind all keys that begin with `group`: no text has this byte.
+fn behind(group: &str) -> Bytes {
+    [group.as_bytes(), b"\xff"].concat().into()
+}
+
 impl Objects {
     /// Errors: `NoBucket`.
     pub async fn list(&self, bucket: &str, ask: &Ask) -> Result<Page, Error> {
         let top = Ino(self.bucket(bucket).await?.ino);
-        let (mut page, mut last) = (Page::default(), String::new());
+        let mut page = Page::default();
         // What stands for several has been shown, with all that it stands for.
-        let mut after = match group(&ask.after, ask) {
-            Some(group) => format!("{group}{LAST}"),
-            None => ask.after.clone(),
-        };
+        let mut after = group(&ask.after, ask).map_or_else(|| ask.after.clone().into(), behind);
         if ask.max == 0 {
             return Ok(page);
         }
         loop {
-            let found = self
-                .session()
-                .list_keys(v1::ListKeys {
-                    directory: top.0,
-                    prefix: ask.prefix.clone().into(),
-                    after: after.clone().into(),
-                    grouped: ask.delimiter == "/",
-                    // One more tells whether there are more.
-                    keys_max: KEYS.min(ask.max - page.count() + 1) as u32,
-                    except: name::UPLOADS.into(),
-                })
-                .await?;
-            let next = String::from_utf8_lossy(&found.next).into_owned();
-            let mut skipped = None;
+            let question = v1::ListKeys {
+                directory: top.0,
+                prefix: ask.prefix.clone().into(),
+                after,
+                grouped: ask.delimiter == "/",
+                keys_max: KEYS.min(ask.max - page.count() + 1) as u32,
+                except: name::UPLOADS.into(),
+            };
+            let found = self.session().list_keys(question).await?;
             for found in found.keys {
                 // Only text can be a key.
-                let Ok(key) = String::from_utf8(found.key.to_vec()) else {
+                let Ok(key) = std::str::from_utf8(&found.key) else {
                     continue;
                 };
-                let group = group(&key, ask).map(str::to_owned);
-                let entry = match &group {
+                let group = group(key, ask);
+                let entry = match group {
+                    Some(group) if page.prefixes.last().is_some_and(|last| last == group) => {
+                        continue;
+                    }
                     Some(_) => None,
-                    None => match self
-                        .entry(bucket, key.clone(), &found.attr, &found.etag)
-                        .await?
-                    {
-                        Some(entry) => Some(entry),
-                        None => continue,
-                    },
+                    None => self.entry(bucket, key, &found).await?,
                 };
-                if page.count() >= ask.max {
-                    page.next = Some(last);
+                if page.count() >= ask.max && (entry.is_some() || group.is_some()) {
+                    let last = page.objects.last().map(|entry| &entry.key);
+                    page.next = last.max(page.prefixes.last()).cloned();
                     return Ok(page);
                 }
-                last = group.clone().unwrap_or(key);
                 page.objects.extend(entry);
-                if let Some(group) = group {
-                    page.prefixes.push(group.clone());
-                    if ask.delimiter != "/" {
-                        skipped = Some(format!("{group}{LAST}"));
-                        break;
-                    }
-                }
+                page.prefixes.extend(group.map(str::to_owned));
             }
-            after = match skipped {
-                Some(skipped) => skipped,
-                None if next.is_empty() => break,
-                None => next,
-            };
+            if found.next.is_empty() {
+                return Ok(page);
+            }
+            let shown = page.prefixes.last().map(|group| behind(group));
+            after = found.next.max(shown.unwrap_or_default());
         }
-        Ok(page)
     }
 
     /// What a listing shows of a file. `None`: a link that leads to none.
     async fn entry(
         &self,
         bucket: &str,
-        key: String,
-        attr: &Option<v1::Attr>,
-        record: &[u8],
+        key: &str,
+        found: &v1::Key,
     ) -> Result<Option<Entry>, Error> {
-        let attr = match attr {
-            Some(attr) => *attr,
-            // Somebody else was writing it.
-            None => match self.find(bucket, &key).await {
-                Ok(found) => found.attr,
+        let attr = found.attr.unwrap_or_default();
+        let object = match attr.kind() {
+            FileKind::Symlink => match self.find(bucket, key).await {
                 Err(Error::NotFound) => return Ok(None),
-                Err(error) => return Err(error),
+                target => target?,
             },
+            _ => Object::of(attr, &found.etag),
         };
-        if attr.kind() == FileKind::Symlink {
-            return match self.find(bucket, &key).await {
-                Ok(found) => Ok(Some(Entry {
-                    key,
-                    attr: found.attr,
-                    etag: found.etag,
-                    sums: found.sums,
-                })),
-                Err(Error::NotFound) => Ok(None),
-                Err(error) => Err(error),
-            };
-        }
-        let (etag, sums) = find::etag(&attr, record);
         Ok(Some(Entry {
-            key,
-            attr,
-            etag,
-            sums,
+            key: key.to_owned(),
+            attr: object.attr,
+            etag: object.etag,
+            sums: object.sums,
         }))
     }
 }

@@ -1,6 +1,8 @@
 //! Keys: paths of files, or of directories if they end with a slash.
 
 use bytes::Bytes;
+use heliofs_proto::limits::KEY_BYTES_MAX;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::error::Error;
 
@@ -25,6 +27,9 @@ pub fn is_name(text: &str) -> bool {
 impl Key {
     /// Errors: `BadName`, which says why.
     pub fn parse(key: &str) -> Result<Self, Error> {
+        if key.len() > KEY_BYTES_MAX {
+            return Err(Error::BadName("a key has 1024 bytes at most"));
+        }
         let path = key.strip_suffix('/');
         let names = path.unwrap_or(key).split('/');
         let names: Vec<&str> = names.collect();
@@ -58,22 +63,38 @@ impl Key {
 
 /// Sums, as ETags and keys have them.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 /// For URLs and listings: all but letters, digits, `-_.~/`.
 pub fn escape(text: &str) -> String {
-    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.~/".contains(byte);
-    let escaped = |byte: u8| match plain(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(escaped).collect()
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'_')
+        .remove(b'.')
+        .remove(b'~')
+        .remove(b'/');
+    utf8_percent_encode(text, ESCAPED).collect()
+}
+
+/// Undoes [`escape`]. `None`: the bytes are no text.
+pub fn unescape(text: &str) -> Option<String> {
+    Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_are_unescaped_once() {
+        assert_eq!(escape("a b%25+ü/~"), "a%20b%2525%2B%C3%BC/~");
+        assert_eq!(unescape("a%20b%2525+c").as_deref(), Some("a b%25+c"));
+        assert_eq!(unescape("%ff"), None);
+    }
 
     #[test]
     fn a_key_is_a_path() {

@@ -12,8 +12,8 @@ use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use md5::{Digest, Md5};
 use meta_client::ClientError;
 
-use super::put::Condition;
-use super::{Error, Key, New, Object, Objects, Written, find, name};
+use super::put::{Condition, NO_BYTES};
+use super::{Error, Key, New, Object, Objects, Written, name};
 
 /// Least bytes of a part that is not the last. Source: the limit of S3.
 pub const PART_BYTES_MIN: u64 = 5 << 20;
@@ -24,7 +24,10 @@ pub const PARTS_MAX: u32 = 10_000;
 /// Which object an upload is to become: an attribute of its directory.
 const KEY: &str = "object.key";
 
-/// Parts that are joined, and uploads that are looked at, at once.
+/// See [`Upload::sum`]; an attribute, too.
+const SUM: &str = "object.sum";
+
+/// Uploads that are looked at at once.
 const AT_ONCE: usize = 32;
 
 /// Parts in one answer of the cluster.
@@ -39,7 +42,9 @@ pub struct Upload {
     pub key: String,
     /// Nanoseconds since 1970.
     pub begun: i64,
-    ino: Ino,
+    /// Which checksum the object is to get, in the words of its protocol.
+    pub sum: String,
+    pub(super) ino: Ino,
     meta: BTreeMap<String, Bytes>,
 }
 
@@ -57,7 +62,7 @@ pub struct Part {
 }
 
 /// An upload that is gone shows as a directory that is.
-fn no_upload(error: ClientError) -> Error {
+pub(super) fn no_upload(error: ClientError) -> Error {
     match error {
         ClientError::Verdict(FsError::NotFound | FsError::Stale) => Error::NoUpload,
         error => error.into(),
@@ -122,7 +127,7 @@ impl Object {
     }
 }
 
-fn random_name() -> String {
+pub(super) fn random_name() -> String {
     format!("{:032x}", rand::random::<u128>())
 }
 
@@ -133,17 +138,17 @@ impl Objects {
         bucket: &str,
         key: &str,
         meta: Vec<(String, Bytes)>,
+        sum: String,
     ) -> Result<String, Error> {
         if Key::parse(key)?.is_directory {
-            return Err(Error::BadName(
-                "a key that ends with a slash is a directory, which has no bytes",
-            ));
+            return Err(NO_BYTES);
         }
         let (id, base) = (random_name(), self.base(bucket)?);
         let own = [name::UPLOADS.into(), id.clone().into()];
-        let meta = meta
-            .into_iter()
-            .chain([(KEY.to_owned(), key.to_owned().into())]);
+        let meta = meta.into_iter().chain([
+            (KEY.to_owned(), key.to_owned().into()),
+            (SUM.to_owned(), sum.into()),
+        ]);
         let xattr = |(name, value)| v1::Xattr {
             name: format!("user.{name}").into(),
             value,
@@ -172,7 +177,7 @@ impl Objects {
         }
     }
 
-    async fn find_upload(&self, bucket: &str, id: &str) -> Result<Upload, Error> {
+    pub(super) async fn find_upload(&self, bucket: &str, id: &str) -> Result<Upload, Error> {
         let is_id = id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let base = self.base(bucket)?;
         let own = [Bytes::from(name::UPLOADS), id.to_owned().into()];
@@ -201,6 +206,7 @@ impl Objects {
             id: id.to_owned(),
             key: String::from_utf8_lossy(&key).into_owned(),
             begun: attr.btime,
+            sum: String::from_utf8_lossy(&meta.remove(SUM).unwrap_or_default()).into_owned(),
             ino: Ino(attr.ino),
             meta,
         })
@@ -288,7 +294,7 @@ impl Objects {
                 let number = std::str::from_utf8(&found.key).unwrap_or_default().parse();
                 // The rest is being joined.
                 if let (Ok(number), Some(attr)) = (number, found.attr) {
-                    let (etag, sums) = find::etag(&attr, &found.etag);
+                    let Object { etag, sums, .. } = Object::of(attr, &found.etag);
                     parts.push(Part {
                         number,
                         etag,
@@ -304,146 +310,57 @@ impl Objects {
         }
     }
 
-    /// Makes the object of some parts, each named with its ETag, in the order of their numbers. The upload is over then.
+    /// The parts that a client names by number and ETag. Errors: `NoPart`, `SmallPart`.
+    pub async fn named_parts(
+        &self,
+        upload: &Upload,
+        wanted: &[(u32, String)],
+    ) -> Result<Vec<Part>, Error> {
+        let there = self.parts(upload).await?;
+        let mut there: BTreeMap<u32, Part> =
+            there.into_iter().map(|part| (part.number, part)).collect();
+        let parts = wanted.iter().map(|(number, etag)| {
+            let part = there.remove(number).filter(|part| part.etag == *etag);
+            part.ok_or(Error::NoPart(*number))
+        });
+        let parts: Vec<Part> = parts.collect::<Result<_, _>>()?;
+        match parts
+            .iter()
+            .rev()
+            .skip(1)
+            .find(|part| part.attr.size < PART_BYTES_MIN)
+        {
+            Some(small) => Err(Error::SmallPart(small.number)),
+            None => Ok(parts),
+        }
+    }
+
+    /// Makes the object of these parts, with these [`Object::sums`]. The upload is over then.
     ///
-    /// Errors: `NoPart`, `SmallPart`, and those of [`Objects::put`].
+    /// Errors: as of [`Objects::put`].
     pub async fn complete_upload(
         &self,
         bucket: &str,
         upload: &Upload,
-        wanted: &[(u32, String)],
+        parts: &[Part],
+        sums: &str,
         only_if: Option<Condition<'_>>,
     ) -> Result<Object, Error> {
-        let there = self.parts(upload).await?;
-        let mut there: BTreeMap<u32, Part> =
-            there.into_iter().map(|part| (part.number, part)).collect();
-        let mut sources = Vec::new();
-        for (index, (number, etag)) in wanted.iter().enumerate() {
-            let part = there.remove(number).filter(|part| part.etag == *etag);
-            let part = part.ok_or(Error::NoPart(*number))?;
-            if part.attr.size < PART_BYTES_MIN && index + 1 < wanted.len() {
-                return Err(Error::SmallPart(*number));
-            }
-            sources.push((part.attr, 0..part.attr.size));
-        }
+        let sources: Vec<_> = parts
+            .iter()
+            .map(|part| (part.attr, 0..part.attr.size))
+            .collect();
+        let sizes = sizes(parts.iter().map(|part| part.attr.size));
         let new = New {
             meta: upload.meta.clone().into_iter().collect(),
-            sums: sizes(sources.iter().map(|(_, range)| range.end)),
+            sums: format!("{sizes} {sums}").trim().to_owned(),
             only_if,
-            ..New::default()
         };
-        let etag = joined_etag(wanted.iter().map(|(_, etag)| &etag[..]));
+        let etag = joined_etag(parts.iter().map(|part| &part.etag[..]));
         let put = self.put_joined(bucket, &upload.key, upload.ino, &sources, etag, &new);
         let object = put.await?;
         self.remove_upload(bucket, upload).await?;
         Ok(object)
-    }
-
-    /// Puts an object of parts of others that are too many for one command.
-    pub async fn join(
-        &self,
-        bucket: &str,
-        key: &str,
-        sources: &[(v1::Attr, Range<u64>)],
-        etag: Option<String>,
-        new: &New<'_>,
-    ) -> Result<Object, Error> {
-        let id = self.begin_upload(bucket, key, Vec::new()).await?;
-        let upload = self.find_upload(bucket, &id).await?;
-        let etag = etag.unwrap_or_default();
-        let put = self
-            .put_joined(bucket, key, upload.ino, sources, etag, new)
-            .await;
-        self.remove_upload(bucket, &upload).await?;
-        put
-    }
-
-    async fn put_joined(
-        &self,
-        bucket: &str,
-        key: &str,
-        directory: Ino,
-        sources: &[(v1::Attr, Range<u64>)],
-        etag: String,
-        new: &New<'_>,
-    ) -> Result<Object, Error> {
-        let joined = self.joined(directory, sources).await?;
-        let put = v1::Put {
-            from_parent: directory.0,
-            from_name: joined,
-            etag: new.record(&etag),
-            ..v1::Put::default()
-        };
-        Ok(self.place(bucket, key, put, new).await?)
-    }
-
-    /// Makes a file in `directory` that has these bytes, one after the other; returns its name.
-    ///
-    /// Errors: `Unavailable` if a source is not what it was when it was looked at.
-    async fn joined(
-        &self,
-        directory: Ino,
-        sources: &[(v1::Attr, Range<u64>)],
-    ) -> Result<Bytes, Error> {
-        let name = Bytes::from(format!("joined-{}", random_name()));
-        let create = Op::Create(v1::Create {
-            parent: directory.0,
-            name: name.clone(),
-            kind: FileKind::File as i32,
-            mode: 0o644,
-            exclusive: true,
-            ..v1::Create::default()
-        });
-        let made = self.change(create).await.map_err(no_upload)?;
-        let target = made.attr.unwrap_or_default().ino;
-        let mut offset = 0;
-        let copies = sources.iter().map(|(source, range)| {
-            let at = offset;
-            offset += range.end - range.start;
-            self.share(*source, range.clone(), target, at)
-        });
-        let copies: Vec<_> = copies.collect();
-        stream::iter(copies)
-            .buffer_unordered(AT_ONCE)
-            .try_collect::<()>()
-            .await?;
-        Ok(name)
-    }
-
-    async fn share(
-        &self,
-        source: v1::Attr,
-        range: Range<u64>,
-        target: u64,
-        to: u64,
-    ) -> Result<(), Error> {
-        let mut done = 0;
-        while range.start + done < range.end {
-            let copy = Op::CopyRange(v1::CopyRange {
-                source: source.ino,
-                source_offset: range.start + done,
-                target,
-                target_offset: to + done,
-                length: range.end - range.start - done,
-                kill_suidgid: false,
-            });
-            match self.change(copy).await.map_err(no_upload)?.value {
-                0 => return Err(Error::Unavailable("the source became shorter".to_owned())),
-                copied => done += copied,
-            }
-        }
-        // The pieces came one by one, and what they make gets the ETag of what was looked at.
-        let (now, _) = self
-            .session()
-            .get_attr(Ino(source.ino))
-            .await
-            .map_err(no_upload)?;
-        match now.data_seq == source.data_seq {
-            true => Ok(()),
-            false => Err(Error::Unavailable(
-                "the source changes while it is copied".to_owned(),
-            )),
-        }
     }
 
     /// Gives an upload up, with all its parts.
@@ -454,24 +371,41 @@ impl Objects {
             .session()
             .find(Ino::ROOT, uploads.join(&b'/').into(), 0)
             .await?;
-        let above = found.attrs.last().ok_or(Error::NoUpload)?.ino;
-        self.remove_tree(Ino(above), upload.id.clone().into()).await
+        let Some([top, above]) = found.attrs.get(base.len()..) else {
+            return Ok(());
+        };
+        self.remove_tree(Ino(above.ino), upload.id.clone().into())
+            .await?;
+        // Programs see the directory only while there are uploads.
+        let tidy = Op::Unlink(v1::Unlink {
+            parent: top.ino,
+            name: name::UPLOADS.into(),
+            directory: true,
+        });
+        match self.change(tidy).await {
+            Ok(_)
+            | Err(ClientError::Verdict(FsError::NotEmpty | FsError::NotFound | FsError::Stale)) => {
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Gives all uploads of a bucket up.
     pub(super) async fn remove_uploads(&self, top: Ino) -> Result<(), Error> {
-        match self.remove_tree(top, name::UPLOADS.into()).await {
-            Err(Error::NoUpload) => Ok(()),
-            removed => removed,
-        }
+        self.remove_tree(top, name::UPLOADS.into()).await
     }
 
+    /// Somebody else may have removed it.
     async fn remove_tree(&self, parent: Ino, name: Bytes) -> Result<(), Error> {
         let remove = Op::RemoveTree(v1::RemoveTree {
             parent: parent.0,
             name,
         });
-        self.change(remove).await.map(drop).map_err(no_upload)
+        match self.change(remove).await.map_err(no_upload) {
+            Ok(_) | Err(Error::NoUpload) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Uploads that have begun, by key and id. Errors: `NoBucket`.

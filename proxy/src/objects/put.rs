@@ -2,13 +2,17 @@
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::{PUT_NAMES_MAX, PUT_XATTRS_MAX};
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_client::ClientError;
 
-use super::{Error, Key, Object, Objects, Written, find};
+use super::{Error, Key, Object, Objects, Written};
 
 /// How often a condition is looked at anew when others are faster.
 const TRIES: usize = 100;
+
+pub(super) const NO_BYTES: Error =
+    Error::BadName("a key that ends with a slash is a directory, which has no bytes");
 
 /// Whether it may be put over what is there, if anything is.
 pub type Condition<'a> = &'a (dyn Fn(Option<&Object>) -> bool + Send + Sync);
@@ -18,8 +22,6 @@ pub type Condition<'a> = &'a (dyn Fn(Option<&Object>) -> bool + Send + Sync);
 pub struct New<'a> {
     /// Extended attributes, without `user.`.
     pub meta: Vec<(String, Bytes)>,
-    /// `None`: its MD5.
-    pub etag: Option<String>,
     /// See [`Object::sums`].
     pub sums: String,
     /// `None`: whatever is there.
@@ -35,9 +37,23 @@ impl New<'_> {
         self.meta.iter().map(xattr).collect()
     }
 
+    /// The metadata that an object loses when it is copied onto itself. Other attributes are those of programs, and stay.
+    fn dropped(&self, object: &Object) -> Vec<Bytes> {
+        let is_metadata = |name: &str| {
+            matches!(name, "mime_type" | "tags")
+                || name.starts_with("meta.")
+                || name.starts_with("http.")
+        };
+        let is_kept = |name: &str| self.meta.iter().any(|(kept, _)| kept == name);
+        let names = object
+            .meta
+            .keys()
+            .filter(|name| is_metadata(name) && !is_kept(name));
+        names.map(|name| format!("user.{name}").into()).collect()
+    }
+
     /// As the cluster keeps it.
     pub(super) fn record(&self, etag: &str) -> Bytes {
-        let etag = self.etag.as_deref().unwrap_or(etag);
         match self.sums.is_empty() || etag.is_empty() {
             true => etag.to_owned().into(),
             false => format!("{etag} {}", self.sums).into(),
@@ -58,9 +74,7 @@ impl Objects {
     ) -> Result<Object, Error> {
         let is_directory = Key::parse(key)?.is_directory;
         if is_directory && written.length > 0 {
-            return Err(Error::BadName(
-                "a key that ends with a slash is a directory, which has no bytes",
-            ));
+            return Err(NO_BYTES);
         }
         let (segments, extents) = written.name();
         let put = v1::Put {
@@ -104,24 +118,28 @@ impl Objects {
             xattrs: new.xattrs(),
             ..put
         };
+        if put.path.len() > PUT_NAMES_MAX {
+            return Err(
+                Error::BadName("a key lies at most 59 directories deep in its volume").into(),
+            );
+        }
+        if put.xattrs.len().max(put.dropped_xattrs.len()) > PUT_XATTRS_MAX {
+            return Err(Error::BadName("an object has 50 items of metadata at most").into());
+        }
+        let mut refused = None;
         for _ in 0..TRIES {
             let expected = self.expect(bucket, key, new.only_if).await?;
-            let record = put.etag.clone();
+            // Nobody was faster: the name is taken by something that is no object, such as a link.
+            if refused.is_some() && expected == refused {
+                return Err(Error::NotAsExpected.into());
+            }
+            refused = expected;
             let op = Op::Put(v1::Put {
                 expected,
                 ..put.clone()
             });
             let error = match self.change(op).await {
-                Ok(reply) => {
-                    let attr = reply.attr.unwrap_or_default();
-                    let (etag, sums) = find::etag(&attr, &record);
-                    return Ok(Object {
-                        attr,
-                        etag,
-                        sums,
-                        ..Object::default()
-                    });
-                }
+                Ok(reply) => return Ok(Object::of(reply.attr.unwrap_or_default(), &put.etag)),
                 Err(error) => error,
             };
             match error {
@@ -129,6 +147,12 @@ impl Objects {
                 ClientError::Verdict(FsError::Exists | FsError::Changed | FsError::NotFound)
                     if expected.is_some() => {}
                 ClientError::Verdict(FsError::NotFound) => return Err(Error::NoBucket.into()),
+                ClientError::Verdict(FsError::Changed | FsError::Stale) => {
+                    return Err(Error::Unavailable(
+                        "the source changes while it is copied".to_owned(),
+                    )
+                    .into());
+                }
                 error => return Err(error.into()),
             }
         }
@@ -152,16 +176,14 @@ impl Objects {
         if !allows(found.as_ref()) {
             return Err(Error::NotAsExpected);
         }
-        let expected = found.map_or_else(v1::Expected::default, |found| v1::Expected {
-            ino: found.attr.ino,
-            data_seq: found.attr.data_seq,
-        });
-        Ok(Some(expected))
+        Ok(Some(
+            found.as_ref().map(Object::version).unwrap_or_default(),
+        ))
     }
 
     /// Puts an object with the bytes of another one, none of which is moved.
     ///
-    /// Errors: as of [`Objects::put`]; `NotFound` if the source is gone or has changed.
+    /// Errors: as of [`Objects::put`]; `Unavailable` if the source is gone or has changed.
     pub async fn copy(
         &self,
         source: &Object,
@@ -169,17 +191,19 @@ impl Objects {
         key: &str,
         new: &New<'_>,
     ) -> Result<Object, Error> {
+        let is_directory = source.attr.kind() == FileKind::Directory;
+        if key.ends_with('/') && source.attr.size > 0 {
+            return Err(NO_BYTES);
+        }
+        // An ETag that names just this file is not the copy's.
         let own = source.etag.ends_with("-0");
         let put = v1::Put {
-            source: Some(v1::Expected {
-                ino: source.attr.ino,
-                data_seq: source.attr.data_seq,
-            }),
-            // One that names just this file is not the copy's.
+            source: (!is_directory).then(|| source.version()),
             etag: match own {
                 true => Bytes::new(),
                 false => new.record(&source.etag),
             },
+            dropped_xattrs: new.dropped(source),
             ..v1::Put::default()
         };
         let whole = source.attr.size;
@@ -193,6 +217,32 @@ impl Objects {
                 self.join(bucket, key, &[range], etag, new).await
             }
             copied => Ok(copied?),
+        }
+    }
+
+    /// Gives the object that was found under this key other metadata. It stays the same file.
+    ///
+    /// Errors: as of [`Objects::put`]; `Unavailable` if the key has newer content by now, which is left alone.
+    pub async fn describe(
+        &self,
+        object: &Object,
+        bucket: &str,
+        key: &str,
+        new: &New<'_>,
+    ) -> Result<Object, Error> {
+        if new.only_if.is_some_and(|allows| !allows(Some(object))) {
+            return Err(Error::NotAsExpected);
+        }
+        let is_same = |there: Option<&Object>| there.map(Object::version) == Some(object.version());
+        let new = New {
+            only_if: Some(&is_same),
+            ..new.clone()
+        };
+        match self.copy(object, bucket, key, &new).await {
+            Err(Error::NotAsExpected) => Err(Error::Unavailable(
+                "the object has changed meanwhile, or is a symbolic link".to_owned(),
+            )),
+            described => described,
         }
     }
 
@@ -233,9 +283,7 @@ impl Objects {
             Err(refused) => Err(refused.error),
         }
     }
-}
 
-impl Objects {
     /// Sets an extended attribute of an object, without `user.`; an empty one goes.
     pub async fn note(&self, object: &Object, name: &str, value: Bytes) -> Result<(), Error> {
         self.set_xattr(Ino(object.attr.ino), name, value).await

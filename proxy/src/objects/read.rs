@@ -3,17 +3,19 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use blockstore::FrameRange;
+use blockstore::{FrameRange, StoreError};
 use bytes::Bytes;
 use fuse_client::Fs;
 use fuse_client::read::extents::{ExtentMap, Part, Source};
-use futures::{StreamExt, stream};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use heliofs_proto::ids::Ino;
-use heliofs_proto::v1;
-use tokio::sync::mpsc;
+use heliofs_proto::v1::{self, FsError};
+use meta_client::ClientError;
+use tokio::sync::mpsc::error::SendTimeoutError;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{Error, Object, Objects};
+use super::{Error, Object, Objects, SILENCE_MAX, SMALL_BYTES};
 
 /// Bytes that are read at once, and how many such reads are ahead of the reader.
 const PIECE_BYTES: u64 = 4 << 20;
@@ -24,107 +26,163 @@ const EXTENTS: u32 = 1024;
 
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-/// The bytes of an answer.
-pub type Bytestream = ReceiverStream<Result<Bytes, Error>>;
+/// The pages of a piece, or the error that ends the answer.
+type Piece = Result<Vec<Bytes>, Error>;
 
 impl Objects {
     /// The bytes of `range`, which lies within the object. They are those of the content that was found, or an error ends them.
-    pub fn read(&self, object: Object, range: Range<u64>) -> Bytestream {
-        let (sender, receiver) = mpsc::channel(1);
+    ///
+    /// Errors: `Busy`; `Unavailable` if not even the first bytes can be read, while the client can still be told so.
+    pub async fn read(
+        &self,
+        object: Object,
+        range: Range<u64>,
+    ) -> Result<impl Stream<Item = Result<Bytes, Error>> + Send + Sync + use<>, Error> {
+        let turn = match range.end - range.start > SMALL_BYTES {
+            true => Some(self.turn().await?),
+            false => None,
+        };
+        let (sender, mut receiver) = mpsc::channel(1);
         let reader = Reader {
             fs: Arc::clone(&self.fs),
             attr: object.attr,
+            left: range,
+            sender,
         };
-        tokio::spawn(async move {
-            if let Err(error) = reader.read(object.extents, range, &sender).await {
-                tracing::warn!(ino = reader.attr.ino, %error, "an object was not read to its end");
-                // The client may be gone.
-                sender.send(Err(error)).await.ok();
-            }
-        });
-        ReceiverStream::new(receiver)
+        tokio::spawn(reader.run(object.extents, turn));
+        let first = receiver.recv().await.transpose()?;
+        let pieces = stream::iter(first.map(Ok)).chain(ReceiverStream::new(receiver));
+        Ok(pieces
+            .map_ok(|pages| stream::iter(pages).map(Ok))
+            .try_flatten())
     }
 }
 
 struct Reader {
     fs: Arc<Fs>,
     attr: v1::Attr,
+    /// Not sent yet.
+    left: Range<u64>,
+    sender: mpsc::Sender<Piece>,
+}
+
+/// Why not all was sent.
+enum Stop {
+    /// The client is gone.
+    Unwanted,
+    /// The bucket failed.
+    Store(StoreError),
+    Other(Error),
+}
+
+impl<E: Into<Error>> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::Other(error.into())
+    }
 }
 
 impl Reader {
-    async fn read(
-        &self,
-        known: v1::ExtentPage,
-        range: Range<u64>,
-        sender: &mpsc::Sender<Result<Bytes, Error>>,
-    ) -> Result<(), Error> {
-        let covers = known.complete_to.min(range.end);
-        if covers >= range.end {
-            return self.send(&known, 0, range, sender).await;
-        }
-        // What replaces it meanwhile must not take it away.
-        let (session, ino) = (self.fs.session(), Ino(self.attr.ino));
-        session.open(ino, 0, false).await?;
-        let read = async {
-            let mut at = range.start;
-            while at < range.end {
-                let (page, _) = session
-                    .get_extents(ino, at, range.end - at, EXTENTS)
-                    .await?;
-                let is_same = page
-                    .attr
-                    .is_some_and(|attr| attr.data_seq == self.attr.data_seq);
-                if !is_same || page.complete_to <= at {
-                    return Err(Error::Unavailable(
-                        "the object changes while it is read".to_owned(),
-                    ));
-                }
-                self.fs.store().note_elsewhere(&page.elsewhere);
-                let end = page.complete_to.min(range.end);
-                self.send(&page, at, at..end, sender).await?;
-                at = end;
-            }
-            Ok(())
+    async fn run(mut self, known: v1::ExtentPage, turn: Option<OwnedSemaphorePermit>) {
+        let error = match self.hold_and_read(known).await {
+            Ok(()) | Err(Stop::Unwanted) => return,
+            Err(Stop::Store(error)) => Error::Unavailable(error.to_string()),
+            Err(Stop::Other(error)) => error,
         };
-        let outcome = read.await;
+        drop(turn);
+        tracing::warn!(ino = self.attr.ino, %error, "an object was not read to its end");
+        // The client may be gone.
+        self.sender.send(Err(error)).await.ok();
+    }
+
+    /// Keeps the file open unless it is read in one go: a client may take longer than a replaced file's data stays.
+    async fn hold_and_read(&mut self, known: v1::ExtentPage) -> Result<(), Stop> {
+        let is_short = self.left.end - self.left.start <= PIECE_BYTES * AHEAD as u64;
+        if is_short && known.complete_to >= self.left.end {
+            return self.read(known).await;
+        }
+        let (session, ino) = (self.fs.session(), Ino(self.attr.ino));
+        session.open(ino, 0, false).await.map_err(changed)?;
+        let outcome = self.read(known).await;
         session.release(ino);
         outcome
     }
 
-    /// Sends the bytes of `range`, for which the extents are complete from `from` on.
-    async fn send(
-        &self,
-        page: &v1::ExtentPage,
-        from: u64,
-        range: Range<u64>,
-        sender: &mpsc::Sender<Result<Bytes, Error>>,
-    ) -> Result<(), Error> {
+    async fn read(&mut self, mut page: v1::ExtentPage) -> Result<(), Stop> {
+        let (mut from, mut missed_at) = (0, None);
+        loop {
+            match self.send(&page, from).await {
+                // Compaction has moved the bytes, perhaps.
+                Err(Stop::Store(StoreError::NotFound { .. }))
+                    if missed_at != Some(self.left.start) =>
+                {
+                    missed_at = Some(self.left.start);
+                }
+                sent => sent?,
+            }
+            if self.left.is_empty() {
+                return Ok(());
+            }
+            from = self.left.start;
+            let (session, ino) = (self.fs.session(), Ino(self.attr.ino));
+            let asked = session.get_extents(ino, from, self.left.end - from, EXTENTS);
+            (page, _) = asked.await.map_err(changed)?;
+            let is_same = page
+                .attr
+                .is_some_and(|attr| attr.data_seq == self.attr.data_seq);
+            if !is_same || page.complete_to <= from {
+                return Err(changed(ClientError::Verdict(FsError::Changed)).into());
+            }
+            self.fs.store().note_elsewhere(&page.elsewhere);
+        }
+    }
+
+    /// Sends as much as the extents cover, which are complete from `from` on.
+    async fn send(&mut self, page: &v1::ExtentPage, from: u64) -> Result<(), Stop> {
+        let range = self.left.start..page.complete_to.min(self.left.end);
+        if range.is_empty() {
+            return Ok(());
+        }
         let mut map = ExtentMap::default();
         map.insert_page(from..page.complete_to, &page.extents);
         let parts = map.plan(range).map_err(|at| {
             Error::Failed(format!("nothing says where the bytes from {at} on are"))
         })?;
-        let store = self.fs.store();
-        let pieces = stream::iter(parts.into_iter().flat_map(pieces));
-        let mut pieces = pieces
-            .map(|part| {
-                let store = Arc::clone(&store);
-                async move {
-                    match part.source {
-                        Source::Inline(bytes) => Ok(bytes),
-                        Source::Hole => Ok(Bytes::from_static(&ZEROS[..part.length as usize])),
-                        Source::Frame(range) => store.read(range).await,
-                    }
+        let fs = &self.fs;
+        let fetch = |part: Part| async move {
+            match part.source {
+                Source::Inline(bytes) => Ok(vec![bytes]),
+                Source::Hole => Ok(vec![Bytes::from_static(&ZEROS[..part.length as usize])]),
+                Source::Frame(range) if part.length > SMALL_BYTES => {
+                    fs.store().read_once(range).await
                 }
-            })
+                Source::Frame(range) => Ok(vec![fs.store().read(range).await?]),
+            }
+        };
+        let mut pieces = stream::iter(parts.into_iter().flat_map(pieces))
+            .map(fetch)
             .buffered(AHEAD);
-        while let Some(bytes) = pieces.next().await {
-            let bytes = bytes.map_err(|error| Error::Unavailable(error.to_string()))?;
-            if sender.send(Ok(bytes)).await.is_err() {
-                return Ok(());
+        while let Some(pages) = pieces.next().await {
+            let pages = pages.map_err(Stop::Store)?;
+            self.left.start += pages.iter().map(|page| page.len() as u64).sum::<u64>();
+            match self.sender.send_timeout(Ok(pages), SILENCE_MAX).await {
+                Ok(()) => {}
+                Err(SendTimeoutError::Closed(_)) => return Err(Stop::Unwanted),
+                Err(SendTimeoutError::Timeout(_)) => {
+                    return Err(Error::Broken("the client takes nothing".to_owned()).into());
+                }
             }
         }
         Ok(())
+    }
+}
+
+/// A file that is gone was replaced, perhaps: its key is not said to be missing.
+fn changed(error: ClientError) -> Error {
+    match error {
+        ClientError::Verdict(FsError::Stale | FsError::NotFound | FsError::Changed) => {
+            Error::Unavailable("the object changes while it is read".to_owned())
+        }
+        error => error.into(),
     }
 }
 

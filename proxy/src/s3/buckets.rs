@@ -71,9 +71,17 @@ impl Answers {
         if ask.object_lock_enabled_for_bucket == Some(true) {
             return Err(unsupported("object locks"));
         }
-        if ask
-            .acl
-            .is_some_and(|acl| acl.as_str() != BucketCannedACL::PRIVATE)
+        let grants = [
+            &ask.grant_full_control,
+            &ask.grant_read,
+            &ask.grant_read_acp,
+            &ask.grant_write,
+            &ask.grant_write_acp,
+        ];
+        if grants.iter().any(|grant| grant.is_some())
+            || ask
+                .acl
+                .is_some_and(|acl| acl.as_str() != BucketCannedACL::PRIVATE)
         {
             return Err(unsupported("ACLs"));
         }

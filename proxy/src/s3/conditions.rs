@@ -1,8 +1,10 @@
 //! Conditions of requests: by ETag, by time.
 
+use axum::http::HeaderMap;
 use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3Result, s3_error};
 
+use super::errors::unsupported;
 use super::headers;
 use crate::objects::Object;
 
@@ -43,11 +45,30 @@ impl Reading {
 
 /// What a request says of the object whose place it takes.
 pub(super) struct Writing {
-    pub(super) if_match: Option<ETagCondition>,
-    pub(super) if_none_match: Option<ETagCondition>,
+    if_match: Option<ETagCondition>,
+    if_none_match: Option<ETagCondition>,
 }
 
 impl Writing {
+    /// From the headers: the library does not pass those of a copy on.
+    pub(super) fn of(headers: &HeaderMap) -> S3Result<Self> {
+        if headers.contains_key("if-modified-since") || headers.contains_key("if-unmodified-since")
+        {
+            return Err(unsupported("conditions on the time of what is replaced"));
+        }
+        let condition = |name: &str| {
+            let said = headers
+                .get(name)
+                .map(|said| ETagCondition::parse_http_header(said.as_bytes()));
+            said.transpose()
+                .map_err(|_| s3_error!(InvalidArgument, "{name} is an ETag, or *"))
+        };
+        Ok(Self {
+            if_match: condition("if-match")?,
+            if_none_match: condition("if-none-match")?,
+        })
+    }
+
     /// Whether it says anything.
     pub(super) fn is_given(&self) -> bool {
         self.if_match.is_some() || self.if_none_match.is_some()

@@ -4,16 +4,14 @@ use futures::StreamExt;
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
+use super::body::sent;
 use super::conditions::{Reading, Writing, names};
 use super::errors::{refusal, unsupported};
 use super::headers::{self, Shown, etag, given, time};
-use super::sums::{self, Sums};
+use super::sums::{self, with_sums};
 use super::{Answer, Answers, http_status};
 use crate::objects::parts::PARTS_MAX;
 use crate::objects::{Error, Key, New, Object};
-
-/// Longest body. Source: the limit of S3.
-const OBJECT_BYTES_MAX: i64 = 5 << 30;
 
 /// Objects that one request deletes at once.
 const DELETED_AT_ONCE: usize = 64;
@@ -57,34 +55,30 @@ macro_rules! described {
             false => Checksum::default(),
         };
         let length = range.as_ref().map_or(size, |range| range.end - range.start);
-        $output {
-            accept_ranges: Some("bytes".to_owned()),
-            cache_control: shown.header("cache-control"),
-            content_disposition: shown.header("content-disposition"),
-            content_encoding: shown.header("content-encoding"),
-            content_language: shown.header("content-language"),
-            content_length: i64::try_from(length).ok(),
-            content_range: range.as_ref().map(|range| {
-                format!(
-                    "bytes {}-{}/{size}",
-                    range.start,
-                    range.end.saturating_sub(1)
-                )
-            }),
-            content_type: shown.content_type(),
-            checksum_type: (sums != Checksum::default())
-                .then(|| ChecksumType::from_static(ChecksumType::FULL_OBJECT)),
-            checksum_crc32: sums.checksum_crc32,
-            checksum_crc32c: sums.checksum_crc32c,
-            checksum_crc64nvme: sums.checksum_crc64nvme,
-            checksum_sha1: sums.checksum_sha1,
-            checksum_sha256: sums.checksum_sha256,
-            e_tag: etag(&object.etag),
-            expires: shown.expires(),
-            last_modified: Some(time(object.attr.mtime)),
-            metadata: shown.metadata(),
-            ..$output::default()
-        }
+        with_sums!(
+            $output {
+                accept_ranges: Some("bytes".to_owned()),
+                cache_control: shown.header("cache-control"),
+                content_disposition: shown.header("content-disposition"),
+                content_encoding: shown.header("content-encoding"),
+                content_language: shown.header("content-language"),
+                content_length: i64::try_from(length).ok(),
+                content_range: range.as_ref().map(|range| {
+                    format!(
+                        "bytes {}-{}/{size}",
+                        range.start,
+                        range.end.saturating_sub(1)
+                    )
+                }),
+                content_type: shown.content_type(),
+                checksum_type: sums.checksum_type.clone(),
+                e_tag: etag(&object.etag),
+                expires: shown.expires(),
+                last_modified: Some(time(object.attr.mtime)),
+                metadata: shown.metadata(),
+            },
+            sums
+        )
     }};
 }
 
@@ -167,7 +161,8 @@ impl Answers {
         let status = range.is_some().then(|| http_status(206));
         let wanted = range.unwrap_or(0..size);
         if !wanted.is_empty() {
-            output.body = Some(StreamingBlob::wrap(self.objects.read(object, wanted)));
+            let bytes = self.objects.read(object, wanted).await.map_err(refusal)?;
+            output.body = Some(StreamingBlob::wrap(bytes));
         }
         let mut response = S3Response::new(output);
         response.status = status;
@@ -203,7 +198,13 @@ impl Answers {
     ) -> Answer<GetObjectAttributesOutput> {
         check_version(ask.version_id.as_deref())?;
         let object = self.find(&ask.bucket, &ask.key).await?;
-        let wants = |name: &str| ask.object_attributes.iter().any(|it| it.as_str() == name);
+        let wants = |name: &str| {
+            let mut wanted = ask
+                .object_attributes
+                .iter()
+                .flat_map(|it| it.as_str().split(','));
+            wanted.any(|it| it.trim() == name)
+        };
         let sums = sums::from_line(&object.sums);
         Ok(S3Response::new(GetObjectAttributesOutput {
             checksum: (wants(ObjectAttributes::CHECKSUM) && sums != Checksum::default())
@@ -219,81 +220,43 @@ impl Answers {
         }))
     }
 
-    pub(super) async fn put(&self, request: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
-        let S3Request {
-            mut input,
-            headers,
-            trailing_headers,
-            ..
-        } = request;
+    pub(super) async fn put(
+        &self,
+        mut request: S3Request<PutObjectInput>,
+    ) -> Answer<PutObjectOutput> {
+        let sent = sent!(request);
+        let mut input = request.input;
         if input.write_offset_bytes.is_some() {
             return Err(unsupported("appending to objects"));
         }
         // What can't be put is refused before its body comes.
         Key::parse(&input.key).map_err(refusal)?;
-        if input
-            .content_length
-            .is_some_and(|length| length > OBJECT_BYTES_MAX)
-        {
-            return Err(s3_error!(EntityTooLarge, "5 GiB at once; more in parts"));
-        }
         let meta = given!(input).keep()?;
-        let writing = Writing {
-            if_match: input.if_match.take(),
-            if_none_match: input.if_none_match.take(),
-        };
-        let said = Checksum {
-            checksum_crc32: input.checksum_crc32.take(),
-            checksum_crc32c: input.checksum_crc32c.take(),
-            checksum_crc64nvme: input.checksum_crc64nvme.take(),
-            checksum_sha1: input.checksum_sha1.take(),
-            checksum_sha256: input.checksum_sha256.take(),
-            checksum_type: None,
-        };
-        let mut sums = Sums::of(&headers, said)?;
-        let body = input
-            .body
-            .take()
-            .unwrap_or_else(|| StreamingBlob::from(s3s::Body::empty()));
-        let written = self
-            .objects
-            .write(body, |bytes| sums.update(bytes))
-            .await
-            .map_err(refusal)?;
-        check_length(input.content_length, written.length)?;
-        check_md5(input.content_md5.as_deref(), written.md5)?;
-        let sums = sums.check(trailing_headers.as_ref())?;
+        let writing = Writing::of(&request.headers)?;
+        let (written, sums) = self.receive(sent).await?;
         let allows = |there: Option<&Object>| writing.allows(there);
         let new = New {
             meta,
             sums: sums::to_line(sums.clone()),
             only_if: writing.is_given().then_some(&allows),
-            ..New::default()
         };
-        let put = self
-            .objects
-            .put(&input.bucket, &input.key, &written, &new)
-            .await;
-        let put = put.map_err(refusal)?;
-        Ok(S3Response::new(PutObjectOutput {
-            checksum_type: (sums != Checksum::default())
-                .then(|| ChecksumType::from_static(ChecksumType::FULL_OBJECT)),
-            checksum_crc32: sums.checksum_crc32,
-            checksum_crc32c: sums.checksum_crc32c,
-            checksum_crc64nvme: sums.checksum_crc64nvme,
-            checksum_sha1: sums.checksum_sha1,
-            checksum_sha256: sums.checksum_sha256,
-            e_tag: etag(&put.etag),
-            ..PutObjectOutput::default()
-        }))
+        let put = self.objects.put(&input.bucket, &input.key, &written, &new);
+        let put = put.await.map_err(refusal)?;
+        Ok(S3Response::new(with_sums!(
+            PutObjectOutput {
+                checksum_type: sums::from_line(&new.sums).checksum_type,
+                e_tag: etag(&put.etag),
+            },
+            sums
+        )))
     }
 
-    /// The object that a copy is made of.
+    /// The object that a copy is made of, and its bucket and key.
     pub(super) async fn source(
         &self,
         source: &CopySource,
         reading: Reading,
-    ) -> S3Result<(Object, bool, String)> {
+    ) -> S3Result<(Object, String)> {
         let CopySource::Bucket {
             bucket,
             key,
@@ -305,28 +268,32 @@ impl Answers {
         check_version(version_id.as_deref())?;
         let object = self.find(bucket, key).await?;
         reading.check(&object, failed)?;
-        Ok((object, key.ends_with('/'), format!("{bucket}/{key}")))
+        Ok((object, format!("{bucket}/{key}")))
     }
 
-    pub(super) async fn copy(&self, mut ask: CopyObjectInput) -> Answer<CopyObjectOutput> {
+    pub(super) async fn copy(
+        &self,
+        request: S3Request<CopyObjectInput>,
+    ) -> Answer<CopyObjectOutput> {
+        let writing = Writing::of(&request.headers)?;
+        let mut ask = request.input;
         let reading = Reading {
             if_match: ask.copy_source_if_match.take(),
             if_none_match: ask.copy_source_if_none_match.take(),
             if_modified_since: ask.copy_source_if_modified_since.take(),
             if_unmodified_since: ask.copy_source_if_unmodified_since.take(),
         };
-        let is = |value: Option<&str>, expected: &str| value == Some(expected);
-        let replaces = is(
-            ask.metadata_directive.as_ref().map(|it| it.as_str()),
-            MetadataDirective::REPLACE,
-        );
-        let retags = is(
-            ask.tagging_directive.as_ref().map(|it| it.as_str()),
-            TaggingDirective::REPLACE,
-        );
+        let is_replaced = |directive: Option<&str>| match directive {
+            None | Some("COPY") => Ok(false),
+            Some("REPLACE") => Ok(true),
+            Some(_) => Err(s3_error!(InvalidArgument, "a directive is COPY or REPLACE")),
+        };
+        let replaces = is_replaced(ask.metadata_directive.as_ref().map(|it| it.as_str()))?;
+        let retags = is_replaced(ask.tagging_directive.as_ref().map(|it| it.as_str()))?;
         let given = given!(ask).keep()?;
-        let (source, is_directory, from) = self.source(&ask.copy_source, reading).await?;
-        if from == format!("{}/{}", ask.bucket, ask.key) && !replaces {
+        let (source, from) = self.source(&ask.copy_source, reading).await?;
+        let is_itself = from == format!("{}/{}", ask.bucket, ask.key);
+        if is_itself && !replaces {
             return Err(s3_error!(
                 InvalidRequest,
                 "a copy onto itself changes something: x-amz-metadata-directive: REPLACE"
@@ -342,22 +309,16 @@ impl Answers {
             .into_iter()
             .filter(|(name, _)| !of_request(name));
         let given = given.into_iter().filter(|(name, _)| of_request(name));
+        let allows = |there: Option<&Object>| writing.allows(there);
         let new = New {
             meta: kept.chain(given).collect(),
             sums: source.sums.clone(),
-            ..New::default()
+            only_if: writing.is_given().then_some(&allows),
         };
-        let copied = match is_directory {
-            true => {
-                self.objects
-                    .put(&ask.bucket, &ask.key, &Default::default(), &new)
-                    .await
-            }
-            false => {
-                self.objects
-                    .copy(&source, &ask.bucket, &ask.key, &new)
-                    .await
-            }
+        let (bucket, key) = (&ask.bucket, &ask.key);
+        let copied = match is_itself {
+            true => self.objects.describe(&source, bucket, key, &new).await,
+            false => self.objects.copy(&source, bucket, key, &new).await,
         };
         let copied = copied.map_err(refusal)?;
         Ok(S3Response::new(CopyObjectOutput {
@@ -372,6 +333,9 @@ impl Answers {
 
     pub(super) async fn delete(&self, ask: DeleteObjectInput) -> Answer<DeleteObjectOutput> {
         check_version(ask.version_id.as_deref())?;
+        if ask.if_match_size.is_some() || ask.if_match_last_modified_time.is_some() {
+            return Err(unsupported("conditions on size or time"));
+        }
         let allows = |there: Option<&Object>| match (&ask.if_match, there) {
             (Some(condition), Some(there)) => names(condition, there),
             (Some(_), None) => false,
@@ -391,8 +355,8 @@ impl Answers {
 
     pub(super) async fn delete_many(&self, ask: DeleteObjectsInput) -> Answer<DeleteObjectsOutput> {
         let Delete { objects, quiet } = ask.delete;
-        if objects.len() > 1000 {
-            return Err(s3_error!(MalformedXML, "1000 keys at most"));
+        if !(1..=1000).contains(&objects.len()) {
+            return Err(s3_error!(MalformedXML, "name 1 to 1000 keys"));
         }
         self.look_at_bucket(&ask.bucket).await?;
         let bucket = &ask.bucket;
@@ -400,6 +364,8 @@ impl Answers {
             let ask = DeleteObjectInput {
                 bucket: bucket.clone(),
                 if_match: named.e_tag.map(ETagCondition::ETag),
+                if_match_size: named.size,
+                if_match_last_modified_time: named.last_modified_time,
                 key: named.key.clone(),
                 version_id: named.version_id,
                 ..DeleteObjectInput::default()
@@ -439,80 +405,5 @@ impl Answers {
             .note(&object, "tags", tags.into())
             .await
             .map_err(refusal)
-    }
-}
-
-/// Errors: `IncompleteBody`.
-pub(super) fn check_length(said: Option<i64>, came: u64) -> S3Result<()> {
-    match said {
-        Some(said) if u64::try_from(said) != Ok(came) => Err(s3_error!(
-            IncompleteBody,
-            "{came} bytes came, and the request says {said}"
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// Errors: `InvalidDigest`, `BadDigest`.
-pub(super) fn check_md5(said: Option<&str>, came: [u8; 16]) -> S3Result<()> {
-    let Some(said) = said else {
-        return Ok(());
-    };
-    match unbase64(said) {
-        Some(sum) if sum == came => Ok(()),
-        Some(sum) if sum.len() == came.len() => Err(s3_error!(
-            BadDigest,
-            "The Content-MD5 you specified did not match what we received."
-        )),
-        _ => Err(s3_error!(
-            InvalidDigest,
-            "The Content-MD5 you specified was invalid."
-        )),
-    }
-}
-
-pub(super) fn unbase64(text: &str) -> Option<Vec<u8>> {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let digits = text.trim_end_matches('=').bytes().map(|byte| {
-        let digit = DIGITS.iter().position(|digit| *digit == byte)?;
-        u32::try_from(digit).ok()
-    });
-    let digits: Vec<u32> = digits.collect::<Option<_>>()?;
-    let mut bytes = Vec::with_capacity(digits.len());
-    for four in digits.chunks(4) {
-        let bits = four.iter().fold(0, |bits, digit| bits << 6 | digit) << (6 * (4 - four.len()));
-        let [_, all @ ..] = bits.to_be_bytes();
-        let (used, rest) = all.split_at(four.len() - 1);
-        if rest.iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(used);
-    }
-    Some(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn base64_has_one_form() {
-        assert_eq!(unbase64("aGVsbG8=").as_deref(), Some(&b"hello"[..]));
-        assert_eq!(unbase64("y/Q5Jg==").map(|sum| sum.len()), Some(4));
-        assert_eq!(unbase64("y/Q5Jh=="), None, "bits that mean nothing");
-        assert_eq!(unbase64("a b="), None);
-        assert_eq!(unbase64(""), Some(Vec::new()));
-    }
-
-    #[test]
-    fn a_body_is_checked_against_what_the_request_says() {
-        let md5 = unbase64("XUFAKrxLKna5cZ2REBfFkg==")
-            .unwrap()
-            .try_into()
-            .unwrap();
-        assert!(check_md5(Some("XUFAKrxLKna5cZ2REBfFkg=="), md5).is_ok());
-        assert!(check_md5(Some("XUFAKrxLKna5cZ2REBfFkA=="), md5).is_err());
-        assert!(check_md5(Some("x"), md5).is_err());
-        assert!(check_length(Some(5), 4).is_err() && check_length(None, 4).is_ok());
     }
 }

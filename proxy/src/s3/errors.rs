@@ -52,6 +52,8 @@ pub(super) fn refusal(error: Error) -> S3Error {
             S3ErrorCode::SignatureDoesNotMatch
         }
         Error::SmallPart(_) => S3ErrorCode::EntityTooSmall,
+        Error::TooLarge => S3ErrorCode::EntityTooLarge,
+        Error::Busy => S3ErrorCode::SlowDown,
         Error::Broken(_) => S3ErrorCode::IncompleteBody,
         Error::ReadOnly => S3ErrorCode::AccessDenied,
         Error::NoRoom(_) => return named("InsufficientStorage", 507, &error),
@@ -67,4 +69,20 @@ pub(super) fn refusal(error: Error) -> S3Error {
 /// What the volume has no such thing of.
 pub(super) fn unsupported(what: &str) -> S3Error {
     s3_error!(NotImplemented, "{what}: there is no such thing here")
+}
+
+/// Gives a refusal of the library that has only a code a message: clients show "Unknown" otherwise.
+pub(super) fn explained(body: s3s::Body) -> s3s::Body {
+    let bytes = body.bytes().unwrap_or_default();
+    let Some(start) = bytes.strip_suffix(b"</Code></Error>") else {
+        return body;
+    };
+    let start = String::from_utf8_lossy(start);
+    let message = match start.rsplit('>').next().unwrap_or_default() {
+        "SignatureDoesNotMatch" => {
+            "the signature is wrong: the secret key is the SHA-256 of the token"
+        }
+        code => code,
+    };
+    format!("{start}</Code><Message>{message}</Message></Error>").into()
 }

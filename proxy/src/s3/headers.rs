@@ -3,13 +3,14 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use axum::http::{HeaderName, HeaderValue};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
 
 use super::errors::unsupported;
 use crate::objects::Object;
-use crate::objects::name::escape;
+use crate::objects::name::{escape, unescape};
 
 /// What an object is served as that nobody has given a type.
 const TYPE: &str = "binary/octet-stream";
@@ -175,7 +176,7 @@ impl Shown<'_> {
         let value = self.0.meta.get(name)?;
         // Programs may have set anything; a header has one line.
         let text = std::str::from_utf8(value).ok()?;
-        (!text.contains(['\r', '\n', '\0'])).then(|| text.to_owned())
+        HeaderValue::from_str(text).is_ok().then(|| text.to_owned())
     }
 
     pub(super) fn content_type(&self) -> Option<String> {
@@ -195,7 +196,8 @@ impl Shown<'_> {
             .0
             .meta
             .keys()
-            .filter_map(|name| name.strip_prefix("meta."));
+            .filter_map(|name| name.strip_prefix("meta."))
+            .filter(|name| name.parse::<HeaderName>().is_ok());
         Some(
             names
                 .filter_map(|name| Some((name.to_owned(), self.text(&format!("meta.{name}"))?)))
@@ -226,12 +228,13 @@ pub(super) fn join_tags(tags: &TagSet) -> S3Result<String> {
 
 fn parse_tags(text: &str) -> S3Result<TagSet> {
     let pairs = text.split('&').filter(|pair| !pair.is_empty());
-    let pairs: Vec<(String, String)> = pairs
-        .map(|pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (unescape(key), unescape(value))
-        })
-        .collect();
+    let pairs = pairs.map(|pair| {
+        let pair = pair.replace('+', " ");
+        let (key, value) = pair.split_once('=').unwrap_or((&pair, ""));
+        unescape(key).zip(unescape(value))
+    });
+    let pairs: Option<Vec<_>> = pairs.collect();
+    let pairs = pairs.ok_or_else(|| s3_error!(InvalidTag, "tags are text in UTF-8"))?;
     check_tags(&pairs)?;
     let tag = |(key, value)| Tag {
         key: Some(key),
@@ -255,28 +258,6 @@ fn check_tags(pairs: &[(String, String)]) -> S3Result<()> {
             "a tag has a key of 1 to 128 characters, once, and a value of at most 256"
         )),
     }
-}
-
-fn unescape(text: &str) -> String {
-    let text = text.replace('+', " ");
-    let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-    while let Some((byte, after)) = rest.split_first() {
-        let code = after
-            .get(..2)
-            .and_then(|code| std::str::from_utf8(code).ok());
-        let code = code.and_then(|code| u8::from_str_radix(code, 16).ok());
-        match (byte, code) {
-            (b'%', Some(code)) => {
-                bytes.push(code);
-                rest = &after[2..];
-            }
-            _ => {
-                bytes.push(*byte);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 #[cfg(test)]

@@ -29,8 +29,9 @@ impl S3Auth for Guard {
 impl S3Access for Guard {
     async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
         let operation = context.s3_op().name().to_owned();
+        let key = context.credentials().map(|it| it.access_key.clone());
         if let Some(asked) = context.extensions_mut().get::<Asked>() {
-            asked.set(&operation);
+            asked.set(operation.clone(), key.unwrap_or_default());
         }
         let said = context.headers().get("authorization");
         let is_old = said.is_some_and(|said| said.as_bytes().starts_with(b"AWS "))

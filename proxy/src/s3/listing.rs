@@ -7,7 +7,7 @@ use super::errors::refusal;
 use super::headers::{etag, time};
 use super::{Answer, Answers, buckets};
 use crate::objects::list::Entry;
-use crate::objects::name::escape;
+use crate::objects::name::{escape, unescape};
 use crate::objects::{Ask, Page};
 
 /// Keys of one answer.
@@ -35,6 +35,12 @@ impl Encoding {
         }
     }
 
+    /// An empty parameter is none.
+    fn given(&self, text: Option<String>) -> Option<String> {
+        text.filter(|text| !text.is_empty())
+            .map(|text| self.write(text))
+    }
+
     fn prefixes(&self, prefixes: Vec<String>) -> Option<CommonPrefixList> {
         let prefix = |prefix| CommonPrefix {
             prefix: Some(self.write(prefix)),
@@ -58,10 +64,7 @@ impl Encoding {
 }
 
 fn size(entry: &Entry) -> i64 {
-    match entry.key.ends_with('/') {
-        true => 0,
-        false => i64::try_from(entry.attr.size).unwrap_or(i64::MAX),
-    }
+    i64::try_from(entry.attr.size).unwrap_or(i64::MAX)
 }
 
 fn max_keys(given: Option<i32>) -> S3Result<i32> {
@@ -106,7 +109,7 @@ impl Answers {
                 .next
                 .filter(|_| ask.delimiter.is_some())
                 .map(|next| encoding.write(next)),
-            delimiter: ask.delimiter.map(|delimiter| encoding.write(delimiter)),
+            delimiter: encoding.given(ask.delimiter),
             encoding_type: ask.encoding_type,
             request_charged: None,
         }))
@@ -114,13 +117,11 @@ impl Answers {
 
     pub(super) async fn list_v2(&self, ask: ListObjectsV2Input) -> Answer<ListObjectsV2Output> {
         let (encoding, max) = (Encoding::of(&ask.encoding_type)?, max_keys(ask.max_keys)?);
-        if ask.continuation_token.as_deref() == Some("") {
-            return Err(s3_error!(
-                InvalidArgument,
-                "the continuation token is not one of ours"
-            ));
-        }
-        let after = ask.continuation_token.clone().or(ask.start_after.clone());
+        let foreign = || s3_error!(InvalidArgument, "the continuation token is not one of ours");
+        let after = match ask.continuation_token.as_deref() {
+            None | Some("") => ask.start_after.clone(),
+            Some(token) => Some(unescape(token).ok_or_else(foreign)?),
+        };
         let page = self
             .page(&ask.bucket, (&ask.prefix, &ask.delimiter, &after), max)
             .await?;
@@ -133,10 +134,11 @@ impl Answers {
             key_count: i32::try_from(page.count()).ok(),
             continuation_token: ask.continuation_token,
             is_truncated: Some(page.next.is_some()),
-            next_continuation_token: page.next,
+            // XML does not carry all characters that a key may have.
+            next_continuation_token: page.next.as_deref().map(escape),
             contents: Some(page.objects.into_iter().map(object).collect()),
             common_prefixes: encoding.prefixes(page.prefixes),
-            delimiter: ask.delimiter.map(|delimiter| encoding.write(delimiter)),
+            delimiter: encoding.given(ask.delimiter),
             encoding_type: ask.encoding_type,
             start_after: ask.start_after.map(|after| encoding.write(after)),
             request_charged: None,
@@ -174,7 +176,7 @@ impl Answers {
             next_key_marker: page.next.map(|next| encoding.write(next)),
             versions: Some(page.objects.into_iter().map(version).collect()),
             common_prefixes: encoding.prefixes(page.prefixes),
-            delimiter: ask.delimiter.map(|delimiter| encoding.write(delimiter)),
+            delimiter: encoding.given(ask.delimiter),
             encoding_type: ask.encoding_type,
             ..ListObjectVersionsOutput::default()
         }))

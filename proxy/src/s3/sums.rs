@@ -1,16 +1,56 @@
 //! Checksums of bodies: computed while they come in, compared with what the client says, and kept for those who read.
 
+pub(super) mod joined;
+
 use axum::http::HeaderMap;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::Checksum as _;
-use s3s::dto::Checksum;
+use s3s::dto::{Checksum, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
-use super::content::unbase64;
 use super::http_status;
 
 /// Each of them as headers call it, behind `x-amz-checksum-`.
 const NAMES: [&str; 5] = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"];
+
+/// A value of a type with a field for each sum, which it gets from another such value.
+macro_rules! with_sums {
+    ($type:ident { $($field:ident: $value:expr),* $(,)? }, $from:expr) => {
+        $type {
+            checksum_crc32: $from.checksum_crc32.clone(),
+            checksum_crc32c: $from.checksum_crc32c.clone(),
+            checksum_crc64nvme: $from.checksum_crc64nvme.clone(),
+            checksum_sha1: $from.checksum_sha1.clone(),
+            checksum_sha256: $from.checksum_sha256.clone(),
+            ..$type { $($field: $value,)* ..$type::default() }
+        }
+    };
+}
+pub(super) use with_sums;
+
+pub(super) fn unbase64(text: &str) -> Option<Vec<u8>> {
+    BASE64_STANDARD.decode(text).ok()
+}
+
+/// Computes the sum of this name; none for any other text.
+fn hasher(name: &str) -> ChecksumHasher {
+    ChecksumHasher {
+        crc32: (name == "crc32").then(s3s::crypto::Crc32::new),
+        crc32c: (name == "crc32c").then(s3s::crypto::Crc32c::new),
+        crc64nvme: (name == "crc64nvme").then(s3s::crypto::Crc64Nvme::new),
+        sha1: (name == "sha1").then(s3s::crypto::Sha1::new),
+        sha256: (name == "sha256").then(s3s::crypto::Sha256::new),
+    }
+}
+
+fn unknown(name: &str) -> S3Error {
+    s3_error!(
+        InvalidRequest,
+        "{name} is none of the checksums that are checked here: {}",
+        NAMES.join(", ")
+    )
+}
 
 /// Sums of one body.
 pub(super) struct Sums {
@@ -40,15 +80,33 @@ impl Sums {
             value.unwrap_or_default().to_lowercase()
         };
         let trailer = text("x-amz-trailer");
-        let is_named = |name: &str| {
-            let whole = format!("x-amz-checksum-{name}");
-            trailer.split(',').any(|it| it.trim() == whole)
+        let trailers = trailer
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty());
+        let known = |header: &str| {
+            let name = header.strip_prefix("x-amz-checksum-");
+            NAMES
+                .into_iter()
+                .find(|known| name == Some(known))
+                .ok_or_else(|| unknown(header))
         };
-        let in_trailer = NAMES.into_iter().find(|name| is_named(name));
-        let in_head = NAMES
-            .into_iter()
-            .filter(|name| field(&mut said, name).is_some());
-        let named: Vec<&str> = in_head.chain(in_trailer).collect();
+        // The client would believe that its sum was checked.
+        for header in headers.keys().map(|name| name.as_str()) {
+            if !matches!(
+                header.strip_prefix("x-amz-checksum-"),
+                None | Some("algorithm" | "type" | "mode")
+            ) {
+                known(header)?;
+            }
+        }
+        let mut named: Vec<&str> = trailers.map(known).collect::<S3Result<_>>()?;
+        let in_trailer = named.first().copied();
+        named.extend(
+            NAMES
+                .into_iter()
+                .filter(|name| field(&mut said, name).is_some()),
+        );
         if named.len() > 1 {
             return Err(s3_error!(
                 InvalidRequest,
@@ -71,22 +129,25 @@ impl Sums {
             }
             _ => {}
         }
-        let mut hasher = ChecksumHasher::default();
         for name in &named {
-            match *name {
-                "crc32" => hasher.crc32 = Some(s3s::crypto::Crc32::new()),
-                "crc32c" => hasher.crc32c = Some(s3s::crypto::Crc32c::new()),
-                "crc64nvme" => hasher.crc64nvme = Some(s3s::crypto::Crc64Nvme::new()),
-                "sha1" => hasher.sha1 = Some(s3s::crypto::Sha1::new()),
-                _ => hasher.sha256 = Some(s3s::crypto::Sha256::new()),
-            }
             check_form(name, field(&mut said, name).as_deref())?;
         }
         Ok(Self {
-            hasher,
+            hasher: hasher(named.first().unwrap_or(&"")),
             said,
             in_trailer,
         })
+    }
+
+    /// Of a request that the library has not taken apart.
+    pub(super) fn of_head(headers: &HeaderMap) -> S3Result<Self> {
+        let mut said = Checksum::default();
+        for name in NAMES {
+            let value = headers.get(format!("x-amz-checksum-{name}"));
+            *field(&mut said, name) =
+                value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+        }
+        Self::of(headers, said)
     }
 
     pub(super) fn update(&mut self, bytes: &[u8]) {
@@ -131,9 +192,7 @@ fn check_form(name: &str, value: Option<&str>) -> S3Result<()> {
         "sha1" => 20,
         _ => 32,
     };
-    let fits = |value: &str| {
-        value.len().is_multiple_of(4) && unbase64(value).is_some_and(|sum| sum.len() == bytes)
-    };
+    let fits = |value: &str| unbase64(value).is_some_and(|sum| sum.len() == bytes);
     match value.is_none_or(fits) {
         true => Ok(()),
         false => Err(s3_error!(
@@ -158,6 +217,10 @@ pub(super) fn from_line(line: &str) -> Checksum {
     for (name, sum) in line.split(' ').filter_map(|sum| sum.split_once(':')) {
         if NAMES.contains(&name) {
             *field(&mut sums, name) = Some(sum.to_owned());
+            sums.checksum_type = Some(ChecksumType::from_static(match sum.contains('-') {
+                true => ChecksumType::COMPOSITE,
+                false => ChecksumType::FULL_OBJECT,
+            }));
         }
     }
     sums
@@ -205,6 +268,7 @@ mod tests {
         let trailer = ("x-amz-trailer", "x-amz-checksum-sha256");
         assert!(of(&[], crc32()).is_ok() && of(&[trailer], Checksum::default()).is_ok());
         assert!(of(&[trailer], crc32()).is_err(), "two of them");
+        assert!(of(&[("x-amz-checksum-adler", "AAAA")], Checksum::default()).is_err());
         let algorithm = ("x-amz-sdk-checksum-algorithm", "SHA1");
         assert!(
             of(&[algorithm], crc32()).is_err() && of(&[algorithm], Checksum::default()).is_err()

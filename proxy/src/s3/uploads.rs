@@ -3,11 +3,12 @@
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result, s3_error};
 
+use super::body::sent;
 use super::conditions::{Reading, Writing};
-use super::content::{check_length, check_md5, number};
+use super::content::number;
 use super::errors::refusal;
 use super::headers::{etag, given, time};
-use super::sums::{self, Sums};
+use super::sums::{self, joined, with_sums};
 use super::{Answer, Answers, buckets, http_status};
 use crate::objects::name::escape;
 use crate::objects::parts::{self, Part as Stored, Upload};
@@ -22,9 +23,10 @@ impl Answers {
         mut ask: CreateMultipartUploadInput,
     ) -> Answer<CreateMultipartUploadOutput> {
         let meta = given!(ask).keep()?;
+        let sum = joined::wanted(ask.checksum_algorithm.as_ref(), ask.checksum_type.as_ref())?;
         let id = self
             .objects
-            .begin_upload(&ask.bucket, &ask.key, meta)
+            .begin_upload(&ask.bucket, &ask.key, meta, sum)
             .await
             .map_err(refusal)?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
@@ -43,53 +45,21 @@ impl Answers {
 
     pub(super) async fn part(
         &self,
-        request: S3Request<UploadPartInput>,
+        mut request: S3Request<UploadPartInput>,
     ) -> Answer<UploadPartOutput> {
-        let S3Request {
-            mut input,
-            headers,
-            trailing_headers,
-            ..
-        } = request;
-        let number = number(input.part_number)?;
-        let upload = self
-            .upload(&input.bucket, &input.key, &input.upload_id)
-            .await?;
-        let said = Checksum {
-            checksum_crc32: input.checksum_crc32.take(),
-            checksum_crc32c: input.checksum_crc32c.take(),
-            checksum_crc64nvme: input.checksum_crc64nvme.take(),
-            checksum_sha1: input.checksum_sha1.take(),
-            checksum_sha256: input.checksum_sha256.take(),
-            checksum_type: None,
-        };
-        let mut sums = Sums::of(&headers, said)?;
-        let body = input
-            .body
-            .take()
-            .unwrap_or_else(|| StreamingBlob::from(s3s::Body::empty()));
-        let written = self
-            .objects
-            .write(body, |bytes| sums.update(bytes))
-            .await
-            .map_err(refusal)?;
-        check_length(input.content_length, written.length)?;
-        check_md5(input.content_md5.as_deref(), written.md5)?;
-        let sums = sums.check(trailing_headers.as_ref())?;
+        let ask = &request.input;
+        let number = number(ask.part_number)?;
+        let upload = self.upload(&ask.bucket, &ask.key, &ask.upload_id).await?;
+        let (written, sums) = self.receive(sent!(request)).await?;
         let line = sums::to_line(sums.clone());
-        self.objects
-            .put_part(&upload, number, &written, &line)
-            .await
-            .map_err(refusal)?;
-        Ok(S3Response::new(UploadPartOutput {
-            checksum_crc32: sums.checksum_crc32,
-            checksum_crc32c: sums.checksum_crc32c,
-            checksum_crc64nvme: sums.checksum_crc64nvme,
-            checksum_sha1: sums.checksum_sha1,
-            checksum_sha256: sums.checksum_sha256,
-            e_tag: etag(&written.etag()),
-            ..UploadPartOutput::default()
-        }))
+        let put = self.objects.put_part(&upload, number, &written, &line);
+        put.await.map_err(refusal)?;
+        Ok(S3Response::new(with_sums!(
+            UploadPartOutput {
+                e_tag: etag(&written.etag())
+            },
+            sums
+        )))
     }
 
     pub(super) async fn part_copy(
@@ -149,17 +119,15 @@ impl Answers {
         let next = parts.last().map_or(0, |last| last.number as i32);
         let part = |part: Stored| {
             let sums = sums::from_line(&part.sums);
-            Part {
-                checksum_crc32: sums.checksum_crc32,
-                checksum_crc32c: sums.checksum_crc32c,
-                checksum_crc64nvme: sums.checksum_crc64nvme,
-                checksum_sha1: sums.checksum_sha1,
-                checksum_sha256: sums.checksum_sha256,
-                e_tag: etag(&part.etag),
-                last_modified: Some(time(part.attr.mtime)),
-                part_number: Some(part.number as i32),
-                size: i64::try_from(part.attr.size).ok(),
-            }
+            with_sums!(
+                Part {
+                    e_tag: etag(&part.etag),
+                    last_modified: Some(time(part.attr.mtime)),
+                    part_number: Some(part.number as i32),
+                    size: i64::try_from(part.attr.size).ok(),
+                },
+                sums
+            )
         };
         Ok(S3Response::new(ListPartsOutput {
             bucket: Some(ask.bucket),
@@ -179,8 +147,10 @@ impl Answers {
 
     pub(super) async fn complete(
         &self,
-        mut ask: CompleteMultipartUploadInput,
+        request: S3Request<CompleteMultipartUploadInput>,
     ) -> Answer<CompleteMultipartUploadOutput> {
+        let writing = Writing::of(&request.headers)?;
+        let mut ask = request.input;
         let wanted = ask
             .multipart_upload
             .take()
@@ -189,6 +159,10 @@ impl Answers {
         if wanted.is_empty() {
             return Err(s3_error!(MalformedXML, "no part is named"));
         }
+        let of_each = wanted
+            .iter()
+            .map(|part| with_sums!(Checksum {}, part))
+            .collect();
         let wanted = wanted.into_iter().map(|part| {
             let etag = part
                 .e_tag
@@ -210,20 +184,33 @@ impl Answers {
                 let etag = parts::joined_etag(wanted.iter().map(|(_, etag)| &etag[..]));
                 return match there {
                     Ok(there) if there.etag == etag => Ok(completed(ask, &there)),
-                    _ => Err(refusal(Error::NoUpload)),
+                    Ok(_) | Err(Error::NotFound) => Err(refusal(Error::NoUpload)),
+                    Err(error) => Err(refusal(error)),
                 };
             }
             upload => upload.map_err(refusal)?,
         };
-        let writing = Writing {
-            if_match: ask.if_match.take(),
-            if_none_match: ask.if_none_match.take(),
-        };
+        let parts = self
+            .objects
+            .named_parts(&upload, &wanted)
+            .await
+            .map_err(refusal)?;
+        let sums = joined::check(&upload.sum, &parts, of_each, with_sums!(Checksum {}, ask))?;
+        let size: u64 = parts.iter().map(|part| part.attr.size).sum();
+        if ask
+            .mpu_object_size
+            .is_some_and(|said| u64::try_from(said) != Ok(size))
+        {
+            return Err(s3_error!(
+                InvalidRequest,
+                "the parts have {size} bytes, and the request says otherwise"
+            ));
+        }
         let allows = |there: Option<&Object>| writing.allows(there);
         let only_if: Option<crate::objects::Condition<'_>> = writing.is_given().then_some(&allows);
         let made = self
             .objects
-            .complete_upload(&ask.bucket, &upload, &wanted, only_if)
+            .complete_upload(&ask.bucket, &upload, &parts, &sums, only_if)
             .await;
         Ok(completed(ask, &made.map_err(refusal)?))
     }
@@ -315,10 +302,10 @@ impl Answers {
             is_truncated: Some(more),
             key_marker: Some(write(marker.0)),
             max_uploads: i32::try_from(max).ok(),
-            next_key_marker: more.then(|| write(next.0)),
-            next_upload_id_marker: more.then_some(next.1),
+            next_key_marker: Some(write(next.0)),
+            next_upload_id_marker: Some(next.1),
             prefix: ask.prefix,
-            upload_id_marker: marker.1,
+            upload_id_marker: Some(marker.1.unwrap_or_default()),
             uploads: Some(uploads),
             ..ListMultipartUploadsOutput::default()
         }))
@@ -329,13 +316,17 @@ fn completed(
     ask: CompleteMultipartUploadInput,
     object: &Object,
 ) -> S3Response<CompleteMultipartUploadOutput> {
-    S3Response::new(CompleteMultipartUploadOutput {
-        location: Some(format!("/{}/{}", ask.bucket, escape(&ask.key))),
-        bucket: Some(ask.bucket),
-        e_tag: etag(&object.etag),
-        key: Some(ask.key),
-        ..CompleteMultipartUploadOutput::default()
-    })
+    let sums = sums::from_line(&object.sums);
+    S3Response::new(with_sums!(
+        CompleteMultipartUploadOutput {
+            checksum_type: sums.checksum_type.clone(),
+            location: Some(format!("/{}/{}", ask.bucket, escape(&ask.key))),
+            bucket: Some(ask.bucket),
+            e_tag: etag(&object.etag),
+            key: Some(ask.key),
+        },
+        sums
+    ))
 }
 
 fn initiator() -> Initiator {

@@ -7,8 +7,9 @@ use serde_json::{Map, Value, json};
 
 use super::accounts::{Window, limit, with};
 use super::formats::{Format, http_time, list_time, timestamp};
-use super::{Answer, Asking, POLICY, Refusal, Swift, decode, not_allowed};
+use super::{Answer, Asking, POLICY, Refusal, Swift, not_allowed};
 use crate::objects::list::Entry;
+use crate::objects::name::unescape;
 use crate::objects::{Ask, Error};
 
 /// Keys that are asked for at once.
@@ -41,7 +42,7 @@ fn check(asking: &Asking) -> Result<(), Refusal> {
 /// What a file is, as it was put; else as its name says.
 pub(super) fn content_type(sums: &str, name: &str) -> String {
     let put = sums.split(' ').find_map(|sum| sum.strip_prefix("type:"));
-    put.and_then(decode).unwrap_or_else(|| guess(name))
+    put.and_then(unescape).unwrap_or_else(|| guess(name))
 }
 
 /// By the ending of a name.
@@ -60,7 +61,7 @@ fn entry(entry: Entry) -> Map<String, Value> {
     let value = json!({
         "name": entry.key.trim_end_matches('/'),
         "hash": entry.etag,
-        "bytes": if is_directory { 0 } else { entry.attr.size },
+        "bytes": entry.attr.size,
         "content_type": kind,
         "last_modified": list_time(entry.attr.mtime),
     });
@@ -100,15 +101,18 @@ impl Swift {
     async fn list(&self, asking: &Asking, name: &str) -> Answer {
         let format = Format::of(asking)?;
         let attr = self.objects.bucket(name).await?;
-        let (count, bytes) = self.objects.count(name).await?;
         let mut headers = vec![
-            ("x-container-object-count".to_owned(), count.to_string()),
-            ("x-container-bytes-used".to_owned(), bytes.to_string()),
             ("x-timestamp".to_owned(), timestamp(attr.btime)),
             ("last-modified".to_owned(), http_time(attr.ctime)),
             ("x-storage-policy".to_owned(), POLICY.to_owned()),
             ("accept-ranges".to_owned(), "bytes".to_owned()),
         ];
+        // Counting walks the whole tree: once for a listing, not for each of its pages.
+        if asking.asks("marker").is_empty() {
+            let (count, bytes) = self.objects.count(name).await?;
+            headers.push(("x-container-object-count".to_owned(), count.to_string()));
+            headers.push(("x-container-bytes-used".to_owned(), bytes.to_string()));
+        }
         let meta = self.objects.meta_of(Some(name)).await?;
         headers.extend(
             meta.into_iter()
@@ -159,15 +163,16 @@ impl Swift {
                 let subdir = Map::from_iter([("subdir".to_owned(), Value::from(prefix.clone()))]);
                 (prefix, subdir)
             }));
+            entries.retain(|(key, _)| behind.is_empty() || key.as_str() < behind);
+            entries.sort_by(|one, other| one.0.cmp(&other.0));
+            // Backwards, only the last ones count.
+            entries.drain(..entries.len().saturating_sub(max));
             match page.next {
                 Some(next) if behind.is_empty() || next.as_str() < behind => ask.after = next,
                 _ => break,
             }
         }
-        entries.retain(|(key, _)| behind.is_empty() || key.as_str() < behind);
-        entries.sort_by(|one, other| one.0.cmp(&other.0));
         window.order(&mut entries);
-        entries.truncate(max);
         let entries = entries.into_iter().map(|(_, entry)| entry).collect();
         Ok(with(format.write(("container", name), entries), &headers))
     }

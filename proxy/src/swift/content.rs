@@ -11,9 +11,10 @@ use heliofs_proto::v1::FileKind;
 use super::accounts::with;
 use super::containers::{DIRECTORY, content_type, guess};
 use super::formats::{http_time, parse_http_time, seconds, timestamp};
-use super::{Answer, Asking, OBJECT_BYTES_MAX, Refusal, Swift, decode, not_allowed};
-use crate::objects::name::escape;
-use crate::objects::{Error, New, Object, Written};
+use super::{Answer, Asking, Refusal, Swift, manifests, not_allowed};
+use crate::objects::body::BYTES_MAX;
+use crate::objects::name::{escape, unescape};
+use crate::objects::{Condition, Error, New, Object};
 
 /// Headers that an object keeps beside its metadata, and how S3's side of the gateway calls them.
 const KEPT: [(&str, &str); 4] = [
@@ -59,7 +60,7 @@ fn length(asking: &Asking) -> Option<u64> {
 }
 
 /// An ETag as this protocol has it: without quotes, though clients may send them.
-fn plain(etag: &str) -> &str {
+pub(super) fn plain(etag: &str) -> &str {
     etag.trim().trim_matches('"')
 }
 
@@ -109,7 +110,7 @@ impl Swift {
             }
             "PUT" => match asking.header("x-copy-from").map(str::to_owned) {
                 Some(source) => {
-                    let source = decode(&source).unwrap_or_default();
+                    let source = unescape(&source).unwrap_or_default();
                     let Some(source) = source.trim_start_matches('/').split_once('/') else {
                         return refused(
                             StatusCode::PRECONDITION_FAILED,
@@ -121,7 +122,7 @@ impl Swift {
                 None => self.put(asking, body, container, name).await,
             },
             "COPY" => {
-                let target = asking.header("destination").and_then(decode);
+                let target = asking.header("destination").and_then(unescape);
                 let target = target.unwrap_or_default();
                 let Some((to, as_name)) = target.trim_start_matches('/').split_once('/') else {
                     return refused(
@@ -134,20 +135,27 @@ impl Swift {
             "POST" => {
                 let object = self.find(container, name).await?;
                 let mut meta = kept(asking)?;
-                // Its type stays unless another one is given.
-                let is_typed = meta.iter().any(|(name, _)| name == "mime_type");
-                let kind = object.meta.get_key_value("mime_type").filter(|_| !is_typed);
-                meta.extend(kind.map(|(name, value)| (name.clone(), value.clone())));
-                // Onto itself: whoever reads sees all that is new, or nothing.
-                self.duplicate(&object, container, name, meta).await?;
+                // Its type stays unless another one is given, and so do the tags of S3.
+                let stays = |name: &str| {
+                    matches!(name, "mime_type" | "tags")
+                        && meta.iter().all(|(given, _)| given != name)
+                };
+                let staying: Vec<_> = object
+                    .meta
+                    .clone()
+                    .into_iter()
+                    .filter(|(name, _)| stays(name))
+                    .collect();
+                meta.extend(staying);
+                let (key, new) = (key_of(&object, name), like(&object, meta));
+                self.objects
+                    .describe(&object, container, &key, &new)
+                    .await?;
                 Ok(StatusCode::ACCEPTED.into_response())
             }
             "DELETE" => {
                 let object = self.find(container, name).await?;
-                let key = match object.attr.kind() {
-                    FileKind::Directory => format!("{}/", name.trim_end_matches('/')),
-                    _ => name.to_owned(),
-                };
+                let key = key_of(&object, name);
                 self.objects.remove(container, &key, None).await?;
                 Ok(StatusCode::NO_CONTENT.into_response())
             }
@@ -158,7 +166,10 @@ impl Swift {
     async fn get(&self, asking: &Asking, container: &str, name: &str) -> Answer {
         let object = self.find(container, name).await?;
         let is_directory = object.attr.kind() == FileKind::Directory;
-        let size = if is_directory { 0 } else { object.attr.size };
+        let size = object.attr.size;
+        if !object.has_md5() && asking.asks("multipart-manifest") == "get" {
+            return Ok(manifests::without_segments());
+        }
         let text = |name: &str| {
             let value = object.meta.get(name)?;
             std::str::from_utf8(value).ok().map(str::to_owned)
@@ -180,6 +191,9 @@ impl Swift {
             .iter()
             .filter_map(|(header, name)| Some(((*header).to_owned(), text(name)?)));
         headers.extend(kept);
+        if !object.has_md5() {
+            headers.push((manifests::IS_LARGE.to_owned(), "True".to_owned()));
+        }
         headers.extend(object.meta.keys().filter_map(|name| {
             let short = name.strip_prefix("meta.")?;
             Some((format!("x-object-meta-{short}"), text(name)?))
@@ -224,7 +238,7 @@ impl Swift {
                 let length = wanted.end - wanted.start;
                 let body = match asking.method == Method::HEAD || length == 0 {
                     true => Body::empty(),
-                    false => Body::from_stream(self.objects.read(object, wanted)),
+                    false => Body::from_stream(self.objects.read(object, wanted).await?),
                 };
                 (status, body, Some(length))
             }
@@ -239,11 +253,8 @@ impl Swift {
     }
 
     async fn put(&self, asking: &Asking, body: Body, container: &str, name: &str) -> Answer {
-        if length(asking).is_some_and(|length| length > OBJECT_BYTES_MAX) {
-            return refused(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                "5 GiB at once; more in segments",
-            );
+        if length(asking).is_some_and(|length| length > BYTES_MAX) {
+            return Err(Error::TooLarge.into());
         }
         let mut meta = kept(asking)?;
         if !meta.iter().any(|(name, _)| name == "mime_type") {
@@ -258,15 +269,7 @@ impl Swift {
         if length.is_none() && !is_chunked {
             return refused(StatusCode::LENGTH_REQUIRED, "Content-Length is missing");
         }
-        let is_new = asking
-            .header("if-none-match")
-            .map(|etag| etag.trim() == "*");
-        if is_new == Some(false) {
-            return refused(
-                StatusCode::BAD_REQUEST,
-                "If-None-Match is * for what is put",
-            );
-        }
+        let only_if = condition(asking)?;
         // Before its body comes.
         self.objects.bucket(container).await?;
         let written = self.objects.write(body.into_data_stream(), |_| {}).await?;
@@ -283,27 +286,14 @@ impl Swift {
             true => format!("{}/", name.trim_end_matches('/')),
             false => name.to_owned(),
         };
-        self.place(container, &key, &written, meta, is_new.is_some())
-            .await
-    }
-
-    async fn place(
-        &self,
-        container: &str,
-        key: &str,
-        written: &Written,
-        meta: Vec<(String, Bytes)>,
-        is_new: bool,
-    ) -> Answer {
-        let is_absent = |there: Option<&Object>| there.is_none();
         let new = New {
             sums: typed(&meta).unwrap_or_default(),
             meta,
-            only_if: is_new.then_some(&is_absent),
-            ..New::default()
+            only_if,
         };
-        let put = self.objects.put(container, key, written, &new).await?;
-        Ok(created(&put))
+        Ok(created(
+            &self.objects.put(container, &key, &written, &new).await?,
+        ))
     }
 
     async fn copy(
@@ -323,15 +313,32 @@ impl Swift {
         }
         meta.extend(given);
         let meta: Vec<_> = meta.into_iter().collect();
+        let only_if = condition(asking)?;
         let copied = match range(asking.header("range"), object.attr.size)? {
-            None => self.duplicate(&object, container, name, meta).await?,
+            None => {
+                let (key, new) = (
+                    key_of(&object, name),
+                    New {
+                        only_if,
+                        ..like(&object, meta)
+                    },
+                );
+                match (from, of_name) == (container, name) {
+                    true => {
+                        self.objects
+                            .describe(&object, container, &key, &new)
+                            .await?
+                    }
+                    false => self.objects.copy(&object, container, &key, &new).await?,
+                }
+            }
             Some(part) => {
                 let new = New {
                     sums: typed(&meta).unwrap_or_default(),
                     meta,
-                    ..New::default()
+                    only_if,
                 };
-                let read = self.objects.read(object.clone(), part);
+                let read = self.objects.read(object.clone(), part).await?;
                 let written = self.objects.write(read, |_| {}).await?;
                 self.objects.put(container, name, &written, &new).await?
             }
@@ -344,39 +351,42 @@ impl Swift {
     }
 }
 
-impl Swift {
-    /// Puts an object that shares the data of another one.
-    async fn duplicate(
-        &self,
-        object: &Object,
-        container: &str,
-        name: &str,
-        meta: Vec<(String, Bytes)>,
-    ) -> Result<Object, Error> {
-        let sums = object
-            .sums
-            .split(' ')
-            .filter(|sum| !sum.starts_with("type:"));
-        let sums = sums.filter(|sum| !sum.is_empty()).map(str::to_owned);
-        let new = New {
-            sums: sums.chain(typed(&meta)).collect::<Vec<_>>().join(" "),
-            meta,
-            ..New::default()
-        };
-        match object.attr.kind() {
-            FileKind::Directory => {
-                let key = format!("{}/", name.trim_end_matches('/'));
-                self.objects
-                    .put(container, &key, &Written::default(), &new)
-                    .await
-            }
-            _ => self.objects.copy(object, container, name, &new).await,
-        }
+/// The key that an object like this one has under a name.
+fn key_of(object: &Object, name: &str) -> String {
+    match object.attr.kind() {
+        FileKind::Directory => format!("{}/", name.trim_end_matches('/')),
+        _ => name.to_owned(),
+    }
+}
+
+/// For an object with the content of this one, and other metadata.
+fn like(object: &Object, meta: Vec<(String, Bytes)>) -> New<'static> {
+    let sums = object
+        .sums
+        .split_whitespace()
+        .filter(|sum| !sum.starts_with("type:"));
+    let sums: Vec<String> = sums.map(str::to_owned).chain(typed(&meta)).collect();
+    New {
+        sums: sums.join(" "),
+        meta,
+        only_if: None,
+    }
+}
+
+/// What a request demands of the object whose place it takes.
+pub(super) fn condition(asking: &Asking) -> Result<Option<Condition<'static>>, Refusal> {
+    match asking.header("if-none-match").map(str::trim) {
+        None => Ok(None),
+        Some("*") => Ok(Some(&|there: Option<&Object>| there.is_none())),
+        Some(_) => refused(
+            StatusCode::BAD_REQUEST,
+            "If-None-Match is * for what is put",
+        ),
     }
 }
 
 /// The type of an object, as lists have it.
-fn typed(meta: &[(String, Bytes)]) -> Option<String> {
+pub(super) fn typed(meta: &[(String, Bytes)]) -> Option<String> {
     let (_, kind) = meta.iter().find(|(name, _)| name == "mime_type")?;
     let kind = std::str::from_utf8(kind).ok()?;
     Some(format!("type:{}", escape(kind)))

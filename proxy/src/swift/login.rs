@@ -75,8 +75,8 @@ impl Swift {
         Ok(response)
     }
 
-    /// Errors: no token, one that is not good any more, or for this.
-    pub(super) fn admit(&self, asking: &Asking) -> Result<(), Refusal> {
+    /// The name of the key. Errors: no token, one that is not good any more, or for this.
+    pub(super) fn admit(&self, asking: &Asking) -> Result<String, Refusal> {
         let refused = |why: &str| Refusal(StatusCode::UNAUTHORIZED, why.to_owned());
         let given = asking
             .header("x-auth-token")
@@ -99,7 +99,7 @@ impl Swift {
                 StatusCode::FORBIDDEN,
                 "this key changes nothing".to_owned(),
             )),
-            false => Ok(()),
+            false => Ok(name.to_owned()),
         }
     }
 }

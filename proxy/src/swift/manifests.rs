@@ -1,19 +1,25 @@
 //! Large objects that a client has put in segments: its manifest makes one file of them, which shares their data.
+//!
+//! Clients compare a download with its ETag unless it is called a large object. So every file whose ETag is no MD5 is called one, with no
+//! segments: there are none that it needs, and none to delete with it.
 
 use axum::body::Body;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use futures::{StreamExt, TryStreamExt};
 use md5::{Digest, Md5};
 use serde::Deserialize;
 
-use super::content::created;
+use super::content::{condition, created, kept, plain, typed};
 use super::{Answer, Asking, Refusal, Swift};
 use crate::objects::name::hex;
-use crate::objects::{New, Object};
+use crate::objects::{Error, New, Object};
 
 /// As `/info` says them.
 pub(super) const SEGMENTS_MAX: usize = 1000;
 pub(super) const BYTES_MAX: usize = 8 << 20;
+
+pub(super) const IS_LARGE: &str = "x-static-large-object";
 
 /// Segments that are looked at, at once.
 const AT_ONCE: usize = 32;
@@ -31,6 +37,18 @@ fn wrong(why: String) -> Refusal {
     Refusal(StatusCode::BAD_REQUEST, why)
 }
 
+/// The manifest of a file.
+pub(super) fn without_segments() -> Response {
+    (
+        [
+            ("content-type", "application/json; charset=utf-8"),
+            (IS_LARGE, "True"),
+        ],
+        "[]",
+    )
+        .into_response()
+}
+
 impl Swift {
     pub(super) async fn join(
         &self,
@@ -39,7 +57,7 @@ impl Swift {
         container: &str,
         name: &str,
     ) -> Answer {
-        let meta = super::content::kept(asking)?;
+        let meta = kept(asking)?;
         let body = axum::body::to_bytes(body, BYTES_MAX).await;
         let body = body.map_err(|error| wrong(format!("the manifest was not read: {error}")))?;
         let segments: Vec<Segment> = serde_json::from_slice(&body)
@@ -58,15 +76,27 @@ impl Swift {
             .iter()
             .map(|object| (object.attr, 0..object.attr.size))
             .collect();
+        if asking.header("etag").is_some_and(|said| plain(said) != sum) {
+            return Err(Refusal(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                "the segments have other ETags than ETag says".to_owned(),
+            ));
+        }
         let new = New {
+            sums: typed(&meta).unwrap_or_default(),
             meta,
-            ..New::default()
+            only_if: condition(asking)?,
         };
+        // The uploader compares the plain sum; readers would take that for the MD5 of the bytes.
+        let etag = Some(format!("{sum}-{}", found.len()));
         let joined = self
             .objects
-            .join(container, name, &sources, Some(sum), &new)
+            .join(container, name, &sources, etag, &new)
             .await?;
-        Ok(created(&joined))
+        Ok(created(&Object {
+            etag: sum,
+            ..joined
+        }))
     }
 
     async fn segment(&self, segment: Segment) -> Result<Object, Refusal> {
@@ -78,13 +108,14 @@ impl Swift {
             return Err(wrong("ranges of segments are not supported".to_owned()));
         }
         let object = self.objects.find(container, name).await;
-        let object = object.map_err(|error| wrong(format!("{path}: {error}")))?;
+        let object = object.map_err(|error| match error {
+            Error::NoBucket | Error::NotFound => wrong(format!("{path}: {error}")),
+            error => error.into(),
+        })?;
         let has_size = segment
             .size_bytes
             .is_none_or(|size| size == object.attr.size);
-        let has_etag = segment
-            .etag
-            .is_none_or(|etag| etag.trim_matches('"') == object.etag);
+        let has_etag = segment.etag.is_none_or(|etag| plain(&etag) == object.etag);
         match has_size && has_etag {
             true => Ok(object),
             false => Err(wrong(format!(

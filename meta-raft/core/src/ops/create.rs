@@ -229,7 +229,7 @@ fn put_target<V: View>(
 
 /// The parent's default ACL limits the mode instead of the umask and becomes the access ACL, and of a directory the default ACL
 /// too (posix_acl_create).
-fn inherit_acl<V: View>(
+pub(super) fn inherit_acl<V: View>(
     txn: &mut Txn<V>,
     (parent, dir): (Ino, &InodeRecord),
     ino: Ino,

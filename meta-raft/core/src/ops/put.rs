@@ -3,25 +3,26 @@
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::v1::{self, FileKind};
+use heliofs_proto::limits::{PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
-use super::{commit, copy_range, create, object, rename, set_attr, unlink, xattr};
-use crate::limits::{CORE_LEVEL_OBJECTS, PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
-use crate::records::{InodeRecord, NameRecord};
-use crate::txn::{OpResult, Txn};
+use super::{
+    commit, copy_range, create, object, posix_acl, privileges, rename, set_attr, unlink, xattr,
+};
+use crate::keys;
+use crate::limits::CORE_LEVEL_OBJECTS;
+use crate::records::InodeRecord;
+use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
 /// Modes of what is put where nothing was.
 const FILE_MODE: u32 = 0o644;
 const DIRECTORY_MODE: u32 = 0o755;
 
-/// What a file is called until it takes another one's place, which is before anybody can look.
-const UNSEEN: &[u8] = b"\x01put";
-
-/// Puts a file or a directory. A file takes the place of another one, whose owner and mode stay; directories on the way are made.
+/// Puts a file or a directory. A file takes the place of another one, whose owner and permissions stay; directories on the way are made.
 ///
 /// Refused: `NOT_SUPPORTED` below core level 9; `INVALID` when there is too much of anything; `NOT_DIRECTORY` for something else on the
-/// way; `IS_DIRECTORY` and `EXISTS` where a directory or no directory is; what is there and not expected; and all that making, writing and
+/// way or in a directory's place; `IS_DIRECTORY` in a file's; what is there and not expected; and all that making, writing and
 /// moving a file is refused for.
 pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
     if txn.settings()?.core_level < CORE_LEVEL_OBJECTS {
@@ -30,10 +31,12 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
     let fits = op.path.len() <= PUT_NAMES_MAX
         && op.extents.len() <= PUT_EXTENTS_MAX
         && op.segments.len() <= PUT_EXTENTS_MAX
-        && op.xattrs.len() <= PUT_XATTRS_MAX;
+        && op.xattrs.len() <= PUT_XATTRS_MAX
+        && op.dropped_xattrs.len() <= PUT_XATTRS_MAX;
     let (Some((name, way)), true) = (op.path.split_last(), fits) else {
         return Err(FsError::Invalid.into());
     };
+    txn.directory(Ino(op.directory))?;
     let mut parents = vec![Ino(op.directory)];
     let mut parent = Ino(op.directory);
     for (index, name) in way.iter().enumerate() {
@@ -46,41 +49,70 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         };
         parents.push(parent);
     }
-    let there = txn.entry(parent, name)?;
-    let replaced = match &there {
-        Some(entry) => Some(txn.named_inode(entry.ino)?),
+    let there = match txn.entry(parent, name)? {
+        Some(entry) => Some((entry.ino, txn.named_inode(entry.ino)?)),
         None => None,
     };
-    expect(op.expected, there.as_ref().zip(replaced.as_ref()))?;
+    expect(op.expected, there.as_ref())?;
     if op.remove {
-        let removed = replaced.ok_or(FsError::NotFound)?;
+        let (_, removed) = there.ok_or(FsError::NotFound)?;
         return remove(txn, op, &parents, &removed);
     }
+    let created = there.is_none();
     let mode = |default| match op.mode {
         0 => default,
         mode => mode,
     };
-    let (ino, mut reply) = match (op.kind(), &replaced) {
-        (FileKind::File, Some(there)) if there.is_directory() => {
+    let mut reply = v1::Reply::default();
+    let ino = match (op.kind(), there) {
+        (FileKind::File, Some((_, inode))) if inode.is_directory() => {
             return Err(FsError::IsDirectory.into());
         }
-        (FileKind::File, there) => file(txn, op, (parent, name), mode(FILE_MODE), there.as_ref())?,
-        (FileKind::Directory, None) => {
-            let ino = directory(txn, (parent, name), mode(DIRECTORY_MODE), object::PUT)?;
-            (ino, v1::Reply::default())
+        // Programs that have it open go on writing to it, and its other names stay its names.
+        (FileKind::File, Some((ino, mut inode)))
+            if op.source.is_some_and(|source| source.ino == ino.0) =>
+        {
+            expect(op.source, Some(&(ino, inode.clone())))?;
+            txn.changeable(&inode)?;
+            (inode.mtime, inode.ctime) = (txn.time, txn.time);
+            txn.put_inode(ino, &inode)?;
+            ino
         }
-        (FileKind::Directory, Some(inode)) if inode.is_directory() => {
-            let (ino, mut inode) = (
-                there.as_ref().map_or(Ino(0), |entry| entry.ino),
-                inode.clone(),
-            );
+        (FileKind::File, there) => {
+            let ino;
+            (ino, reply) = file(txn, op, (parent, name), mode(FILE_MODE), there.as_ref())?;
+            ino
+        }
+        (FileKind::Directory, None) => {
+            directory(txn, (parent, name), mode(DIRECTORY_MODE), object::PUT)?
+        }
+        (FileKind::Directory, Some((ino, mut inode))) if inode.is_directory() => {
             txn.changeable(&inode)?;
             note(txn, ino, &mut inode, Bytes::from_static(object::PUT))?;
-            (ino, v1::Reply::default())
+            ino
         }
-        (FileKind::Directory, Some(_)) => return Err(FsError::Exists.into()),
+        (FileKind::Directory, Some(_)) => return Err(FsError::NotDirectory.into()),
         _ => return Err(FsError::Invalid.into()),
     };
+    describe(txn, op, ino)?;
+    reply.attr = Some(txn.named_inode(ino)?.attr(ino));
+    reply.parent = Some(txn.named_inode(parent)?.attr(parent));
+    reply.created = created;
+    Ok(reply)
+}
+
+/// Sets the ETag and the extended attributes.
+fn describe<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
+    for name in &op.dropped_xattrs {
+        let remove = v1::RemoveXattr {
+            ino: ino.0,
+            name: name.clone(),
+        };
+        match xattr::remove(txn, &remove) {
+            Ok(_) | Err(OpError::Refused(FsError::NoAttribute)) => {}
+            Err(error) => return Err(error),
+        }
+    }
     for set in &op.xattrs {
         let set = v1::SetXattr {
             ino: ino.0,
@@ -90,23 +122,25 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         };
         xattr::set(txn, &set)?;
     }
-    reply.attr = Some(txn.named_inode(ino)?.attr(ino));
-    reply.parent = Some(txn.named_inode(parent)?.attr(parent));
-    reply.created = there.is_none();
-    Ok(reply)
+    if op.kind() == FileKind::File && !op.etag.is_empty() {
+        let mut inode = txn.named_inode(ino)?;
+        let record = object::record(inode.data_seq, &op.etag);
+        note(txn, ino, &mut inode, record)?;
+    }
+    Ok(())
 }
 
 /// Refuses to put something where there is not what was expected.
 fn expect(
     expected: Option<v1::Expected>,
-    there: Option<(&NameRecord, &InodeRecord)>,
+    there: Option<&(Ino, InodeRecord)>,
 ) -> Result<(), FsError> {
     match (expected, there) {
         (None, _) | (Some(v1::Expected { ino: 0, .. }), None) => Ok(()),
         (Some(v1::Expected { ino: 0, .. }), Some(_)) => Err(FsError::Exists),
         (Some(_), None) => Err(FsError::NotFound),
-        (Some(expected), Some((entry, inode))) => {
-            match (expected.ino, expected.data_seq) == (entry.ino.0, inode.data_seq) {
+        (Some(expected), Some((ino, inode))) => {
+            match (expected.ino, expected.data_seq) == (ino.0, inode.data_seq) {
                 true => Ok(()),
                 false => Err(FsError::Changed),
             }
@@ -161,55 +195,106 @@ fn file<V: View>(
     op: &v1::Put,
     (parent, name): (Ino, &Bytes),
     mode: u32,
-    there: Option<&InodeRecord>,
+    there: Option<&(Ino, InodeRecord)>,
 ) -> OpResult<(Ino, v1::Reply)> {
-    let mut reply = v1::Reply::default();
-    let (mut at, mut called) = (Ino(op.from_parent), op.from_name.clone());
-    if op.from_parent == 0 {
-        (at, called) = match there {
-            Some(_) => (parent, Bytes::from_static(UNSEEN)),
-            None => (parent, name.clone()),
+    let (ino, at, called) = if op.from_parent == 0 {
+        let called = match there {
+            // Nobody sees this name: the command ends with the rename.
+            Some(_) => format!("\x01put-{}", txn.position.seq).into(),
+            None => name.clone(),
         };
-        let ino = make(txn, (at, &called), FileKind::File, mode)?;
-        if let Some(source) = op.source {
-            share(txn, source, ino)?;
-        }
-        if !op.extents.is_empty() {
+        let ino = make(txn, (parent, &called), FileKind::File, mode)?;
+        fill(txn, op, ino)?;
+        (ino, parent, called)
+    } else {
+        (
+            adopt(txn, op, parent, mode)?,
+            Ino(op.from_parent),
+            op.from_name.clone(),
+        )
+    };
+    // A symbolic link's mode would let everybody write.
+    if let Some(there) = there.filter(|(_, inode)| inode.kind == FileKind::File) {
+        take_permissions(txn, ino, there)?;
+    }
+    if (at, &called) == (parent, name) {
+        return Ok((ino, v1::Reply::default()));
+    }
+    let rename = v1::Rename {
+        parent: at.0,
+        name: called,
+        new_parent: parent.0,
+        new_name: name.clone(),
+        ..v1::Rename::default()
+    };
+    Ok((ino, rename::rename(txn, &rename)?))
+}
+
+/// Gives a new file its content.
+fn fill<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
+    match op.source {
+        Some(_) if !op.extents.is_empty() => Err(FsError::Invalid.into()),
+        Some(source) => share(txn, source, ino),
+        None if op.extents.is_empty() => Ok(()),
+        None => {
             let file = v1::FileCommit {
                 ino: ino.0,
                 extents: op.extents.clone(),
                 ..v1::FileCommit::default()
             };
-            commit::place(txn, &op.segments, &[file])?;
+            commit::place(txn, &op.segments, &[file]).map(drop)
         }
     }
-    if (at, &called) != (parent, name) {
-        let rename = v1::Rename {
-            parent: at.0,
-            name: called,
-            new_parent: parent.0,
-            new_name: name.clone(),
-            ..v1::Rename::default()
-        };
-        reply = rename::rename(txn, &rename)?;
+}
+
+/// Gives a file that was prepared elsewhere the enclosure, group and ACL of a file that is made in `parent`.
+fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino, mode: u32) -> OpResult<Ino> {
+    let entry = txn.entry(Ino(op.from_parent), &op.from_name)?;
+    let ino = entry.ok_or(FsError::Stale)?.ino;
+    let (mut inode, dir) = (txn.named_inode(ino)?, txn.named_inode(parent)?);
+    if inode.kind != FileKind::File || inode.nlink != 1 {
+        return Err(FsError::Invalid.into());
     }
-    let ino = txn.entry(parent, name)?.map_or(Ino(0), |entry| entry.ino);
-    if let Some(there) = there {
-        let like = v1::SetAttr {
-            ino: ino.0,
-            mode: Some(there.mode),
-            uid: Some(there.uid),
-            gid: Some(there.gid),
-            ..v1::SetAttr::default()
-        };
-        set_attr::set_attr(txn, &like)?;
+    txn.changeable(&inode)?;
+    (inode.enclosure, inode.mode) = (dir.enclosure, mode & 0o7777);
+    xattr::erase(txn, ino, &mut inode, posix_acl::ACCESS)?;
+    create::inherit_acl(txn, (parent, &dir), ino, &mut inode, 0)?;
+    txn.put_inode(ino, &inode)?;
+    let group = v1::SetAttr {
+        ino: ino.0,
+        gid: Some(match dir.mode & privileges::SETGID {
+            0 => txn.caller.gid,
+            _ => dir.gid,
+        }),
+        ..v1::SetAttr::default()
+    };
+    set_attr::set_attr(txn, &group)?;
+    Ok(ino)
+}
+
+/// Gives a file the owner, mode and ACL of the one that it replaces. Without the ACL its mask would become the group's rights.
+fn take_permissions<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    (old_ino, old): &(Ino, InodeRecord),
+) -> OpResult<()> {
+    let mut inode = txn.named_inode(ino)?;
+    if old.has(AttrFlag::Acl) || inode.has(AttrFlag::Acl) {
+        match txn.get_bytes(&keys::xattr(txn.volume, *old_ino, posix_acl::ACCESS))? {
+            Some(acl) => xattr::write(txn, ino, &mut inode, posix_acl::ACCESS, acl)?,
+            None => xattr::erase(txn, ino, &mut inode, posix_acl::ACCESS)?,
+        }
+        txn.put_inode(ino, &inode)?;
     }
-    if !op.etag.is_empty() {
-        let mut inode = txn.named_inode(ino)?;
-        let record = object::record(inode.data_seq, &op.etag);
-        note(txn, ino, &mut inode, record)?;
-    }
-    Ok((ino, reply))
+    // Setuid and setgid go, as at any change of owner.
+    let like = v1::SetAttr {
+        ino: ino.0,
+        mode: Some(old.mode),
+        uid: Some(old.uid),
+        gid: Some(old.gid),
+        ..v1::SetAttr::default()
+    };
+    set_attr::set_attr(txn, &like).map(drop)
 }
 
 /// Gives a new file the content of another one.

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, VolumeId};
+use heliofs_proto::limits::KEY_BYTES_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::{QueryError, directory, get, get_extents, named_inode, walk_below};
@@ -14,9 +15,6 @@ use crate::ops::object;
 use crate::records::{InodeRecord, NameRecord, Record};
 use crate::view::View;
 
-/// Longest key; what lies deeper has none. Source: the limit of S3.
-pub const KEY_BYTES_MAX: usize = 1024;
-
 /// Keys of one answer.
 const KEYS_MAX: usize = 4096;
 
@@ -25,6 +23,12 @@ const ENTRIES_MAX: usize = 16_384;
 
 /// Names read at once.
 const NAMES: usize = 256;
+
+/// So many records of a scan cost as much as one that is looked up.
+const SCANNED_PER_GET: usize = 4;
+
+/// Records that one scan looks for; large attributes may lie between them.
+const NEIGHBOURS_MAX: usize = 64;
 
 /// Bytes of attributes in one answer.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -88,6 +92,7 @@ pub fn list_keys(
         ask,
         max: (ask.keys_max as usize).min(KEYS_MAX),
         entries: 0,
+        inos: Vec::new(),
         listed: Listed {
             page: v1::KeyPage::default(),
             looked_at: vec![top],
@@ -117,10 +122,41 @@ pub fn list_keys(
         return Ok(lister.listed);
     }
     let full = lister.directory((ino, &inode), base, stem, after)?;
-    if !full {
-        lister.listed.page.next = Bytes::new();
+    if full && let Some(last) = lister.listed.page.keys.last() {
+        lister.listed.page.next = last.key.clone();
     }
-    Ok(lister.listed)
+    Ok(lister.describe()?)
+}
+
+/// One record of each of these inodes, which rise. Files of a directory were mostly made one after the other, and a scan finds theirs
+/// sooner than a lookup of each.
+fn records_of(
+    view: &impl View,
+    inos: &[Ino],
+    key: impl Fn(Ino) -> Bytes,
+) -> Result<Vec<(Bytes, Option<Bytes>)>, Corruption> {
+    let mut records = Vec::with_capacity(inos.len());
+    let runs = inos.chunk_by(|one, next| next.0 - one.0 <= SCANNED_PER_GET as u64);
+    for run in runs.flat_map(|run| run.chunks(NEIGHBOURS_MAX)) {
+        let scanned = match run {
+            [first, _, _, .., last] => view.scan(
+                &key(*first),
+                &keys::after(&key(*last)),
+                run.len() * SCANNED_PER_GET,
+            )?,
+            _ => Vec::new(),
+        };
+        let mut scanned = scanned.into_iter().peekable();
+        for key in run.iter().map(|ino| key(*ino)) {
+            while scanned.next_if(|(other, _)| *other < key).is_some() {}
+            let value = match scanned.next_if(|(other, _)| *other == key) {
+                Some((_, value)) => Some(value),
+                None => view.get(&key)?,
+            };
+            records.push((key, value));
+        }
+    }
+    Ok(records)
 }
 
 struct Lister<'a, V> {
@@ -129,6 +165,8 @@ struct Lister<'a, V> {
     ask: &'a v1::ListKeys,
     max: usize,
     entries: usize,
+    /// Of each key, with its place in the page.
+    inos: Vec<(Ino, usize)>,
     listed: Listed,
 }
 
@@ -138,25 +176,41 @@ impl<V: View> Lister<'_, V> {
     }
 
     /// Adds a key. `true`: the page is full, and this one was left for the next.
-    fn add(&mut self, key: &[u8], ino: Ino, inode: &InodeRecord) -> Result<bool, Corruption> {
-        if self.listed.page.keys.len() >= self.max {
-            return Ok(true);
+    fn add(&mut self, key: Vec<u8>, ino: Ino) -> bool {
+        let keys = &mut self.listed.page.keys;
+        if keys.len() >= self.max {
+            return true;
         }
-        let mut etag = Bytes::new();
-        if !inode.is_directory() && inode.has(AttrFlag::Xattr) {
-            let key = keys::xattr(self.volume, ino, object::NAME);
-            if let Some(record) = self.view.get(&key)? {
-                etag = object::etag(inode, &record);
+        self.inos.push((ino, keys.len()));
+        keys.push(v1::Key {
+            key: key.into(),
+            ..v1::Key::default()
+        });
+        false
+    }
+
+    /// Gives the keys their attributes and ETags.
+    fn describe(mut self) -> Result<Listed, Corruption> {
+        let (view, volume, page) = (self.view, self.volume, &mut self.listed.page.keys);
+        self.inos.sort_unstable();
+        let inos: Vec<Ino> = self.inos.iter().map(|(ino, _)| *ino).collect();
+        let inodes = records_of(view, &inos, |ino| keys::inode(volume, ino))?;
+        let (mut noted, mut places) = (Vec::new(), Vec::new());
+        for ((ino, place), (key, value)) in self.inos.into_iter().zip(inodes) {
+            let missing =
+                || Corruption::Contradiction(format!("inode {ino} has a name and no record"));
+            let inode = InodeRecord::decode(&key, &value.ok_or_else(missing)?)?;
+            page[place].attr = Some(inode.attr(ino));
+            if !inode.is_directory() && inode.has(AttrFlag::Xattr) {
+                noted.push(ino);
+                places.push((place, inode));
             }
         }
-        let key = Bytes::copy_from_slice(key);
-        self.listed.page.next = key.clone();
-        self.listed.page.keys.push(v1::Key {
-            key,
-            attr: Some(inode.attr(ino)),
-            etag,
-        });
-        Ok(false)
+        let notes = records_of(view, &noted, |ino| keys::xattr(volume, ino, object::NAME))?;
+        for ((place, inode), (_, note)) in places.into_iter().zip(notes) {
+            page[place].etag = object::etag(&inode, &note.unwrap_or_default());
+        }
+        Ok(self.listed)
     }
 
     /// Lists what is in the directory whose keys begin with `path`: names that begin with `stem`, keys behind `after`. `true`: the page is
@@ -172,7 +226,7 @@ impl<V: View> Lister<'_, V> {
             && stem.is_empty()
             && after.is_none_or(|after| after < path)
             && self.stands_for_itself(ino, inode)?
-            && self.add(path, ino, inode)?
+            && self.add(path.to_vec(), ino)
         {
             return Ok(true);
         }
@@ -231,9 +285,8 @@ impl<V: View> Lister<'_, V> {
                 match entry.kind {
                     FileKind::Directory => waiting.push((name, entry.ino)),
                     FileKind::File | FileKind::Symlink => {
-                        let inode = named_inode(self.view, self.volume, entry.ino)?;
                         self.listed.looked_at.push(entry.ino);
-                        if self.add(&whole, entry.ino, &inode)? {
+                        if self.add(whole, entry.ino) {
                             return Ok(true);
                         }
                     }
@@ -269,13 +322,13 @@ impl<V: View> Lister<'_, V> {
             }
             let (path, ino) = ([path, name, b"/"].concat(), *ino);
             waiting.pop();
-            let inode = named_inode(self.view, self.volume, ino)?;
             let after = after.filter(|after| *after >= &path[..]);
             let full = if self.ask.grouped {
-                after.is_none() && self.add(&path, ino, &inode)?
+                after.is_none() && self.add(path, ino)
             } else if path.len() > KEY_BYTES_MAX {
                 false
             } else {
+                let inode = named_inode(self.view, self.volume, ino)?;
                 self.listed.looked_at.push(ino);
                 self.directory((ino, &inode), &path, b"", after)?
             };

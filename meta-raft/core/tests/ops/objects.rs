@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use meta_core::limits::{CORE_LEVEL_OBJECTS, PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use heliofs_proto::limits::{PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
+use meta_core::limits::CORE_LEVEL_OBJECTS;
 use meta_core::query;
 use proptest::prelude::*;
 
@@ -375,4 +376,53 @@ fn a_copy_shares_what_the_source_had_when_it_was_looked_at() {
     volume.run(copy(source.data_seq)).unwrap();
     assert_eq!(content(&find(&volume, "copies/first")), b"one");
     volume.check();
+}
+
+#[test]
+fn a_listing_says_of_each_key_what_a_look_at_it_says() {
+    let mut volume = volume(CORE_LEVEL_OBJECTS);
+    for n in 0..300 {
+        // Some lie elsewhere, have many attributes, a second name, or no ETag.
+        let directory = if n % 100 < 10 { "other" } else { "d" };
+        let file = v1::Put {
+            etag: if n % 7 == 0 {
+                Bytes::new()
+            } else {
+                format!("etag-{n}").into()
+            },
+            ..put(&format!("{directory}/{}", n * 37 % 300), "x")
+        };
+        let made = volume.run(Op::Put(file)).unwrap();
+        for attribute in 0..n / 40 {
+            volume
+                .run(set_xattr(ino(&made), format!("user.{attribute}"), "x"))
+                .unwrap();
+        }
+        if n % 100 == 50 {
+            volume
+                .run(link(
+                    ino(&made),
+                    made.parent.unwrap().ino,
+                    format!("link-{n}"),
+                ))
+                .unwrap();
+        }
+    }
+    let ask = v1::ListKeys {
+        directory: ROOT,
+        prefix: "d/".into(),
+        keys_max: 1000,
+        ..v1::ListKeys::default()
+    };
+    let page = query::list_keys(&volume.records, VOLUME, &ask)
+        .unwrap()
+        .page;
+    assert_eq!(page.keys.len(), 273);
+    for key in page.keys {
+        let found = find(&volume, std::str::from_utf8(&key.key).unwrap());
+        assert_eq!(
+            (key.attr.as_ref(), key.etag),
+            (found.attrs.last(), found.etag)
+        );
+    }
 }

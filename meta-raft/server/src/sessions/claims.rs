@@ -67,6 +67,11 @@ fn files(command: &v1::Command) -> Vec<u64> {
         Some(Op::SetAttr(op)) if op.size.is_some() || op.mtime.is_some() => vec![op.ino],
         Some(Op::Fallocate(op)) => vec![op.ino],
         Some(Op::CopyRange(op)) => vec![op.source, op.target],
+        // A condition is weighed against all that was written and closed.
+        Some(Op::Put(op)) => {
+            let named = op.expected.iter().chain(&op.source);
+            named.map(|file| file.ino).filter(|ino| *ino != 0).collect()
+        }
         // Others hold a lease only if they were let in while this session was away. What they have written since is to be known by the
         // time when this commit is weighed against it.
         Some(Op::Commit(op)) => op.files.iter().map(|file| file.ino).collect(),

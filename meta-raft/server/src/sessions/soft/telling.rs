@@ -319,6 +319,7 @@ impl Soft {
 fn orphaned_by(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
     let attr = match &command.op {
         Some(v1::command::Op::Unlink(_)) => &reply.attr,
+        Some(v1::command::Op::Put(put)) if put.remove => &reply.attr,
         Some(v1::command::Op::Rename(_) | v1::command::Op::Put(_)) => &reply.replaced,
         _ => &None,
     };

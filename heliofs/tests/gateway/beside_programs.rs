@@ -1,0 +1,172 @@
+//! What a request leaves of a file that programs use, too.
+
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode};
+
+use super::{Gateway, VOLUME, put_in_parts, volume, wait};
+use crate::support::cluster::run;
+use crate::support::noise;
+
+fn set(program: &str, arguments: &[&str], path: &Path) {
+    run(Command::new(program).args(arguments).arg(path)).success();
+}
+
+/// Owner, group, mode and ACL.
+fn permissions(path: &Path) -> String {
+    // An open sees the latest.
+    File::open(path).unwrap();
+    let shown = run(Command::new("getfacl").arg("-n").arg(path))
+        .success()
+        .out;
+    shown.split_once('\n').unwrap().1.to_owned()
+}
+
+#[test]
+fn new_metadata_leaves_the_file_that_a_program_writes_to() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let path = mount.join("bucket/log");
+    let mut log = File::create(&path).unwrap();
+    log.write_all(b"one ").unwrap();
+    for name in ["user.own", "user.meta.old", "user.meta.no header"] {
+        set("setfattr", &["-n", name, "-v", "x"], &path);
+    }
+    assert!(
+        gateway
+            .ask("GET", "bucket/log", &[])
+            .1
+            .contains("x-amz-meta-old: x")
+    );
+    let describe = [
+        "x-amz-copy-source: bucket/log",
+        "x-amz-metadata-directive: REPLACE",
+        "x-amz-meta-new: y",
+    ];
+    assert_eq!(gateway.ask("PUT", "bucket/log", &describe).0, 200);
+    log.write_all(b"two").unwrap();
+    drop(log);
+    let (_, answer) = gateway.ask("GET", "bucket/log", &[]);
+    assert!(answer.ends_with("one two"), "{answer}");
+    assert!(
+        answer.contains("x-amz-meta-new: y") && !answer.contains("meta-old"),
+        "{answer}"
+    );
+    run(Command::new("getfattr").args(["-n", "user.own"]).arg(&path)).success();
+    mount.unmount();
+}
+
+#[test]
+fn an_object_opens_to_nobody_more_than_the_file_that_it_replaces() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let store = gateway.bucket("bucket");
+    let (secret, link) = (mount.join("bucket/secret"), mount.join("bucket/link"));
+    fs::write(&secret, "old").unwrap();
+    set("setfacl", &["-m", "u:7:rw,g::-,o::-"], &secret);
+    symlink("secret", &link).unwrap();
+    let before = permissions(&secret);
+    wait(async {
+        for key in ["secret", "link"] {
+            store.put(&key.into(), "new".into()).await.unwrap();
+        }
+    });
+    assert_eq!(permissions(&secret), before);
+    assert_eq!(fs::read(&secret).unwrap(), b"new");
+    assert_eq!(
+        File::open(&link).unwrap().metadata().unwrap().mode(),
+        0o100644
+    );
+    mount.unmount();
+}
+
+#[test]
+fn an_upload_in_parts_inherits_from_its_directory_as_any_file_does() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let store = gateway.bucket("bucket");
+    let team = mount.join("bucket/team");
+    cluster
+        .run(&[
+            "admin",
+            "create",
+            "token",
+            &cluster.url(),
+            VOLUME,
+            "--directory",
+            "/bucket/team",
+        ])
+        .success();
+    chown(&team, None, Some(77)).unwrap();
+    fs::set_permissions(&team, Permissions::from_mode(0o2775)).unwrap();
+    set("setfacl", &["-d", "-m", "u:7:r,o::-"], &team);
+    wait(async {
+        store.put(&"team/whole".into(), "x".into()).await.unwrap();
+        put_in_parts(&store, "team/parts", noise(10_000, 1)).await;
+    });
+    let shown = permissions(&team.join("parts"));
+    assert!(
+        shown.contains("group: 77") && shown.contains("other::---"),
+        "{shown}"
+    );
+    assert_eq!(shown, permissions(&team.join("whole")));
+    cluster
+        .run(&["fsck", &cluster.volume_url(VOLUME)])
+        .success();
+    mount.unmount();
+}
+
+#[test]
+fn conditions_keep_what_a_program_has_written() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let store = gateway.bucket("bucket");
+    let path = mount.join("bucket/state");
+    wait(async {
+        let key = "state".into();
+        let first = store.put(&key, "one".into()).await.unwrap();
+        fs::write(&path, "two").unwrap();
+        let late = store.put_opts(&key, "late".into(), PutMode::Update(first.into()).into());
+        assert!(matches!(late.await, Err(Error::Precondition { .. })));
+    });
+    fs::write(mount.join("bucket/source"), "copy").unwrap();
+    symlink("nowhere", mount.join("bucket/link")).unwrap();
+    let copy = |to, condition| {
+        gateway
+            .ask("PUT", to, &["x-amz-copy-source: bucket/source", condition])
+            .0
+    };
+    assert_eq!(copy("bucket/state", "if-none-match: *"), 412);
+    assert_eq!(copy("bucket/state", "if-match: \"other\""), 412);
+    assert_eq!(copy("bucket/link", "if-none-match: *"), 412);
+    assert_eq!(copy("bucket/free", "if-none-match: *"), 200);
+    assert_eq!(fs::read(&path).unwrap(), b"two");
+    mount.unmount();
+}
+
+#[test]
+fn a_directory_is_an_object_without_bytes() {
+    let (cluster, mount) = volume();
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    fs::create_dir_all(mount.join("bucket/full/of/things")).unwrap();
+    let (status, answer) = gateway.ask("GET", "bucket/full/", &[]);
+    assert!(
+        status == 200 && answer.contains("content-length: 0"),
+        "{answer}"
+    );
+    fs::write(mount.join("bucket/file"), "bytes").unwrap();
+    let copy = ["x-amz-copy-source: bucket/file"];
+    assert_eq!(gateway.ask("PUT", "bucket/full/", &copy).0, 400);
+    assert_eq!(gateway.ask("PUT", "bucket/full", &copy).0, 409);
+    assert_eq!(
+        gateway
+            .ask("PUT", &format!("bucket{}", "/d".repeat(60)), &copy)
+            .0,
+        400
+    );
+    mount.unmount();
+}

@@ -1,0 +1,124 @@
+//! Makes one file of ranges of others, whose data it shares. It is prepared among the uploads, and gets its key when it is whole.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{self, FileKind, command::Op};
+
+use super::parts::{no_upload, random_name};
+use super::{Error, New, Object, Objects};
+
+/// Ranges that are shared at once.
+const AT_ONCE: usize = 32;
+
+impl Objects {
+    /// Puts an object of parts of others that are too many for one command.
+    pub async fn join(
+        &self,
+        bucket: &str,
+        key: &str,
+        sources: &[(v1::Attr, Range<u64>)],
+        etag: Option<String>,
+        new: &New<'_>,
+    ) -> Result<Object, Error> {
+        let id = self
+            .begin_upload(bucket, key, Vec::new(), String::new())
+            .await?;
+        let upload = self.find_upload(bucket, &id).await?;
+        let etag = etag.unwrap_or_default();
+        let put = self
+            .put_joined(bucket, key, upload.ino, sources, etag, new)
+            .await;
+        self.remove_upload(bucket, &upload).await?;
+        put
+    }
+
+    pub(super) async fn put_joined(
+        &self,
+        bucket: &str,
+        key: &str,
+        directory: Ino,
+        sources: &[(v1::Attr, Range<u64>)],
+        etag: String,
+        new: &New<'_>,
+    ) -> Result<Object, Error> {
+        let joined = self.joined(directory, sources).await?;
+        let put = v1::Put {
+            from_parent: directory.0,
+            from_name: joined,
+            etag: new.record(&etag),
+            ..v1::Put::default()
+        };
+        Ok(self.place(bucket, key, put, new).await?)
+    }
+
+    /// Makes a file in `directory` that has these bytes, one after the other; returns its name.
+    ///
+    /// Errors: `Unavailable` if a source is not what it was when it was looked at.
+    pub(super) async fn joined(
+        &self,
+        directory: Ino,
+        sources: &[(v1::Attr, Range<u64>)],
+    ) -> Result<Bytes, Error> {
+        let name = Bytes::from(format!("joined-{}", random_name()));
+        // Not `Create`: that opens the file, and the data of an open file is never freed.
+        let create = Op::Put(v1::Put {
+            directory: directory.0,
+            path: vec![name.clone()],
+            kind: FileKind::File as i32,
+            ..v1::Put::default()
+        });
+        let made = self.change(create).await.map_err(no_upload)?;
+        let target = made.attr.unwrap_or_default().ino;
+        let mut offset = 0;
+        let copies = sources.iter().map(|(source, range)| {
+            let at = offset;
+            offset += range.end - range.start;
+            self.share(*source, range.clone(), target, at)
+        });
+        let copies: Vec<_> = copies.collect();
+        stream::iter(copies)
+            .buffer_unordered(AT_ONCE)
+            .try_collect::<()>()
+            .await?;
+        Ok(name)
+    }
+
+    async fn share(
+        &self,
+        source: v1::Attr,
+        range: Range<u64>,
+        target: u64,
+        to: u64,
+    ) -> Result<(), Error> {
+        let mut done = 0;
+        while range.start + done < range.end {
+            let copy = Op::CopyRange(v1::CopyRange {
+                source: source.ino,
+                source_offset: range.start + done,
+                target,
+                target_offset: to + done,
+                length: range.end - range.start - done,
+                kill_suidgid: false,
+            });
+            match self.change(copy).await.map_err(no_upload)?.value {
+                0 => return Err(Error::Unavailable("the source became shorter".to_owned())),
+                copied => done += copied,
+            }
+        }
+        // The pieces came one by one, and what they make gets the ETag of what was looked at.
+        let (now, _) = self
+            .session()
+            .get_attr(Ino(source.ino))
+            .await
+            .map_err(no_upload)?;
+        match now.data_seq == source.data_seq {
+            true => Ok(()),
+            false => Err(Error::Unavailable(
+                "the source changes while it is copied".to_owned(),
+            )),
+        }
+    }
+}

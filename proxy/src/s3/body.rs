@@ -1,0 +1,127 @@
+//! Bodies, checked against all that their requests say of them.
+
+use axum::extract::Request;
+use axum::http::{HeaderMap, Method};
+use md5::{Digest, Md5};
+use s3s::dto::{Checksum, StreamingBlob};
+use s3s::{S3Result, TrailingHeaders, s3_error};
+
+use super::Answers;
+use super::errors::refusal;
+use super::sums::{Sums, unbase64};
+use crate::objects::body::BYTES_MAX;
+use crate::objects::{Error, Written};
+
+/// Longest list of keys to delete: a thousand of the longest, with room for XML.
+const DELETION_BYTES_MAX: usize = 2 << 20;
+
+/// A body, and what is said of it.
+pub(super) struct Sent<'a> {
+    pub(super) body: Option<StreamingBlob>,
+    pub(super) length: Option<i64>,
+    pub(super) md5: Option<String>,
+    pub(super) sums: Checksum,
+    pub(super) headers: &'a HeaderMap,
+    pub(super) trailer: Option<TrailingHeaders>,
+}
+
+/// Takes that out of a request.
+macro_rules! sent {
+    ($request:expr) => {
+        $crate::s3::body::Sent {
+            body: $request.input.body.take(),
+            length: $request.input.content_length,
+            md5: $request.input.content_md5.take(),
+            sums: $crate::s3::sums::with_sums!(Checksum {}, $request.input),
+            headers: &$request.headers,
+            trailer: $request.trailing_headers.take(),
+        }
+    };
+}
+pub(super) use sent;
+
+impl Answers {
+    /// The stored body, and its checksums.
+    pub(super) async fn receive(&self, sent: Sent<'_>) -> S3Result<(Written, Checksum)> {
+        if sent
+            .length
+            .is_some_and(|length| length > BYTES_MAX.cast_signed())
+        {
+            return Err(refusal(Error::TooLarge));
+        }
+        let mut sums = Sums::of(sent.headers, sent.sums)?;
+        let body = sent.body.unwrap_or_else(|| s3s::Body::empty().into());
+        let written = self.objects.write(body, |bytes| sums.update(bytes)).await;
+        let written = written.map_err(refusal)?;
+        check_length(sent.length, written.length)?;
+        check_md5(sent.md5.as_deref(), written.md5)?;
+        Ok((written, sums.check(sent.trailer.as_ref())?))
+    }
+}
+
+/// Checks a list of keys to delete, which the library does not: a flipped bit would name another object. Other requests pass.
+pub(super) async fn check_deletion(request: Request) -> S3Result<Request> {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    if request.method() != Method::POST || !query.any(|it| matches!(it, "delete" | "delete=")) {
+        return Ok(request);
+    }
+    let (head, body) = request.into_parts();
+    let keys = axum::body::to_bytes(body, DELETION_BYTES_MAX).await;
+    let keys =
+        keys.map_err(|error| s3_error!(MalformedXML, "the list of keys was not read: {error}"))?;
+    let md5 = head
+        .headers
+        .get("content-md5")
+        .map(|md5| md5.to_str().unwrap_or_default());
+    check_md5(md5, Md5::digest(&keys).into())?;
+    let mut sums = Sums::of_head(&head.headers)?;
+    sums.update(&keys);
+    sums.check(None)?;
+    Ok(Request::from_parts(head, keys.into()))
+}
+
+/// Errors: `IncompleteBody`.
+fn check_length(said: Option<i64>, came: u64) -> S3Result<()> {
+    match said {
+        Some(said) if u64::try_from(said) != Ok(came) => Err(s3_error!(
+            IncompleteBody,
+            "{came} bytes came, and the request says {said}"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Errors: `InvalidDigest`, `BadDigest`.
+fn check_md5(said: Option<&str>, came: [u8; 16]) -> S3Result<()> {
+    let Some(said) = said else {
+        return Ok(());
+    };
+    match unbase64(said) {
+        Some(sum) if sum == came => Ok(()),
+        Some(sum) if sum.len() == came.len() => Err(s3_error!(
+            BadDigest,
+            "The Content-MD5 you specified did not match what we received."
+        )),
+        _ => Err(s3_error!(
+            InvalidDigest,
+            "The Content-MD5 you specified was invalid."
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_body_is_checked_against_what_the_request_says() {
+        let md5 = unbase64("XUFAKrxLKna5cZ2REBfFkg==")
+            .unwrap()
+            .try_into()
+            .unwrap();
+        assert!(check_md5(Some("XUFAKrxLKna5cZ2REBfFkg=="), md5).is_ok());
+        assert!(check_md5(Some("XUFAKrxLKna5cZ2REBfFkA=="), md5).is_err());
+        assert!(check_md5(Some("x"), md5).is_err());
+        assert!(check_length(Some(5), 4).is_err() && check_length(None, 4).is_ok());
+    }
+}
