@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos planted soak caps fuzz bench-quick bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -27,7 +27,7 @@ endif
 
 build: ## The heliofs command, at $(CARGO_TARGET_DIR)/release/heliofs
 	@.ci/setup build
-	cargo build --release --workspace --bins
+	cargo build --release --workspace --bin heliofs
 
 install: build ## Installs the command below $(PREFIX) (default /usr/local), with the fstab helper, man pages, completions and units
 	@folder=$$(mktemp -d) && packaging/assemble $(CARGO_TARGET_DIR)/release/heliofs $$folder && \
@@ -35,13 +35,13 @@ install: build ## Installs the command below $(PREFIX) (default /usr/local), wit
 
 package: ## A Debian package and a tarball in dist/; HELIOFS=PROGRAM: of one that is built
 	@.ci/setup package
-	$(if $(HELIOFS),,cargo build --release --workspace --bins)
+	$(if $(HELIOFS),,cargo build --release --workspace --bin heliofs)
 	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
 
 suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DIR_SYNC=1: with --writeback, with codecs, with --dir-sync
 	@.ci/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
 
-suites-objects: ## The S3 and Swift APIs' own suites against a gateway, over TLS; SUITES=s3: only one
+suites-objects: ## Suites and clients of S3 and Swift against a gateway, over TLS; SUITES=clients: only one
 	@.ci/suites-objects $(SUITES)
 
 faults: ## Each fault of an S3 server for a minute, under fsx and a checked load
@@ -69,8 +69,11 @@ caps: ## 2 GiB of log written at a source whose mirror, with a cap of 256 MiB, i
 fuzz: ## A million rounds of decoding damaged segments and records
 	FUZZ_ITERATIONS=1000000 cargo test --release --workspace --lib --test fuzz_records of_any_bytes
 
-bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync
+bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
 	@benches/quick
+
+bench-objects: ## Small PUTs, a large GET and a long listing, beside juicefs gateway
+	@benches/objects
 
 bench-pack: ## Requests to the bucket for 20,000 small files, heliofs beside JuiceFS
 	@benches/pack

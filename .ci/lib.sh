@@ -222,6 +222,23 @@ unmount_volume() {
     forget "$2"
 }
 
+# The secret key of a gateway's own token, whose access key is `heliofs`.
+gateway_secret() { printf %s "$(<"$WORK/token")" | sha256sum | cut -d' ' -f1; }
+
+# Gives each core something of the lowest priority to do. A virtual core that halts waits for its host at each wake-up: on a shared
+# machine that took 40 % of the time instead of 5 %.
+keep_awake() {
+    for _ in $(seq "$(nproc)"); do start awake nice chrt --idle 0 sh -c 'while :; do :; done'; done
+}
+
+# Returns when the machine has been nearly idle for a moment: what one system does in the background is not to slow the next one.
+settle() { wait_for 120 "a quiet machine" is_quiet; }
+
+is_quiet() {
+    { head -1 /proc/stat; sleep 0.25; head -1 /proc/stat; } |
+        awk '{ idle = $3 + $5 - idle; all = $2 + $3 + $4 + $5 + $6 - all } END { exit !(idle > 0.8 * all) }'
+}
+
 # start_redis_juicefs PORT: a Redis that syncs every write, and a JuiceFS volume `bench` in it. Sets REDIS_URL, JUICEFS.
 start_redis_juicefs() {
     mkdir "$WORK/redis"
@@ -253,6 +270,6 @@ umount_juicefs() {
 
 build() {
     [[ -z $GIVEN ]] || return 0
-    (cd "$REPO" && cargo build --release --locked --workspace --bins)
+    (cd "$REPO" && cargo build --release --locked --workspace --bin heliofs --bin heliofs-load)
     [[ -x $HELIOFS ]] || fail "the build left no $HELIOFS"
 }

@@ -207,41 +207,40 @@ fn run_phase(
     options: &Options,
 ) -> anyhow::Result<Measured> {
     let calls = (phase.calls)(options.files);
-    let together = Barrier::new(directories.len() + 1);
-    let (began, latencies) = std::thread::scope(|scope| {
-        let workers: Vec<_> = directories
-            .iter()
-            .map(|directory| {
-                let together = &together;
-                scope.spawn(move || -> anyhow::Result<Histogram<u64>> {
-                    let mut latencies = histogram();
-                    together.wait();
-                    for n in 0..calls {
-                        let began = Instant::now();
-                        (phase.run)(directory, n, options)?;
-                        latencies.saturating_record((began.elapsed().as_micros() as u64).max(1));
-                    }
-                    Ok(latencies)
-                })
-            })
-            .collect();
+    let together = Barrier::new(directories.len());
+    // The workers read the clock: a thread that only waits for them may get a core when they are nearly done.
+    let work = |directory: &Path| {
+        let mut latencies = histogram();
         together.wait();
         let began = Instant::now();
-        let mut all = histogram();
-        for worker in workers {
-            let latencies = worker.join().expect("a worker returns its errors")?;
-            all.add(latencies)
-                .expect("all histograms have the same bounds");
+        for n in 0..calls {
+            let began = Instant::now();
+            (phase.run)(directory, n, options)?;
+            latencies.saturating_record((began.elapsed().as_micros() as u64).max(1));
         }
-        anyhow::Ok((began.elapsed(), all))
+        anyhow::Ok((began, Instant::now(), latencies))
+    };
+    let worked = std::thread::scope(|scope| {
+        let workers: Vec<_> = directories
+            .iter()
+            .map(|directory| scope.spawn(|| work(directory)))
+            .collect();
+        let ended = workers
+            .into_iter()
+            .map(|worker| worker.join().expect("a worker returns its errors"));
+        ended.collect::<anyhow::Result<Vec<_>>>()
     })?;
+    let (began, ended, latencies) = worked
+        .into_iter()
+        .reduce(|all, one| (all.0.min(one.0), all.1.max(one.1), all.2 + &one.2))
+        .context("there is no thread")?;
     Ok(Measured {
         label: options.label.clone(),
         phase: phase.name.to_owned(),
         threads: directories.len(),
         size: options.size,
         operations: (calls * directories.len()) as u64 * (phase.entries_per_call)(options.files),
-        seconds: began.as_secs_f64(),
+        seconds: (ended - began).as_secs_f64(),
         p50_us: latencies.value_at_quantile(0.5),
         p99_us: latencies.value_at_quantile(0.99),
     })
