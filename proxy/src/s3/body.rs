@@ -62,7 +62,7 @@ impl Answers {
 /// Checks a list of keys to delete, which the library does not: a flipped bit would name another object. Other requests pass.
 pub(super) async fn check_deletion(request: Request) -> S3Result<Request> {
     let mut query = request.uri().query().unwrap_or_default().split('&');
-    if request.method() != Method::POST || !query.any(|it| matches!(it, "delete" | "delete=")) {
+    if request.method() != Method::POST || !query.any(|it| it.split('=').next() == Some("delete")) {
         return Ok(request);
     }
     let (head, body) = request.into_parts();
