@@ -53,9 +53,13 @@ fn a_slow_download_gets_all_of_an_object_that_is_deleted_and_others_are_told_to_
     let store = gateway.bucket("bucket");
     // More than sockets and read-ahead hold.
     let data = noise(96 << 20, 1);
-    fs::write(mount.join("bucket/large"), &data).unwrap();
-    fs::write(mount.join("bucket/other"), noise(4 << 20, 2)).unwrap();
     wait(async {
+        // Not through the mount, where the number of segments depends on the machine's speed.
+        let uploader = Gateway::of(&cluster, VOLUME, &UNCACHED);
+        for (key, data) in [("large", data.clone()), ("other", noise(4 << 20, 2))] {
+            let store = uploader.bucket("bucket");
+            store.put(&key.into(), data.into()).await.unwrap();
+        }
         let paused = store.get(&"large".into()).await.unwrap();
         store.delete(&"large".into()).await.unwrap();
         let (status, answer) = gateway.ask("GET", "bucket/other", &[]);
