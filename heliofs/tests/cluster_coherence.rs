@@ -178,7 +178,7 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
 fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
     const TURNS: usize = 1500;
     let two = two("vanishing");
-    let over = AtomicBool::new(false);
+    let (over, was_there) = (AtomicBool::new(false), &AtomicBool::new(false));
     let told = std::thread::scope(|scope| {
         let end = SetAtEnd(&over);
         let makers: Vec<_> = (0..4)
@@ -190,7 +190,10 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
                         let path = mount.join("d").join(format!("f{maker}"));
                         let made = File::create_new(&path).map(drop);
                         match made.and_then(|()| fs::remove_file(&path)) {
-                            Ok(()) => told[0] += 1,
+                            Ok(()) => {
+                                told[0] += 1;
+                                was_there.store(true, Ordering::Relaxed);
+                            }
                             Err(error) if error.kind() == ErrorKind::NotFound => told[1] += 1,
                             Err(error) => panic!("{error}"),
                         }
@@ -201,6 +204,10 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
             .collect();
         for _ in 0..TURNS {
             fs::create_dir(two.a.join("d")).unwrap();
+            // On a busy machine the makers might lose every race: the first directory waits for one of them.
+            wait_for("a file", Duration::from_secs(60), || {
+                was_there.load(Ordering::Relaxed).then_some(())
+            });
             while let Err(error) = fs::remove_dir(two.a.join("d")) {
                 assert_eq!(error.kind(), ErrorKind::DirectoryNotEmpty);
             }

@@ -94,7 +94,10 @@ fn tenants_see_only_their_own() {
     fs::write(whole.join("home/ann/given"), "given").unwrap();
     assert_eq!(fs::read(of_ann.join("given")).unwrap(), b"given");
     fs::rename(of_ann.join("given"), of_ann.join("deep/given")).unwrap();
-    assert!(!whole.join("home/ann/given").exists());
+    assert_eq!(
+        kind(File::open(whole.join("home/ann/given"))),
+        ErrorKind::NotFound
+    );
 
     // Nothing is linked or moved across the border: `mv` copies.
     let (inside, outside) = (whole.join("home/ann/deep/small"), whole.join("secret"));

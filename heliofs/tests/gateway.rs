@@ -101,7 +101,10 @@ fn files_are_objects_and_objects_are_files() {
         for key in [&odd, &copy, &Path::from("own/file")] {
             store.delete(key).await.unwrap();
         }
-        assert!(!mount.join("bucket/a b").exists() && !mount.join("bucket/copies").exists());
+        wait_for("the end of both", Duration::from_secs(30), || {
+            let is_gone = |name: &&str| !mount.join("bucket").join(name).exists();
+            ["a b", "copies"].iter().all(is_gone).then_some(())
+        });
         assert!(mount.join("bucket/own").exists());
         assert!(matches!(
             store.head(&odd).await,
