@@ -276,6 +276,7 @@ async fn commit(
         checksum: 0,
         live_bytes: 0,
         data_bytes: EXTENTS_PER_SEGMENT * EXTENT_BYTES,
+        dirty: false,
     };
     let touched = range.start / EXTENTS_PER_SEGMENT..=(range.end - 1) / EXTENTS_PER_SEGMENT;
     let extents = range.map(|n| v1::Extent {

@@ -30,6 +30,6 @@ pub use keys::{AgeKey, KeyOpener, Passphrase, RsaKey, VolumeKey};
 pub use object::Bucket;
 pub use read::window::{ReadAhead, ReadAheadOptions};
 pub use segment::{EncodedSegment, FrameNumber, FrameRange, SegmentBuilder};
-pub use store::nearby::{Near, Nearby, Part};
+pub use store::nearby::{Dirty, Near, Nearby, Part};
 pub use store::options::{DiskCacheOptions, StoreOptions};
 pub use store::{CopyNews, SegmentStore};

@@ -45,12 +45,12 @@ pub(crate) struct Access {
 pub(crate) enum Command {
     /// Everything in one process: a metadata node, a directory as bucket, a mount. Needs no flags.
     Up(commands::up::Options),
-    /// Runs one metadata node.
+    /// Runs a metadata node.
     Meta(commands::meta::Options),
     /// Looks at and changes the nodes of a metadata cluster.
     #[command(subcommand)]
     Raft(commands::raft::Command),
-    /// Makes, shows and revokes tokens, which open one volume or less.
+    /// Makes, shows and deletes tokens, stores, volumes and proxy groups.
     #[command(subcommand)]
     Admin(commands::admin::Command),
     /// Creates a volume.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures::future::join_all;
 use meta_client::url::parse_list;
 use meta_client::{Cluster, ClusterOptions, Dial, MetaUrl, Region, Session, SessionOptions, Token};
 use meta_transport::{Files, Tls};
@@ -172,18 +173,47 @@ impl Access {
         all.map(|connected| connected.target(name)).collect()
     }
 
-    /// As [`Access::targets`], of several the one where the volume is written in the highest epoch. Waits for their answers.
+    /// As [`Access::targets`], [`Target::located`]; of several the one where the volume is written in the highest epoch. Waits for their answers.
     pub(crate) fn target(&self, url: &str, name: Option<&str>) -> Outcome<Target> {
-        let mut all = self.targets(url, name)?;
-        if all.len() == 1 {
-            return Ok(all.remove(0));
-        }
-        let regions: Vec<Region> = all.iter().map(Target::region).collect();
+        let all = self.targets(url, name)?;
+        let chosen = async {
+            let mut all = join_all(all.into_iter().map(Target::located)).await;
+            let regions: Vec<Region> = all.iter().map(Target::region).collect();
+            Ok(all.swap_remove(meta_client::newest(&regions).await?))
+        };
         // Commands ask for their target once, when nothing else is under way: not worth a future in each of them.
-        let chosen = tokio::task::block_in_place(|| {
-            tokio::runtime::Handle::current().block_on(meta_client::newest(&regions))
-        });
-        Ok(all.swap_remove(chosen?))
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(chosen))
+    }
+
+    /// As [`Access::connect`]; if a volume is named, the meta store that keeps it.
+    pub(crate) fn connect_for(&self, url: &str, name: Option<&str>) -> Outcome<Connected> {
+        let mut connected = self.connect(url)?;
+        if let Some(name) = name.or(connected.url.volume.as_deref()) {
+            let found = locate(&connected.cluster, name);
+            let found =
+                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(found));
+            if let Some(store) = found {
+                (connected.url.peers, connected.cluster) = (store.peers(), store);
+            }
+        }
+        Ok(connected)
+    }
+}
+
+/// Another meta store of the deployment of `first`, reached in the same way.
+pub(crate) fn meta_store_at(first: &Cluster, addresses: Vec<String>) -> Cluster {
+    Cluster::new(addresses, first.token(), first.options().clone())
+}
+
+/// The further meta store that keeps a volume.
+async fn locate(first: &Cluster, volume: &str) -> Option<Cluster> {
+    match first.locate(volume).await {
+        Ok(addresses) => (!addresses.is_empty()).then(|| meta_store_at(first, addresses)),
+        // Whoever uses the cluster waits for it, and says what is wrong.
+        Err(error) => {
+            tracing::debug!(%error, "the cluster does not say which meta store keeps the volume");
+            None
+        }
     }
 }
 
@@ -200,7 +230,8 @@ fn each(tokens: Vec<Token>, count: usize) -> Outcome<Vec<Token>> {
 }
 
 impl Connected {
-    fn target(self, name: Option<&str>) -> Outcome<Target> {
+    /// The volume that the URL names, or `name`, in just this cluster.
+    pub(crate) fn target(self, name: Option<&str>) -> Outcome<Target> {
         let Self { mut url, cluster } = self;
         let volume = match (name, &url.volume) {
             (Some(name), None) => name.to_owned(),
@@ -226,6 +257,21 @@ impl Connected {
 }
 
 impl Target {
+    /// The volume in the meta store that keeps it, if the cluster knows of one.
+    pub(crate) async fn located(self) -> Self {
+        match locate(&self.cluster, &self.volume).await {
+            Some(cluster) => Self {
+                url: MetaUrl {
+                    peers: cluster.peers(),
+                    ..self.url
+                },
+                cluster,
+                ..self
+            },
+            None => self,
+        }
+    }
+
     /// For sessions that follow the volume.
     pub(crate) fn region(&self) -> Region {
         Region {

@@ -1,5 +1,22 @@
-//! The file that `heliofs dump` writes and `heliofs load` reads: JSON, one value a line, described in docs/design/format.md. The
+//! The file that `heliofs dump` writes and `heliofs load` reads: JSON, one value a line. The
 //! last line counts the others and sums them up, so that a file that was cut off or damaged is noticed.
+//!
+//! Numbers need 64 bits. Names and values are strings, or `{"hex":"…"}` if they are not UTF-8. A reader refuses lines and fields that it
+//! does not know. Order and spaces do not matter, except that the first line begins with `heliofs_dump` and the last one with `{"end"`.
+//!
+//! First line:
+//!
+//! | field | |
+//! |---|---|
+//! | `heliofs_dump` | version of the format, 1 |
+//! | `build` | the release that wrote it |
+//! | `name`, `id`, `prefix` | of the volume; objects name the id, and lie below the prefix |
+//! | `position` | epoch and seq that everything is of |
+//! | `nodes` | `host:port` of the cluster's nodes |
+//! | `storage` | `kind`, `bucket`, `region`, `uuid`, `segment_bytes`, `compress`; `encryption`: the message of `command.proto` in hex, with the wrapped key; `access_key`, `secret_key` only if asked for |
+//!
+//! Last line: `{"end":{…}}` with the number of `lines` before it, the `crc32` of all bytes before it (not compressed), the `time` of the
+//! last change, and `epochs`, each with its first seq.
 
 mod line;
 

@@ -1,5 +1,6 @@
 //! Where log lines go: standard error, or a file, which logrotate(8) and others may move away at any time.
 
+use std::cell::RefCell;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
@@ -32,12 +33,26 @@ pub(crate) fn name_volume(name: &str) {
     VOLUME.get_or_init(|| name.to_owned());
 }
 
+thread_local! {
+    /// The meta store that this thread works for, if the process has several.
+    static STORE: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// From now on every line of this thread names this meta store.
+pub(crate) fn name_store(name: &str) {
+    STORE.set(Some(name.to_owned()));
+}
+
 /// What a line says, and of which volume.
 struct Fields(DefaultFields);
 
 impl<'w> FormatFields<'w> for Fields {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
         self.0.format_fields(writer.by_ref(), fields)?;
+        // A thread that ends has no name any more.
+        if let Ok(Some(store)) = STORE.try_with(|store| store.borrow().clone()) {
+            write!(writer, " store={store:?}")?;
+        }
         match VOLUME.get() {
             Some(volume) => write!(writer, " volume={volume:?}"),
             None => Ok(()),

@@ -183,18 +183,7 @@ fn block_stores_outlive_restarts_and_come_with_a_snapshot() {
     for number in 0..100 {
         store(&mount, &format!("file-{number}")).unwrap();
     }
-    // Or the node would be sent the entries that it missed.
-    wait_for(
-        "the others to trim their logs",
-        Duration::from_secs(60),
-        || {
-            let status = cluster.run(&["raft", "status", &url, "--json"]);
-            let status = status.success().json();
-            let nodes = status["nodes"].as_array().unwrap().iter();
-            let trimmed = nodes.filter(|node| node["purged_index"].as_u64() > Some(30));
-            (trimmed.count() == 2).then_some(())
-        },
-    );
+    cluster.wait_for_trimmed(30);
     cluster.start_node(older);
     cluster.assert_replicas_equal("photos");
     let log = cluster.nodes[older].process.as_ref().unwrap().log();

@@ -195,7 +195,11 @@ fn what_is_installed_to_watch_finds_its_metrics() {
 
     let (of_source, of_mirror) = (served(source), served(mirror));
     let of_mount = served(mount);
-    let known: BTreeSet<&str> = [&of_source, &of_mirror, &of_mount]
+    let cache = regions.source.directory.join("proxy");
+    let of_proxy = support::Proxy::of(&regions.source, VOLUME, &cache, &[])
+        .ask("/metrics", &[])
+        .1;
+    let known: BTreeSet<&str> = [&of_source, &of_mirror, &of_mount, &of_proxy]
         .into_iter()
         .flat_map(|served| served.lines().filter(|line| !line.starts_with('#')))
         .flat_map(names)

@@ -6,34 +6,14 @@ use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use support::cluster::HELIOFS;
+use support::token::{keep, token};
 use support::{Cluster, Load, Mount, Process, free_ports, wait_for};
 
 const VOLUME: &str = "photos";
-
-/// Puts a token into a file, as an operator should: whoever reads it finds the one from before or this one.
-fn keep(path: &Path, text: &str) {
-    let part = path.with_extension("part");
-    fs::write(&part, text).unwrap();
-    fs::set_permissions(&part, fs::Permissions::from_mode(0o600)).unwrap();
-    fs::rename(part, path).unwrap();
-}
-
-/// Makes a token; the file that holds it.
-fn token(cluster: &Cluster, name: &str, more: &[&str]) -> PathBuf {
-    let url = cluster.url();
-    let arguments = [
-        &["admin", "create", "token", &url, "--name", name][..],
-        more,
-    ]
-    .concat();
-    let path = cluster.directory.join(format!("{name}.token"));
-    keep(&path, &cluster.run(&arguments).success().out);
-    path
-}
 
 fn errno<T: std::fmt::Debug>(result: std::io::Result<T>) -> ErrorKind {
     result.unwrap_err().kind()

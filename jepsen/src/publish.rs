@@ -7,6 +7,25 @@ use crate::call::{Malformed, calls};
 use crate::history::{History, Op};
 use crate::verdict::Verdict;
 
+/// A version's content: its number, and text that only this version has, of one of the `lengths`.
+pub fn content(file: u64, version: u64, lengths: &[u64]) -> Vec<u8> {
+    let length = lengths[version as usize % lengths.len()];
+    [
+        &version.to_le_bytes()[..],
+        &crate::stream::text(file << 40 | version, 0, length),
+    ]
+    .concat()
+}
+
+/// Which version `bytes` are; one that nobody wrote for what is none.
+pub fn version_of(file: u64, bytes: &[u8], lengths: &[u64]) -> u64 {
+    let version = bytes.first_chunk().copied().map(u64::from_le_bytes);
+    let is_it = |version: &u64| {
+        *version <= u64::from(u32::MAX) && bytes == content(file, *version, lengths)
+    };
+    version.filter(is_it).unwrap_or(u64::MAX)
+}
+
 /// Checks every read. Versions of a file rise; each file has one writer, who goes on with the next version after a failure.
 ///
 /// Errors: the record makes no sense.

@@ -74,3 +74,9 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} caches nothing more on a disk that is too full"
           description: "Make room there, or see --cache-dir and --free-space-ratio."
+      - alert: HeliofsProxyUploadsOverdue
+        expr: heliofs_proxy_dirty_oldest_seconds > 300
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} holds writes that the bucket lacks"
+          description: "Mirrors stand still meanwhile. Keep its disk folder; its log says why uploads fail."

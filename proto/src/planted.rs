@@ -18,6 +18,12 @@ pub enum Bug {
     EarlyAnswers,
     /// `dropped-notices`: the kernel is not told what other mounts change.
     DroppedNotices,
+    /// `replayed-twice`: a mirror applies an entry that it has already.
+    ReplayedTwice,
+    /// `early-deletions`: objects are deleted that a mirror still needs.
+    EarlyDeletions,
+    /// `ignored-epoch`: a source deletes from a bucket that a promoted mirror has taken over.
+    IgnoredEpoch,
 }
 
 impl Bug {
@@ -45,6 +51,9 @@ impl Bug {
             Self::UncheckedPages => "unchecked-pages",
             Self::EarlyAnswers => "early-answers",
             Self::DroppedNotices => "dropped-notices",
+            Self::ReplayedTwice => "replayed-twice",
+            Self::EarlyDeletions => "early-deletions",
+            Self::IgnoredEpoch => "ignored-epoch",
         }
     }
 }

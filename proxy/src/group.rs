@@ -2,7 +2,7 @@
 //! that member is late, gone or wrong.
 //!
 //! - [`place`]: which member has a range; [`breaker`]: whether it is asked; [`pace`]: when it is late; all pure
-//! - `member`: how it is asked
+//! - `member`: how it is asked; `writeback`: how two of them take writes
 //! - [`choice`]: which of several groups is the nearest; `nearest`: how that is found out
 
 pub mod breaker;
@@ -12,15 +12,17 @@ mod metrics;
 mod nearest;
 pub mod pace;
 pub mod place;
+mod writeback;
 
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use arc_swap::ArcSwap;
-use blockstore::{Near, Nearby, Part};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use blockstore::{Dirty, Near, Nearby, Part};
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
@@ -37,6 +39,7 @@ use self::metrics::Metrics;
 pub use self::nearest::NamedGroup;
 use self::pace::Hedges;
 pub use self::place::MemberName;
+use self::writeback::Whereabouts;
 use crate::ranges::{first_part, length_of, range_of, start_of};
 
 /// A machine that is gone answers nothing.
@@ -74,7 +77,31 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    fn bearer(&self) -> HeaderValue {
+    /// Those with which a cluster is called. Errors: its CA's file can't be read.
+    pub fn of(cluster: &meta_client::Cluster) -> std::io::Result<Self> {
+        let cluster = cluster.clone();
+        Ok(Self {
+            ca: cluster.options().dial.ca().map(std::fs::read).transpose()?,
+            token: Box::new(move || cluster.token().secret().to_owned()),
+        })
+    }
+
+    pub(crate) fn client(&self) -> Result<Client, GroupError> {
+        let mut client = Client::builder()
+            .http1_only()
+            // Members are near: what leads out of the region is for others.
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
+            .connect_timeout(CONNECT_WITHIN)
+            .pool_max_idle_per_host(IDLE_MAX);
+        if let Some(ca) = &self.ca {
+            let trusted = Certificate::from_pem_bundle(ca).map_err(GroupError::Client)?;
+            client = client.tls_certs_only(trusted);
+        }
+        client.build().map_err(GroupError::Client)
+    }
+
+    pub(crate) fn bearer(&self) -> HeaderValue {
         let bearer = HeaderValue::try_from(format!("Bearer {}", (self.token)()));
         // A text that is not fit for a header is nobody's token.
         let mut bearer = bearer.unwrap_or(HeaderValue::from_static(""));
@@ -82,7 +109,7 @@ impl Credentials {
         bearer
     }
 
-    fn scheme(&self) -> &'static str {
+    pub(crate) fn scheme(&self) -> &'static str {
         match self.ca {
             Some(_) => "https",
             None => "http",
@@ -100,6 +127,9 @@ pub struct Group {
     credentials: Credentials,
     hedges: Mutex<Hedges>,
     gifts: Arc<Semaphore>,
+    /// The members may take writes instead of the bucket.
+    writeback: AtomicBool,
+    whereabouts: ArcSwapOption<Whereabouts>,
     metrics: Metrics,
 }
 
@@ -126,18 +156,7 @@ impl Group {
         volume: &str,
         registry: &prometheus::Registry,
     ) -> Result<Arc<Self>, GroupError> {
-        let mut client = Client::builder()
-            .http1_only()
-            // Members are near: what leads out of the region is for others.
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_WITHIN)
-            .pool_max_idle_per_host(IDLE_MAX);
-        if let Some(ca) = &credentials.ca {
-            let trusted = Certificate::from_pem_bundle(ca).map_err(GroupError::Client)?;
-            client = client.tls_certs_only(trusted);
-        }
-        let client = client.build().map_err(GroupError::Client)?;
+        let client = credentials.client()?;
         let group = Self {
             serves: watch::Sender::default(),
             members: ArcSwap::default(),
@@ -145,6 +164,8 @@ impl Group {
             credentials,
             hedges: Mutex::default(),
             gifts: Arc::new(Semaphore::new(GIFTS_MAX)),
+            writeback: AtomicBool::new(false),
+            whereabouts: ArcSwapOption::empty(),
             metrics: Metrics::new(volume, registry)?,
         };
         group.set_members(members);
@@ -386,6 +407,19 @@ impl Nearby for OfVolume {
             group.give(object, pieces).await;
             drop(turn);
         });
+    }
+
+    fn hand_over<'a>(&'a self, segment: SegmentId, object: &'a [Bytes]) -> BoxFuture<'a, bool> {
+        Box::pin(self.group.hand_over(self.object(segment), object))
+    }
+
+    fn find_dirty<'a>(
+        &'a self,
+        segment: SegmentId,
+        part: &'a Part,
+        attempt: u32,
+    ) -> BoxFuture<'a, Dirty> {
+        Box::pin(self.group.find_dirty(self.object(segment), part, attempt))
     }
 
     fn is_there(&self) -> bool {

@@ -4,12 +4,14 @@
 //! - [`ranges`]: what members hold and fetch at once
 //! - [`group`]: the mounts' side: which member is asked, when the bucket is asked instead
 //! - [`server`]: a member
+//! - [`dirty`]: segments that members took instead of the bucket
 //! - [`objects`]: files of a volume as objects; [`s3`] and [`swift`]: those over a protocol; [`keys`]: for whom; [`door`]: the way in
 //!
-//! A member passes on bytes as they lie in the bucket. Mounts verify them like the bucket's and never depend on a member.
+//! A member passes on bytes as they lie in the bucket. Mounts verify them like the bucket's, and depend on members only for dirty segments.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod dirty;
 pub mod door;
 pub mod group;
 pub mod keys;

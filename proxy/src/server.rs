@@ -2,6 +2,7 @@
 //!
 //! - `answer`: requests; `gate`: who may make them
 //! - `reading`: the bytes of an answer; `buffers`: memory for them; `cache`: ranges on disk; `flight`: ranges on their way; `volume`: where they come from
+//! - `writeback`: segments that it takes instead of the bucket; `spool`: those on disk; `uploader`: their way into the bucket
 
 mod answer;
 mod buffers;
@@ -10,18 +11,21 @@ mod flight;
 mod gate;
 mod metrics;
 mod reading;
+mod spool;
+mod uploader;
 mod volume;
+mod writeback;
 
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use axum::Router;
 use axum::serve::Listener;
+use blockstore::StoreError;
 use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
@@ -30,12 +34,17 @@ use tokio_util::sync::CancellationToken;
 
 use self::buffers::Buffers;
 pub use self::cache::Quota;
-use self::cache::{Cache, Key, bucket_number};
+use self::cache::{Cache, Key};
 use self::flight::Flight;
-pub use self::gate::{Gate, Keeper};
+pub use self::gate::{Gate, Keeper, Right};
 use self::metrics::Metrics;
 use self::reading::{Held, ReadError};
+pub use self::spool::Backlog;
+use self::spool::Spool;
+pub use self::uploader::Uploader;
 pub use self::volume::Volume;
+use self::writeback::Uploads;
+use crate::ranges::{length_of, start_of};
 
 /// Ranges on their way at once: so much memory they may take, and a link that is full is no faster with more.
 const FLIGHTS_MAX: usize = 64;
@@ -50,6 +59,12 @@ pub struct Server {
     /// By each of their names; a volume and its mirror share one.
     volumes: ArcSwap<HashMap<String, Vec<Arc<Volume>>>>,
     cache: Cache,
+    spool: Spool,
+    /// By the numbers of buckets.
+    uploads: Mutex<HashMap<u128, Uploads>>,
+    draining: CancellationToken,
+    /// See [`crate::dirty::HOLDER`].
+    holder: u64,
     buffers: Arc<Buffers>,
     flights: Mutex<HashMap<Key, Arc<Flight>>>,
     metrics: Metrics,
@@ -87,6 +102,10 @@ impl Server {
         Ok(Arc::new(Self {
             volumes: ArcSwap::default(),
             cache: Cache::open(directory, quota, metrics.clone())?,
+            spool: Spool::open(directory)?,
+            uploads: Mutex::default(),
+            draining: CancellationToken::new(),
+            holder: rand::random(),
             buffers: Arc::default(),
             flights: Mutex::default(),
             metrics,
@@ -127,6 +146,9 @@ impl Server {
 
     /// Everything that is counted, in Prometheus' text format.
     fn shown_metrics(&self) -> String {
+        let backlog = self.backlog();
+        self.metrics.dirty_bytes.set(backlog.bytes as i64);
+        self.metrics.dirty_seconds.set(backlog.age.as_secs() as i64);
         prometheus::TextEncoder::new()
             .encode_to_string(&self.registry.gather())
             .unwrap_or_else(|error| format!("# {error}\n"))
@@ -140,7 +162,7 @@ impl Server {
         range: u32,
     ) -> Result<Held, ReadError> {
         let key = Key {
-            bucket: bucket_number(volume.own.uuid()),
+            bucket: volume.bucket_number(),
             segment,
             range,
         };
@@ -207,7 +229,7 @@ impl Server {
         object_bytes: u64,
     ) -> Result<bool, ReadError> {
         let key = Key {
-            bucket: bucket_number(volume.own.uuid()),
+            bucket: volume.bucket_number(),
             segment,
             range,
         };
@@ -216,14 +238,46 @@ impl Server {
             if !volume.is_sound(segment, range, &bytes, object_bytes) {
                 return Ok(false);
             }
-            if let Begun::Now(landing) = server.take_off(key)? {
-                landing.flight.take(object_bytes, bytes.clone());
-                landing.flight.end(Ok(()));
-                server.cache.keep(key, object_bytes, &bytes);
-            }
+            server.keep(key, bytes, object_bytes)?;
             Ok(true)
         });
         taken.await.map_err(io::Error::other)?
+    }
+
+    /// Puts a sound range into the cache, unless it is there or on its way. Blocks on the disk.
+    fn keep(self: &Arc<Self>, key: Key, bytes: Bytes, object_bytes: u64) -> Result<(), Busy> {
+        if let Begun::Now(landing) = self.take_off(key)? {
+            landing.flight.take(object_bytes, bytes.clone());
+            landing.flight.end(Ok(()));
+            self.cache.keep(key, object_bytes, &bytes);
+        }
+        Ok(())
+    }
+
+    /// Brings a range from the spool, or else from the bucket.
+    async fn fetch(
+        self: &Arc<Self>,
+        volume: &Arc<Volume>,
+        key: &Key,
+        flight: &Flight,
+    ) -> Result<(), StoreError> {
+        match self.read_dirty(volume, key.segment).await {
+            Ok(Some(object)) => {
+                let (start, object_bytes) = (start_of(key.range), object.len() as u64);
+                let end = start + length_of(key.range, object_bytes);
+                if start < end {
+                    flight.take(object_bytes, object.slice(start as usize..end as usize));
+                }
+                return Ok(());
+            }
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(segment = key.segment.0, %error, "a dirty segment can't be read")
+            }
+        }
+        let _timer = self.metrics.fetch_seconds.start_timer();
+        self.metrics.fetches.inc();
+        volume.fetch(key.segment, key.range, flight).await
     }
 
     /// Drops what is here of a segment: somebody found it to be wrong.
@@ -233,7 +287,7 @@ impl Server {
             segment = segment.0,
             "a mount found wrong bytes in this segment; it is fetched anew"
         );
-        let (server, bucket) = (Arc::clone(self), bucket_number(volume.own.uuid()));
+        let (server, bucket) = (Arc::clone(self), volume.bucket_number());
         let forgotten =
             tokio::task::spawn_blocking(move || server.cache.forget(bucket, segment)).await;
         if let Err(error) = forgotten {
@@ -249,15 +303,9 @@ async fn bring(landing: Landing, volume: Arc<Volume>) {
         key,
         flight,
     } = &landing;
-    let begun = Instant::now();
-    server.metrics.fetches.inc();
-    let fetched = volume.fetch(key.segment, key.range, flight).await;
+    let fetched = server.fetch(&volume, key, flight).await;
     let complete = fetched.is_ok();
     flight.end(fetched);
-    server
-        .metrics
-        .fetch_seconds
-        .observe(begun.elapsed().as_secs_f64());
     let Some((bytes, object_bytes)) = flight.whole().filter(|_| complete) else {
         return;
     };

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1::StorageConfig;
-use heliofs_proxy::server::{Gate, Keeper, Quota};
+use heliofs_proxy::server::{Gate, Keeper, Quota, Right};
 use heliofs_proxy::{Credentials, Group, Server, Volume};
 use prometheus::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -100,8 +100,14 @@ impl Keeper for Cluster {
         SECRET.to_owned()
     }
 
-    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<bool>> {
-        Box::pin(async move { Some(token == SECRET) })
+    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<Right>> {
+        Box::pin(async move {
+            Some(if token == SECRET {
+                Right::Write
+            } else {
+                Right::Nothing
+            })
+        })
     }
 }
 

@@ -1,5 +1,19 @@
 //! One file of the disk tier: a header, and a run of pages exactly as they lie in the object, their headers included.
-//! docs/design/format.md holds the byte map. Written beside its name and renamed, never synced: a torn file fails verification.
+//! Written beside its name and renamed, never synced: a torn file fails verification.
+//!
+//! `<cache directory>/<volume uuid>/<volume name>.<slot>/<2 hex>/<segment>-<frame>-<first page>-<pages>`, in 16, 8, 4 and 4 hex digits. A
+//! process locks its slot's file `lock`. A file holds a run of pages of one frame, with their headers, as in the object. It may be
+//! deleted at any time.
+//!
+//! | at | bytes | |
+//! |---|---|---|
+//! | 0 | 8 | `HELIOPG1` |
+//! | 8 | 8 | segment of the first place |
+//! | 16 | 4 | frame of the first place |
+//! | 20 | 4 | volume id |
+//! | 24 | 4 | 0 |
+//! | 28 | 4 | CRC32 of bytes 0..28, then segment (8), frame (4) and first page (4) of the file's name |
+//! | 32 | … | pages with headers |
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};

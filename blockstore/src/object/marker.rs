@@ -1,6 +1,7 @@
 //! The object that says whose prefix this is: no two volumes share one, and nobody mounts the wrong bucket.
 
 use bytes::Bytes;
+use heliofs_proto::planted::Bug;
 use object_store::PutPayload;
 use serde::{Deserialize, Serialize};
 
@@ -104,10 +105,12 @@ impl Bucket {
     /// Errors: `Invalid` when a later epoch is written in another region, which may refer to what is dead here; the store's.
     pub async fn check_epoch(&self, epoch: u32) -> Result<(), StoreError> {
         match self.epoch().await? {
-            later if later > epoch => Err(StoreError::Invalid(format!(
-                "the volume is written in epoch {later} in another region, and here in epoch {epoch}: nothing is deleted from {}",
-                self.key("")
-            ))),
+            later if later > epoch && !Bug::IgnoredEpoch.is_planted() => {
+                Err(StoreError::Invalid(format!(
+                    "the volume is written in epoch {later} in another region, and here in epoch {epoch}: nothing is deleted from {}",
+                    self.key("")
+                )))
+            }
             earlier if earlier < epoch => self.write_epoch(epoch).await,
             _ => Ok(()),
         }
@@ -164,6 +167,13 @@ impl Bucket {
             Ok(()) | Err(StoreError::AlreadyExists { .. }) => self.check_marker(uuid).await,
             Err(error) => Err(error),
         }
+    }
+
+    /// Whether the keys are good for storing objects.
+    pub async fn check_writes(&self) -> Result<(), StoreError> {
+        let name = format!("{MARKER_NAME}-writable");
+        self.put(&name, Bytes::from_static(b"\n")).await?;
+        self.delete(&name).await
     }
 
     /// Whether what is there can be read: else a marker might be, too.

@@ -36,6 +36,7 @@ impl EncodedSegment {
     /// What metadata keeps about it; `live_bytes` is 0, the state machine counts those.
     pub fn record(&self) -> v1::Segment {
         v1::Segment {
+            dirty: false,
             id: self.id.0,
             length: self.length,
             checksum: self.checksum,

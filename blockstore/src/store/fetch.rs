@@ -62,6 +62,8 @@ pub(super) struct Shared {
     pub(super) bucket: Bucket,
     /// Asked before the buckets.
     pub(super) nearby: Option<Arc<dyn Nearby>>,
+    /// See [`StoreOptions::deadline`].
+    pub(super) deadline: std::time::Duration,
     /// Where objects are that the bucket lacks.
     pub(super) second: Option<Second>,
     pub(super) volume: VolumeId,
@@ -113,6 +115,7 @@ impl Shared {
             encoder,
             bucket,
             nearby: options.nearby.clone(),
+            deadline: options.deadline,
             second,
             volume,
             runtime,

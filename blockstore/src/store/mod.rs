@@ -23,6 +23,7 @@ mod second;
 mod stored;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -67,6 +68,8 @@ pub struct SegmentStore {
     shared: Arc<Shared>,
     prefetch_budget: Arc<Semaphore>,
     cache_uploads: bool,
+    /// Bytes that caches took instead of the bucket.
+    handed_bytes: AtomicU64,
     runtime: Handle,
 }
 
@@ -189,6 +192,7 @@ impl SegmentStore {
                 (budget as usize).min(Semaphore::MAX_PERMITS),
             )),
             cache_uploads: options.cache_uploads,
+            handed_bytes: AtomicU64::new(0),
             shared: Arc::new(Shared::new(
                 bucket,
                 second,
@@ -267,13 +271,36 @@ impl SegmentStore {
                     );
                 }
             })?;
-        if self.cache_uploads && self.shared.caches() {
-            self.shared.cache_segment(&segment);
-        }
+        self.keep_written(&segment);
         if let Some(nearby) = &self.shared.nearby {
             nearby.keep(segment.id, &segment.chunks);
         }
         Ok(())
+    }
+
+    /// As [`SegmentStore::put`], but caches nearby may take the segment instead of the bucket. Whether they did: its commit must then
+    /// name it as dirty.
+    pub async fn put_or_hand_over(&self, segment: EncodedSegment) -> Result<bool, StoreError> {
+        if let Some(nearby) = &self.shared.nearby
+            && nearby.hand_over(segment.id, &segment.chunks).await
+        {
+            self.handed_bytes
+                .fetch_add(segment.length, Ordering::Relaxed);
+            self.keep_written(&segment);
+            return Ok(true);
+        }
+        self.put(segment).await.map(|()| false)
+    }
+
+    fn keep_written(&self, segment: &EncodedSegment) {
+        if self.cache_uploads && self.shared.caches() {
+            self.shared.cache_segment(segment);
+        }
+    }
+
+    /// As [`Bucket::taken_bytes`], with what was handed over.
+    pub fn taken_bytes(&self) -> u64 {
+        self.bucket().taken_bytes() + self.handed_bytes.load(Ordering::Relaxed)
     }
 
     /// Reads bytes of a frame, every page of them verified. Concurrent readers of the same pages share one fetch, which goes on

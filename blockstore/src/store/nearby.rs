@@ -1,16 +1,20 @@
-//! Caches that are nearer than the bucket. They are asked first, and nothing depends on them: whatever they give is verified like
-//! bytes of the bucket, which answers when they don't.
+//! Caches that are nearer than the bucket. They are asked first: whatever they give is verified like bytes of the bucket, which answers
+//! when they don't. Only a dirty segment depends on them: one that they took instead of the bucket, and have yet to upload.
 
 use std::fmt::Debug;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::Shared;
-use crate::StoreError;
 use crate::object::Bucket;
+use crate::{Kind, StoreError};
+
+/// Between two looks for a dirty segment whose holders are out of reach.
+const DIRTY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A part of an object.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -56,6 +60,19 @@ pub struct Near {
     pub givers: u64,
 }
 
+/// What caches say of a segment that the bucket did not give.
+#[derive(Debug)]
+pub enum Dirty {
+    /// They take no segments of this volume.
+    Never,
+    /// It is not dirty, though it may have been a moment ago.
+    Settled,
+    /// It is, and those who have it don't answer.
+    OutOfReach,
+    /// The part that was asked for; unverified.
+    Found(Bytes),
+}
+
 /// Where bytes came from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Origin {
@@ -85,6 +102,17 @@ pub trait Nearby: Debug + Send + Sync {
 
     /// The bucket has just taken this object, which others may read next. Returns at once.
     fn keep(&self, segment: SegmentId, object: &[Bytes]);
+
+    /// Has two of them take an object instead of the bucket. Whether it is on their disks now.
+    fn hand_over<'a>(&'a self, segment: SegmentId, object: &'a [Bytes]) -> BoxFuture<'a, bool>;
+
+    /// Looks for a part of a segment that may be dirty; each `attempt` begins with another holder.
+    fn find_dirty<'a>(
+        &'a self,
+        segment: SegmentId,
+        part: &'a Part,
+        attempt: u32,
+    ) -> BoxFuture<'a, Dirty>;
 }
 
 impl Shared {
@@ -97,21 +125,58 @@ impl Shared {
         attempt: u32,
     ) -> Result<(Bytes, Origin), StoreError> {
         let Some(nearby) = self.nearby.as_ref().filter(|nearby| nearby.is_there()) else {
-            return self.part_of_buckets(segment, part, attempt).await;
+            return self.part_as_stored(segment, part, attempt).await;
         };
         if attempt > 0 {
-            return self.part_of_buckets(segment, part, attempt - 1).await;
+            return self.part_as_stored(segment, part, attempt - 1).await;
         }
         let mut answer = None;
         let bucket = async {
-            let found = self.part_of_buckets(segment, part.clone(), 0).await;
+            let found = self.part_as_stored(segment, part.clone(), 0).await;
             answer.insert(found).is_ok()
         };
         let near = nearby.get(segment, &part, Box::pin(bucket)).await;
         match (near, answer) {
             (Some(near), _) => Ok((near.bytes, Origin::Near(near.givers))),
             (None, Some(answer)) => answer,
-            (None, None) => self.part_of_buckets(segment, part, 0).await,
+            (None, None) => self.part_as_stored(segment, part, 0).await,
+        }
+    }
+
+    /// A part of an object from where it is durable: a bucket, or the caches that have yet to upload it.
+    async fn part_as_stored(
+        &self,
+        segment: SegmentId,
+        part: Part,
+        attempt: u32,
+    ) -> Result<(Bytes, Origin), StoreError> {
+        let (begun, mut attempts, mut settled) = (Instant::now(), 0, false);
+        loop {
+            attempts += 1;
+            let answer = self.part_of_buckets(segment, part.clone(), attempt).await;
+            let (Err(error), Some(nearby), false) = (&answer, &self.nearby, settled) else {
+                return answer;
+            };
+            // Keys that may not list are refused what is missing.
+            let is_missing = matches!(error.kind(), Kind::NotFound | Kind::Denied);
+            match nearby.find_dirty(segment, &part, attempt).await {
+                Dirty::Found(bytes) => return Ok((bytes, Origin::Near(0))),
+                Dirty::Settled if is_missing => settled = true,
+                Dirty::Never | Dirty::Settled => return answer,
+                Dirty::OutOfReach if begun.elapsed() < self.deadline => {
+                    tokio::time::sleep(DIRTY_PAUSE).await
+                }
+                Dirty::OutOfReach => {
+                    return Err(StoreError::Unavailable {
+                        operation: "get",
+                        key: self.bucket.key(&segment.object_name()),
+                        waited: begun.elapsed(),
+                        attempts,
+                        detail: "proxies have yet to upload it, and none of them gives it"
+                            .to_owned(),
+                    });
+                }
+            }
         }
     }
 

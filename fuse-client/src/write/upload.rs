@@ -119,7 +119,8 @@ impl Fs {
         let (segment, numbers) = self.store().build(id, led.collect()).await?;
         let mut record = segment.record();
         record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
-        self.store().put(segment).await.map_err(|error| {
+        let stored = self.store().put_or_hand_over(segment).await;
+        record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.
             tracing::debug!(segment = id.0, %error, "upload failed");
             if error.kind() == Kind::Unavailable {
@@ -132,9 +133,9 @@ impl Fs {
         Ok((Arc::new(Stored::new(record, self.abandoned())), frames))
     }
 
-    /// See [`blockstore::object::Bucket::taken_bytes`].
+    /// See [`blockstore::SegmentStore::taken_bytes`].
     pub(crate) fn taken_bytes(&self) -> u64 {
-        self.store().bucket().taken_bytes()
+        self.store().taken_bytes()
     }
 
     /// Commits uploaded batches in the background once enough of them wait.

@@ -3,18 +3,20 @@
 mod apply;
 mod enclosure;
 mod groups;
+mod meta_stores;
 pub(crate) mod stores;
 mod token;
 
 use std::path::Path;
 
 use clap::{Args, Subcommand, ValueEnum};
-use heliofs_proto::v1::AdminObject;
+use heliofs_proto::v1::{AdminObject, PlacedVolume, PutObjectResponse, admin_object::Is};
 use meta_client::Cluster;
 
 use super::raft::Place;
+use super::{config, format};
 use crate::failure::{Failure, Outcome};
-use crate::output;
+use crate::{deployment, output};
 
 /// What to do.
 #[derive(Subcommand)]
@@ -53,6 +55,10 @@ pub(crate) enum Create {
     Region(groups::Region),
     /// A bucket with its keys, in which `heliofs format --block-store` makes volumes.
     BlockStore(stores::Create),
+    /// A further Raft group, in which `heliofs format --meta-store` makes volumes. Its nodes have the token of this one's.
+    MetaStore(meta_stores::Create),
+    /// A volume, as `heliofs format` does.
+    Volume(Box<format::Options>),
     /// A group of proxies (`heliofs proxy`).
     ProxyGroup(groups::ProxyGroup),
     /// Has a volume's mounts read from a group when it is their nearest.
@@ -68,6 +74,12 @@ pub(crate) enum Update {
     BlockStore(stores::Update),
     /// A group of proxies; mounts follow without a remount.
     ProxyGroup(groups::UpdateProxyGroup),
+    /// Whether a group takes a volume's writes.
+    VolumeProxyGroup(groups::UpdateVolumeProxyGroup),
+    /// Where the nodes of a meta store are.
+    MetaStore(meta_stores::Update),
+    /// A volume, as `heliofs config` does.
+    Volume(Box<config::Options>),
 }
 
 /// Kinds of things.
@@ -81,6 +93,10 @@ pub(crate) enum Kind {
     Region,
     /// Buckets that volumes are made in.
     BlockStore,
+    /// Raft groups beside the first one.
+    MetaStore,
+    /// Volumes of all meta stores.
+    Volume,
     /// Proxies that share what they keep.
     ProxyGroup,
     /// Which volumes' mounts read from which groups; named VOLUME/GROUP.
@@ -105,6 +121,8 @@ impl Kind {
             Self::Provider => "provider",
             Self::Region => "region",
             Self::BlockStore => "block-store",
+            Self::MetaStore => "meta-store",
+            Self::Volume => "volume",
             Self::ProxyGroup => "proxy-group",
             Self::VolumeProxyGroup => "volume-proxy-group",
         }
@@ -119,10 +137,58 @@ fn input(file: &Path) -> &Path {
     }
 }
 
+/// All objects of a kind.
+async fn all(cluster: &Cluster, kind: Kind) -> Outcome<Vec<AdminObject>> {
+    if kind != Kind::Volume {
+        return Ok(cluster.list_objects(kind.name(), None).await?);
+    }
+    let volumes = deployment::volumes_in_stores(cluster).await?.into_iter();
+    let volumes = volumes.map(|(volume, meta_store)| AdminObject {
+        name: volume.name,
+        is: Some(volume_in(volume.block_store, meta_store)),
+        ..AdminObject::default()
+    });
+    Ok(volumes.collect())
+}
+
+/// What operators say of a volume here.
+fn volume_in(block_store: String, meta_store: String) -> Is {
+    Is::Volume(PlacedVolume {
+        block_store,
+        meta_store,
+        ..PlacedVolume::default()
+    })
+}
+
 async fn find(cluster: &Cluster, kind: Kind, name: &str) -> Outcome<AdminObject> {
-    let found = cluster.list_objects(kind.name(), Some(name)).await?;
-    let missing = || Failure::new(format!("there is no {} `{name}`", kind.name()));
-    found.into_iter().next().ok_or_else(missing)
+    let found = all(cluster, kind)
+        .await?
+        .into_iter()
+        .find(|it| it.name == name);
+    let kind = kind.name();
+    found.ok_or_else(|| {
+        Failure::new(format!("there is no {kind} `{name}`"))
+            .hint(format!("`heliofs admin list {kind}` shows them"))
+    })
+}
+
+/// Stores an object in the place of revision `replaces` of it.
+async fn store(
+    cluster: &Cluster,
+    object: AdminObject,
+    replaces: u64,
+) -> Outcome<PutObjectResponse> {
+    let stored = cluster.put_object(object, replaces).await?;
+    warn_of(&stored.unaware);
+    Ok(stored)
+}
+
+fn warn_of(unaware: &[String]) {
+    for store in unaware {
+        eprintln!(
+            "warning: the meta store {store} goes on without this change until it is reached"
+        );
+    }
 }
 
 pub(crate) async fn run(command: Command, json: bool) -> Outcome {
@@ -136,6 +202,11 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Update(Update::Token(options)) => token::update(options, json).await,
         Command::Update(Update::BlockStore(store)) => store.update(json).await,
         Command::Update(Update::ProxyGroup(group)) => group.update(json).await,
+        Command::Create(Create::MetaStore(store)) => store.create(json).await,
+        Command::Create(Create::Volume(options)) => format::run(*options, json).await,
+        Command::Update(Update::VolumeProxyGroup(of)) => of.update(json).await,
+        Command::Update(Update::MetaStore(store)) => store.update(json).await,
+        Command::Update(Update::Volume(options)) => config::run(*options, json).await,
         Command::Apply(apply) => apply.run(json).await,
         Command::Export(place) => apply::export(&place.cluster()?, json).await,
         Command::List {
@@ -153,7 +224,17 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         }
         Command::Delete(Named { kind, place, name }) => {
             let cluster = place.cluster()?;
-            cluster.delete_object(kind.name(), &name).await?;
+            if kind == Kind::Volume
+                && cluster
+                    .list_volumes()
+                    .await?
+                    .iter()
+                    .any(|it| it.name == name)
+            {
+                return Err(Failure::new(format!("the volume `{name}` may hold files"))
+                    .hint("`heliofs destroy` removes a volume and its data"));
+            }
+            warn_of(&cluster.delete_object(kind.name(), &name).await?.unaware);
             match json {
                 true => output::print_json(&serde_json::json!({ "deleted": name })),
                 false => output::line(format_args!("the {} {name} is deleted", kind.name())),

@@ -13,7 +13,7 @@ use super::{config, raft};
 use crate::cli::Access;
 use crate::connect::Target;
 use crate::failure::{Failure, Outcome, While};
-use crate::{output, units};
+use crate::{deployment, output, units};
 
 /// Which volume, and how sure.
 #[derive(Args)]
@@ -36,6 +36,21 @@ pub(crate) struct Options {
     /// are needed there. Objects that are known to be needed stay.
     #[arg(long)]
     force: bool,
+}
+
+/// Removes the metadata, and frees the name in the whole deployment.
+async fn destroy(options: &Options, target: &Target, volume: &v1::Volume) -> Outcome {
+    let first = options.access.connect(&options.url)?;
+    target.cluster.destroy_volume(volume.id.into()).await?;
+    if first.url.peers != target.url.peers
+        && let Err(failure) = deployment::placed(&first.cluster).await
+    {
+        tracing::warn!(
+            why = failure.message(),
+            "the first meta store learns of it later"
+        );
+    }
+    Ok(())
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -89,7 +104,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     };
     if volume.mirror.is_some() && volume.second.is_none() {
         // The objects are the source's.
-        target.cluster.destroy_volume(volume.id.into()).await?;
+        destroy(&options, &target, &volume).await?;
         if json {
             return output::print_json(&json!({ "destroyed": volume.name, "objects_deleted": 0 }));
         }
@@ -123,7 +138,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     // Metadata first: were it last, an interruption would leave files without data. What this order may leave behind are
     // objects that nobody refers to, and the marker that tells whose they were.
-    target.cluster.destroy_volume(volume.id.into()).await?;
+    destroy(&options, &target, &volume).await?;
     if let Ok(Some(why)) = kept_for {
         if json {
             return output::print_json(

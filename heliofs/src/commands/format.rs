@@ -6,9 +6,9 @@ use std::time::Duration;
 use blockstore::object::create_bucket;
 use blockstore::object::s3::{S3Place, keeps_deleted};
 use blockstore::{Bucket, StoreError, StoreOptions, VolumeKey};
-use clap::{Args, ValueEnum};
-use heliofs_proto::v1::{StorageConfig, VolumeCreate, VolumeSettings};
-use meta_client::{ClusterError, Token};
+use clap::{Args, FromArgMatches, ValueEnum};
+use heliofs_proto::v1::{StorageConfig, Volume, VolumeCreate, VolumeSettings};
+use meta_client::{Cluster, ClusterError, Token};
 
 use crate::buckets::region;
 use crate::cli::Access;
@@ -17,7 +17,7 @@ use crate::commands::status::volume_json;
 use crate::failure::{Failure, Outcome, While};
 use crate::fencing::{self, FenceAccess};
 use crate::passphrase::{PassphraseSource, read_private};
-use crate::{output, units};
+use crate::{deployment, output, units};
 
 /// Where objects can be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -147,6 +147,9 @@ pub(crate) struct Options {
         conflicts_with_all = ["storage", "bucket", "region", "access_key", "secret_key", "secret_key_file"]
     )]
     block_store: Option<String>,
+    /// In a further Raft group of the deployment (`heliofs admin create meta-store`) [default: the one at META-URL].
+    #[arg(long, value_name = "NAME")]
+    meta_store: Option<String>,
     /// Where its objects are.
     #[arg(long, value_enum, default_value = "file")]
     storage: Storage,
@@ -202,10 +205,43 @@ const CORE_LEVEL_NEW: u32 = 7;
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=64 << 20;
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let target = options
-        .access
-        .target(&options.url, options.name.as_deref())?;
-    check_name(&target.volume)?;
+    let first = options.access.connect(&options.url)?;
+    let target = first.target(options.name.as_deref())?;
+    let created = make(&target.cluster, &target.volume, options).await?;
+    if json {
+        return output::print_json(&volume_json(&created));
+    }
+    let storage = created.storage.unwrap_or_default();
+    output::line(format_args!(
+        "created volume {} (id {}) in {}",
+        created.name, created.id, storage.bucket
+    ))?;
+    output::line(format_args!(
+        "mount it: heliofs mount {} DIRECTORY",
+        target.url
+    ))
+}
+
+/// Makes a volume in a block store, with all else as the command has it by default. `meta_store` may be empty.
+pub(crate) async fn make_plain(
+    first: &Cluster,
+    name: &str,
+    block_store: &str,
+    meta_store: &str,
+) -> Outcome {
+    let command = Options::augment_args(clap::Command::new("format"));
+    let typed = command.try_get_matches_from(["format", "", "--block-store", block_store]);
+    let options = Options {
+        meta_store: (!meta_store.is_empty()).then(|| meta_store.to_owned()),
+        ..typed
+            .and_then(|typed| Options::from_arg_matches(&typed))
+            .map_err(Failure::new)?
+    };
+    make(first, name, options).await.map(drop)
+}
+
+async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> {
+    check_name(name)?;
     if !SEGMENT_BYTES.contains(&options.block_size) {
         return Err(Failure::usage(format!(
             "a block size of {} is out of bounds",
@@ -213,16 +249,20 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         ))
         .hint("choose from 64K to 64M"));
     }
+    let cluster = &match &options.meta_store {
+        Some(store) => deployment::store_for_new(first, store, name).await?,
+        None => first.clone(),
+    };
     let settings = VolumeSettings {
         // Nodes of older builds would stop at a level that they do not know.
-        core_level: CORE_LEVEL_NEW.min(target.cluster.core_level_of_all().await),
+        core_level: CORE_LEVEL_NEW.min(cluster.core_level_of_all().await),
         capacity_bytes_max: options.capacity,
         inodes_max: options.inodes,
         trash_days: options.trash_days,
         deletion_grace_seconds: options.deletion_grace.as_secs(),
     };
     let place = match &options.block_store {
-        Some(name) => stores::find(&target.cluster, name).await?.1,
+        Some(name) => stores::find(cluster, name).await?.1,
         None => own_place(&options)?,
     };
     let encryption = match options.encrypt {
@@ -247,18 +287,21 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         ..place
     };
     let volume = VolumeCreate {
-        name: target.volume.clone(),
+        name: name.to_owned(),
         block_store: options.block_store.unwrap_or_default(),
         storage: Some(storage),
         settings: Some(settings),
     };
     let fence = options.fence.resolve()?;
     if fence.is_some() {
-        fencing::known_by_all(&target.cluster).await?;
+        fencing::known_by_all(cluster).await?;
     }
-    let mut created = create(&target.cluster, volume, options.force).await?;
+    let mut created = create(cluster, volume, options.force).await?;
+    if options.meta_store.is_some() {
+        deployment::placed(first).await?;
+    }
     if let Some(store) = fence {
-        created = fencing::fence(&target.cluster, &created, store)
+        created = fencing::fence(cluster, &created, store)
             .await
             .map_err(|failure| {
                 failure.hint("the volume exists, without a fence store: `heliofs config --fence-store` gives it one")
@@ -270,17 +313,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             eprintln!("note: {kept}");
         }
     }
-    if json {
-        return output::print_json(&volume_json(&created));
-    }
-    output::line(format_args!(
-        "created volume {} (id {}) in {}",
-        created.name, created.id, storage.bucket
-    ))?;
-    output::line(format_args!(
-        "mount it: heliofs mount {} DIRECTORY",
-        target.url
-    ))
+    Ok(created)
 }
 
 /// The metadata nodes' rule, told before anything is asked of them: as a bucket's name, since it becomes a part of keys, and so
@@ -362,13 +395,14 @@ pub(crate) fn place(storage: &str, bucket: &str) -> Outcome<String> {
 
 /// Creates bucket, marker and volume, in this order: a volume that exists can be mounted.
 pub(crate) async fn create(
-    cluster: &meta_client::Cluster,
+    cluster: &Cluster,
     mut volume: VolumeCreate,
     force: bool,
-) -> Outcome<heliofs_proto::v1::Volume> {
+) -> Outcome<Volume> {
     match cluster.get_volume(&volume.name).await {
-        Err(ClusterError::NotFound(_)) => {}
-        Ok(_) => {
+        // Before its objects are touched: another meta store's volume may have this prefix.
+        Err(ClusterError::NotFound(_)) if cluster.locate(&volume.name).await?.is_empty() => {}
+        Ok(_) | Err(ClusterError::NotFound(_)) => {
             return Err(Failure::new(format!("the cluster has a volume `{}` already", volume.name))
                 .hint("mount it, choose another name, change it with `heliofs config`, or remove it with `heliofs destroy`"));
         }

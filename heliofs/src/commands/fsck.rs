@@ -16,7 +16,8 @@ use fuse_client::write::segment_ids::SegmentIds;
 use futures::StreamExt;
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
 use heliofs_proto::v1::{self, FileKind, SegmentState, maintain::Ask, maintained::Answer};
-use meta_client::Session;
+use heliofs_proxy::dirty;
+use meta_client::{Region, Session};
 use serde_json::json;
 
 use super::info::{self, Place, places};
@@ -73,6 +74,9 @@ pub(crate) struct Options {
     /// Stores anew what can still be read of damaged segments.
     #[arg(long)]
     repair: bool,
+    /// The proxies that have yet to upload segments are lost for good: nobody waits for those any more, and they count as damaged.
+    #[arg(long)]
+    give_up_dirty: bool,
     /// With --repair: a disk cache that may hold what the bucket has lost; its mount must be unmounted.
     #[arg(long, value_name = "DIR", requires = "repair")]
     cache_dir: Option<PathBuf>,
@@ -169,6 +173,8 @@ struct Report {
     /// Where to go on, when it was interrupted.
     stopped_at: Option<StoppedAt>,
     repaired_bytes: u64,
+    /// Segments that proxies have yet to upload.
+    dirty: BTreeSet<u64>,
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -286,6 +292,9 @@ async fn check(
         claim_emptied(&storage, prefix).await?;
     }
     let bucket = segments::bucket(&storage, prefix).await?;
+    if volume.dirty_segments > 0 {
+        settle_dirty(&target.region(), &bucket, options.give_up_dirty).await?;
+    }
     let session = target.patient_session(!options.repair).await?;
     let check = Check {
         options,
@@ -299,6 +308,24 @@ async fn check(
     let outcome = check.run(prefix, places).await;
     session.detach().await;
     outcome
+}
+
+/// Settles the dirty segments that the bucket has; with `all` the others, too.
+async fn settle_dirty(region: &Region, bucket: &Bucket, all: bool) -> Outcome {
+    dirty::settle_uploaded(region, bucket).await?;
+    let mut listed = dirty::settle(region, Vec::new()).await?;
+    if all && listed.groups.iter().any(|group| group.writeback) {
+        return Err(Failure::new(
+            "the volume has a group with writeback, whose new segments would be given up too",
+        )
+        .hint(
+            "first: heliofs admin update volume-proxy-group META-URL VOLUME/GROUP --no-writeback",
+        ));
+    }
+    while all && !listed.segments.is_empty() {
+        listed = dirty::settle(region, listed.segments).await?;
+    }
+    Ok(())
 }
 
 impl Check<'_> {
@@ -324,7 +351,9 @@ impl Check<'_> {
             self.exists(&live, &mut stop, &mut report).await?;
             if self.options.level == Level::Data && report.stopped_at.is_none() {
                 let missing: BTreeSet<u64> = report.damages.iter().map(|it| it.id).collect();
-                live.retain(|segment| !missing.contains(&segment.id));
+                live.retain(|segment| {
+                    !missing.contains(&segment.id) && !report.dirty.contains(&segment.id)
+                });
                 self.data(&live, &mut stop, &mut report).await?;
                 if report.stopped_at.is_none() {
                     self.places(&mut stop, &mut report).await?;
@@ -464,8 +493,11 @@ impl Check<'_> {
                     }
                     Some(_) => continue,
                 };
-                // A listing may be older than the object.
-                if !self.is_whole(segment).await? {
+                // First: it is in the bucket by the time that it is settled. A listing may be older than the object.
+                let said = dirty::ask_for(&self.session.region(), SegmentId(segment.id)).await?;
+                if !said.segments.is_empty() {
+                    report.dirty.insert(segment.id);
+                } else if !self.is_whole(segment).await? {
                     self.found(segment.id, what, report).await?;
                 }
             }
@@ -717,6 +749,7 @@ impl Check<'_> {
                 "segments": report.segments,
                 "bytes": report.bytes,
                 "damages": damages,
+                "dirty_segments": report.dirty.len(),
                 "repaired_bytes": report.repaired_bytes,
                 "interrupted": report.stopped_at.is_some(),
                 "stopped_at": report.stopped_at.and_then(StoppedAt::from),
@@ -724,6 +757,12 @@ impl Check<'_> {
         }
         for problem in &report.problems {
             output::line(format_args!("metadata: {problem}"))?;
+        }
+        if !report.dirty.is_empty() {
+            output::line(format_args!(
+                "{} segments are not checked: proxies have yet to upload them (if these are lost: --give-up-dirty)",
+                report.dirty.len()
+            ))?;
         }
         if let Some(stopped) = report.stopped_at {
             output::line(match stopped.from() {

@@ -1,7 +1,8 @@
-//! `heliofs meta`: runs one metadata node until it is told to stop.
+//! `heliofs meta`: runs a metadata node, or one for each of several meta stores, until it is told to stop.
 
 mod mirror;
 mod settings;
+mod several;
 pub(super) mod tls;
 
 use std::convert::Infallible;
@@ -25,18 +26,19 @@ use crate::cli::Access;
 use crate::failure::{Failure, Outcome, While};
 use crate::log::{self, Role};
 use crate::mirror_target::NodeTarget;
+use crate::seal_key::{self, SealKey};
 use crate::serve_metrics::{self, Exposed};
 use crate::signals::Stop;
 use crate::{output, service_manager, units};
 
 /// The node's settings; flags override the file.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// TOML file with the same names, `_` for `-`.
+    /// TOML file with the same names, `_` for `-`. May be repeated: a node for each file, of different meta stores.
     #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
+    config: Vec<PathBuf>,
     /// The node's number in its cluster: never 0, never used again for another disk.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
@@ -80,6 +82,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     tls: tls::Options,
     #[command(flatten)]
+    seal: SealKey,
+    #[command(flatten)]
     mirror: mirror::Options,
 }
 
@@ -94,7 +98,7 @@ struct Resolved {
 impl Options {
     /// File, then flags, then checks. The token comes from the flag, the file's token_file, or the environment.
     fn resolve(mut self) -> Outcome<Resolved> {
-        let mut file = match &self.config {
+        let mut file = match self.config.first() {
             Some(path) => FileSettings::read(path)?,
             None => FileSettings::default(),
         };
@@ -127,6 +131,7 @@ impl Options {
             Some(address) => Some(meta_client::url::parse_peer(&address)?),
             None => None,
         };
+        config.seal = self.seal.read(file.seal_key_file.take())?;
         let of_file = std::mem::take(&mut file.tls);
         config.tls = self.tls.resolve(of_file, self.access.tls_ca.clone())?;
         let metrics = self.metrics.or(file.metrics);
@@ -162,19 +167,38 @@ pub(super) fn keep_private() {
 pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
     keep_private();
     log::start(Role::Service, verbose, None)?;
+    if options.config.len() > 1 {
+        return several::run(&options, json);
+    }
     let init = options.init;
     let resolved = options.resolve()?;
-    runtime(service_threads())?.block_on(serve(resolved, init, json))
+    runtime(service_threads())?.block_on(async {
+        let mut signals = Stop::catch()?;
+        let ready = || service_manager::tell(service_manager::READY);
+        serve(resolved, init, json, ready, told_to_stop(&mut signals)).await
+    })
 }
 
-async fn serve(resolved: Resolved, init: bool, json: bool) -> Outcome {
+async fn told_to_stop(signals: &mut Stop) {
+    let signal = signals.wait().await;
+    service_manager::tell(service_manager::STOPPING);
+    tracing::info!(signal, "stopping");
+}
+
+/// Runs one node until `stop`; `ready` is called when it answers.
+async fn serve(
+    resolved: Resolved,
+    init: bool,
+    json: bool,
+    ready: impl FnOnce(),
+    stop: impl Future<Output = ()>,
+) -> Outcome {
     let Resolved {
         config,
         token,
         metrics,
         mirror,
     } = resolved;
-    let mut stop = Stop::catch()?;
     let (id, tls) = (config.node_id, config.tls.clone());
     let node = start(config).await?;
     let address = node.local_addr();
@@ -205,13 +229,9 @@ async fn serve(resolved: Resolved, init: bool, json: bool) -> Outcome {
     } else {
         output::line(format_args!("ready: node {id} at {address}"))?;
     }
-    service_manager::tell(service_manager::READY);
+    ready();
     let ended = tokio::select! {
-        signal = stop.wait() => {
-            service_manager::tell(service_manager::STOPPING);
-            tracing::info!(signal, "stopping");
-            Ok(())
-        }
+        () = stop => Ok(()),
         never = follow_token(&node, token) => match never {},
         why = node.failed() => Err(Failure::new(format!("the node stopped: {why}")).hint(hint(&why.to_string()))),
     };
@@ -256,6 +276,7 @@ fn hint(why: &str) -> &'static str {
         why if meta_server::room::is_full(why) => {
             "make room on the disk of --data-dir and start the node again: nothing is lost"
         }
+        why if why.contains(&OpenError::Sealed.to_string()) => seal_key::MISSING,
         why if why.contains("upgrade this node") => {
             "nothing is wrong with its disk: start it again with the release that the others run"
         }
@@ -276,6 +297,7 @@ pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
         ));
         match error {
             StartError::Listen { source, .. } => failure.of_system(source.kind()),
+            StartError::Open(OpenError::Sealed) => failure.hint(seal_key::MISSING),
             StartError::Open(OpenError::InUse(_)) => {
                 failure.hint("is the node running already? stop that process first")
             }
@@ -315,7 +337,7 @@ mod tests {
     fn options(config: PathBuf) -> Options {
         Options {
             access: Access::default(),
-            config: Some(config),
+            config: vec![config],
             id: None,
             data_dir: None,
             listen: None,
@@ -330,6 +352,7 @@ mod tests {
             stamp_speed: None,
             pretend_core_level: None,
             tls: tls::Options::default(),
+            seal: SealKey::default(),
             mirror: mirror::Options::default(),
         }
     }

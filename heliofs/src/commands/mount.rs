@@ -8,10 +8,11 @@ mod options;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use fuse_client::Mounted;
+use futures::future::join_all;
 use meta_client::url::show_list;
 use meta_client::{ClusterError, MetaUrl};
 use serde_json::json;
@@ -81,8 +82,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
     };
     // What is wrong here is said before anything runs.
     let targets = options.access.targets(&url, name.as_deref())?;
-    let urls: Vec<MetaUrl> = targets.iter().map(|target| target.url.clone()).collect();
-    let url = show_list(&urls);
+    let url = show_urls(&targets);
     let mount_point = check_mount_point(&mount_point)?;
     if options.background && !background::is_child() {
         let arguments: Vec<OsString> =
@@ -127,6 +127,11 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
     runtime(service_threads())?.block_on(serve(&options, targets, note, json, child))
 }
 
+fn show_urls(targets: &[Target]) -> String {
+    let urls: Vec<MetaUrl> = targets.iter().map(|target| target.url.clone()).collect();
+    show_list(&urls)
+}
+
 fn absolute(path: PathBuf) -> Outcome<PathBuf> {
     std::path::absolute(&path).while_(format_args!("resolve {}", path.display()))
 }
@@ -166,11 +171,19 @@ async fn serve(
 ) -> Outcome {
     let mut stop = Stop::catch()?;
     let volume = targets[0].volume.clone();
-    let regions = targets.iter().map(Target::region).collect();
-    tokio::select! {
-        () = wait_for_leaders(&targets, options.serving.wait_for_cluster) => {}
+    let located = async {
+        let (within, begun) = (options.serving.wait_for_cluster, Instant::now());
+        wait_for_leaders(&targets, within).await;
+        let targets = join_all(targets.into_iter().map(Target::located)).await;
+        wait_for_leaders(&targets, within.saturating_sub(begun.elapsed())).await;
+        targets
+    };
+    let targets = tokio::select! {
+        targets = located => targets,
         signal = stop.wait() => return Err(Failure::new(format!("ended by {signal} before it was mounted"))),
-    }
+    };
+    note.url = show_urls(&targets);
+    let regions = targets.iter().map(Target::region).collect();
     let (mounted, counts) = options.serving.mount(regions, &note).await?;
     note.device = mounted.device().map(str::to_owned);
     let _noted = note.leave()?;
@@ -212,7 +225,7 @@ async fn wait_for_leaders(clusters: &[Target], within: Duration) {
         }
     });
     // Late or not, the mount tries.
-    let _ = tokio::time::timeout(within, futures::future::join_all(each)).await;
+    let _ = tokio::time::timeout(within, join_all(each)).await;
 }
 
 /// Between two looks for a leader.

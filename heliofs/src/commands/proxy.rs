@@ -11,12 +11,13 @@ use blockstore::{Bucket, StoreOptions};
 use clap::Args;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1;
-use heliofs_proxy::server::{Gate, Quota};
+use heliofs_proxy::server::{Gate, Quota, Uploader};
 use heliofs_proxy::{Server, Volume};
 use prometheus::Registry;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use self::keeper::OfCluster;
 use super::meta::tls;
@@ -39,6 +40,12 @@ const FETCH_WITHIN: Duration = Duration::from_secs(10);
 /// How long answers under way may take when it is told to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
 
+/// How long it uploads dirty segments before that. Service managers kill after 90 s.
+const DRAIN_WITHIN: Duration = Duration::from_secs(70);
+
+/// Mirrors, dumps and promotions wait for uploads.
+const DELAY_MAX: Duration = Duration::from_secs(60);
+
 /// Which volumes, and where to keep what.
 #[derive(Args)]
 pub(crate) struct Options {
@@ -56,6 +63,12 @@ pub(crate) struct Options {
     /// Most that is kept: a size, or how full the disk may become.
     #[arg(long, value_parser = parse_quota, default_value = "95%", value_name = "SIZE")]
     disk_quota: Quota,
+    /// Takes no writes instead of the bucket, whatever its group may do. What it has taken before is uploaded.
+    #[arg(long)]
+    no_writeback: bool,
+    /// How long a write waits for its upload, while a second proxy has it; at most 1m.
+    #[arg(long, value_parser = parse_delay, default_value = "0s", value_name = "TIME", conflicts_with = "no_writeback")]
+    writeback_delay: Duration,
     /// Looks whether it could serve, and ends.
     #[arg(long)]
     check: bool,
@@ -63,6 +76,11 @@ pub(crate) struct Options {
     buckets: BucketAccess,
     #[command(flatten)]
     tls: tls::Options,
+}
+
+fn parse_delay(text: &str) -> Result<Duration, String> {
+    let delay = Some(units::parse_duration(text)?).filter(|delay| *delay <= DELAY_MAX);
+    delay.ok_or_else(|| "at most 1m, since mirrors and dumps wait for uploads".to_owned())
 }
 
 fn parse_quota(text: &str) -> Result<Quota, String> {
@@ -107,6 +125,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
             "volumes": names,
             "disk_folder": folder,
             "cached_bytes": server.cached_bytes(),
+            "dirty_bytes": server.backlog().bytes,
         }))?;
     } else {
         output::line(format_args!(
@@ -121,12 +140,27 @@ async fn serve(options: Options, json: bool) -> Outcome {
             folder.display()
         ))?;
     }
+    let stranded = server.stranded().segments;
+    if stranded > 0 {
+        tracing::error!(
+            segments = stranded,
+            "the disk folder holds writes of a volume that is not served; name it, so that they are uploaded"
+        );
+    }
     if options.check {
         return Ok(());
     }
     service_manager::tell(service_manager::READY);
     let stop = CancellationToken::new();
-    tokio::spawn(follow(served, Arc::clone(&server)));
+    let uploaders = Uploaders {
+        server: Arc::clone(&server),
+        delay: (!options.no_writeback).then_some(options.writeback_delay),
+        tasks: TaskTracker::new(),
+    };
+    served
+        .iter()
+        .try_for_each(|volume| uploaders.start(volume))?;
+    tokio::spawn(follow(served, uploaders.clone()));
     let door = Door::new(listener, tls).while_("look at the own address")?;
     let mut serving = tokio::spawn(server.serve(door, stop.clone()));
     let signal = tokio::select! {
@@ -139,11 +173,59 @@ async fn serve(options: Options, json: bool) -> Outcome {
         signal = signals.wait() => signal,
     };
     tracing::info!(signal, "stopping");
+    // Readers and partners are served meanwhile.
+    let drained = uploaders.drain(&mut signals, &folder).await;
     stop.cancel();
     if tokio::time::timeout(STOP_WITHIN, serving).await.is_err() {
         tracing::warn!("answers under way are broken off; mounts ask the bucket");
     }
-    Ok(())
+    drained
+}
+
+/// One for each bucket that is served.
+#[derive(Clone)]
+struct Uploaders {
+    server: Arc<Server>,
+    /// See [`Uploader::new`].
+    delay: Option<Duration>,
+    tasks: TaskTracker,
+}
+
+impl Uploaders {
+    fn start(&self, served: &Served) -> Outcome {
+        let (server, volume) = (Arc::clone(&self.server), Arc::clone(&served.volume));
+        let uploader = Uploader::new(server, volume, served.target.region(), self.delay);
+        let uploader = uploader.while_("read the CA of --tls-ca")?;
+        self.tasks.spawn(
+            served
+                .left
+                .clone()
+                .run_until_cancelled_owned(uploader.run()),
+        );
+        Ok(())
+    }
+
+    /// Waits until the buckets have everything. Errors: that takes too long, or a second signal comes.
+    async fn drain(&self, signals: &mut Stop, folder: &Path) -> Outcome {
+        self.server.drain();
+        self.tasks.close();
+        tokio::select! {
+            () = self.tasks.wait() => return Ok(()),
+            () = tokio::time::sleep(DRAIN_WITHIN) => {}
+            _ = signals.wait() => {}
+        }
+        match self.server.backlog().bytes {
+            0 => Ok(()),
+            bytes => Err(Failure::new(format!(
+                "{} of writes are not uploaded yet",
+                show_size(bytes)
+            ))
+            .hint(format!(
+                "keep {}, and start the proxy again: it goes on with them",
+                folder.display()
+            ))),
+        }
+    }
 }
 
 fn open(
@@ -175,6 +257,8 @@ struct Served {
     buckets: Buckets,
     gate: Arc<Gate>,
     volume: Arc<Volume>,
+    /// The volume has moved to other buckets.
+    left: CancellationToken,
     registry: Registry,
 }
 
@@ -198,12 +282,13 @@ impl Served {
             access,
             buckets,
             volume,
+            left: CancellationToken::new(),
             registry: registry.clone(),
         })
     }
 
     /// Whether the volume has moved to other buckets, which are open now.
-    async fn look(&mut self) -> Outcome<bool> {
+    async fn look(&mut self, uploaders: &Uploaders) -> Outcome<bool> {
         let found = config::find(&self.target.cluster, &self.target.volume).await?;
         let said = (
             found.storage.clone().unwrap_or_default(),
@@ -217,6 +302,8 @@ impl Served {
         let moved = !readdress::same(&now, &self.buckets);
         if moved {
             self.volume = open_volume(&self.gate, &found, &now, &self.registry)?;
+            std::mem::take(&mut self.left).cancel();
+            uploaders.start(self)?;
         } else {
             self.volume.own.reach().change(&now.0)?;
             if let (Some((bucket, _)), Some(storage)) = (&self.volume.second, &now.1) {
@@ -268,12 +355,12 @@ fn open_volume(
 }
 
 /// Has the server follow what the clusters say of the volumes' buckets.
-async fn follow(mut served: Vec<Served>, server: Arc<Server>) {
+async fn follow(mut served: Vec<Served>, uploaders: Uploaders) {
     loop {
         tokio::time::sleep(readdress::LOOK_EVERY).await;
         let mut moved = false;
         for volume in &mut served {
-            match volume.look().await {
+            match volume.look(&uploaders).await {
                 Ok(has_moved) => moved |= has_moved,
                 // Asked again at the next look.
                 Err(failure) => {
@@ -286,7 +373,9 @@ async fn follow(mut served: Vec<Served>, server: Arc<Server>) {
             }
         }
         if moved {
-            server.set_volumes(served.iter().map(|it| Arc::clone(&it.volume)));
+            uploaders
+                .server
+                .set_volumes(served.iter().map(|it| Arc::clone(&it.volume)));
         }
     }
 }

@@ -23,7 +23,9 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let connected = options.access.connect(&options.url)?;
+    let connected = options
+        .access
+        .connect_for(&options.url, options.name.as_deref())?;
     let wanted = options.name.or(connected.url.volume.clone());
     let answers = raft::ask_all(&connected.cluster).await?;
     let formed = answers.iter().any(|(_, answer)| {
@@ -88,6 +90,7 @@ pub(crate) fn volume_json(volume: &Volume) -> serde_json::Value {
         "used_inodes": volume.used_inodes,
         "segments": volume.segments,
         "deletions_waiting": volume.deletions_waiting,
+        "dirty_segments": volume.dirty_segments,
         "capacity_bytes": settings.capacity_bytes_max,
         "inodes": settings.inodes_max,
         "trash_days": settings.trash_days,
@@ -174,7 +177,10 @@ fn print_volumes(volumes: &[Volume]) -> Outcome {
             show_limit(settings.capacity_bytes_max, show_size),
             volume.used_inodes.to_string(),
             show_limit(settings.inodes_max, |n| n.to_string()),
-            volume.segments.to_string(),
+            match volume.dirty_segments {
+                0 => volume.segments.to_string(),
+                dirty => format!("{} ({dirty} dirty)", volume.segments),
+            },
             format!("{}:{}", position.epoch, position.seq),
             volume
                 .storage

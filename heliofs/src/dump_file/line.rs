@@ -1,4 +1,21 @@
 //! The lines between the first and the last, and the records that they stand for.
+//!
+//! Each is an object with one field, which says what it is. Fields have the meaning of [`meta_core::records`]; times are nanoseconds
+//! since 1970.
+//!
+//! | line | fields |
+//! |---|---|
+//! | `settings` | `core_level`, `capacity_bytes_max`, `inodes_max`, `trash_days`, `deletion_grace_seconds` |
+//! | `counters` | `next_ino`, `next_segment`, `next_session`, `next_intent`, `used_bytes`, `used_inodes`, `segments`, `quotas` |
+//! | `inode` | `ino`, `kind` (as `FileKind`), `mode`, `nlink`, `uid`, `gid`, `size`, `allocated`, `atime`, `mtime`, `ctime`, `btime`, `data_seq`, `parent`; unless 0: `rdev`, `flags`, `next_cookie`, `erases`, `quota`, `enclosure` |
+//! | `entry` | `parent`, `name`, `ino`, `kind`, `cookie` |
+//! | `extent` | `ino`, `offset`, `length`, `seq`, `segment`, `frame`, unless 0 `frame_offset` |
+//! | `inline` | `ino`, `offset`, `seq`, `hex`: the bytes |
+//! | `symlink`, `xattr` | `ino`, `target`; `ino`, `name`, `value` |
+//! | `segment` | `id`, `length`, `crc32`, `data_bytes`, `live_bytes` |
+//! | `segment_block` | `first` id of 256, `used`: a bit for each, in hex |
+//! | `erase`, `orphan`, `remove_tree` | `ino`, `ranges`; `ino`, `since`; `intent`, `ino` |
+//! | `quota`, `quota_walk` | `kind`, `id`, `bytes_max`, `inodes_max`, `used_bytes`, `used_inodes`, `parent`, `state`, `from`; `quota`, `ino`, `after` |
 
 use std::borrow::Cow;
 

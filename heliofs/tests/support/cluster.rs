@@ -275,6 +275,24 @@ impl Cluster {
         run(&mut command)
     }
 
+    /// `heliofs admin` with these words, and the cluster's URL behind the first two.
+    pub fn admin(&self, words: &str) -> Ran {
+        let (url, words): (_, Vec<_>) = (self.url(), words.split_whitespace().collect());
+        self.run(&[&["admin"], &words[..2], &[&url], &words[2..]].concat())
+    }
+
+    /// Waits until all running nodes have dropped their logs up to here, so that a node which lacks that is sent a snapshot.
+    pub fn wait_for_trimmed(&self, index: u64) {
+        let running = self.nodes.iter().filter(|it| it.process.is_some()).count();
+        wait_for("trimmed logs", Duration::from_secs(60), || {
+            let status = self.run(&["raft", "status", &self.url(), "--json"]);
+            let status = status.success().json();
+            let nodes = status["nodes"].as_array().unwrap().iter();
+            let trimmed = nodes.filter(|node| node["purged_index"].as_u64() > Some(index));
+            (trimmed.count() == running).then_some(())
+        });
+    }
+
     pub fn status(&self) -> Value {
         self.run(&["status", &self.url(), "--json"])
             .success()

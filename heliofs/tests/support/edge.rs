@@ -102,7 +102,8 @@ impl Proxy {
         Self::start(cluster, volume, free_address(), folder, flags)
     }
 
-    fn start(
+    /// As [`Proxy::of`], at this address.
+    pub fn start(
         cluster: &Cluster,
         volume: &str,
         address: String,

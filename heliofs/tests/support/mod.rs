@@ -33,6 +33,7 @@ pub mod process;
 pub mod relay;
 pub mod s3;
 pub mod spawner;
+pub mod token;
 
 pub use capture::Capture;
 pub use clocked::Clocked;

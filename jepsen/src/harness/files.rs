@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use heliofs_jepsen::counter::Counting;
+use heliofs_jepsen::publish::{content, version_of};
 use heliofs_jepsen::stream::{self, Found, Growing};
 use heliofs_jepsen::{Op, Recorder, Verdict};
 use parking_lot::RwLock;
@@ -17,6 +18,9 @@ use rand::{Rng, SeedableRng};
 
 use super::crew::{Crew, Lost, attempt};
 use super::site::Roots;
+
+/// Of files that are replaced.
+pub(crate) const LENGTHS: [u64; 4] = [100, 3_000, 70_000, 600_000];
 
 /// Who changes something and is told of an error knows nothing.
 fn unknown(error: io::Error) -> Lost {
@@ -160,7 +164,7 @@ pub(crate) fn publish(roots: &Roots, seed: u64, history: &Arc<Recorder>, crew: &
                 let new = root.join(format!("publish-{file}.new"));
                 let write = || {
                     let mut written = File::create(&new)?;
-                    written.write_all(&content(file, version))?;
+                    written.write_all(&content(file, version, &LENGTHS))?;
                     written.sync_all()?;
                     fs::rename(&new, root.join(format!("publish-{file}")))
                 };
@@ -182,7 +186,7 @@ pub(crate) fn publish(roots: &Roots, seed: u64, history: &Arc<Recorder>, crew: &
                 },
                 |_| {
                     let bytes = content_of(&root, &format!("publish-{file}"))?;
-                    let version = bytes.map_or(0, |bytes| version_of(file, &bytes));
+                    let version = bytes.map_or(0, |bytes| version_of(file, &bytes, &LENGTHS));
                     Ok(Op::Read {
                         file,
                         version: Some(version),
@@ -190,28 +194,6 @@ pub(crate) fn publish(roots: &Roots, seed: u64, history: &Arc<Recorder>, crew: &
                 },
             );
         });
-    }
-}
-
-/// A version's content: its number, and text that only this version has.
-fn content(file: u64, version: u64) -> Vec<u8> {
-    let length = [100, 3_000, 70_000, 600_000][(version % 4) as usize];
-    [
-        &version.to_le_bytes()[..],
-        &stream::text(file << 40 | version, 0, length),
-    ]
-    .concat()
-}
-
-/// Which version `bytes` are; one that nobody wrote for what is none.
-fn version_of(file: u64, bytes: &[u8]) -> u64 {
-    let version = bytes
-        .first_chunk()
-        .map_or(u64::MAX, |head| u64::from_le_bytes(*head));
-    if version <= u64::from(u32::MAX) && bytes == content(file, version) {
-        version
-    } else {
-        u64::MAX
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
 use futures::Stream;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all, select_ok};
 use heliofs_proto::ids::{Ino, NodeId, Position, VolumeId};
 use heliofs_proto::v1;
 use tonic::{Code, Response, Status};
@@ -488,20 +488,52 @@ impl Cluster {
         };
         let call = |mut client: v1::admin_client::AdminClient<_>| {
             let request = self.request(body.clone());
-            async move {
-                match client.list_proxy_groups(request).await {
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        Ok(Response::new(v1::ListProxyGroupsResponse::default()))
-                    }
-                    answer => answer,
-                }
-            }
+            async move { or_nothing(client.list_proxy_groups(request).await) }
         };
         Ok(self.call("list_proxy_groups", false, call).await?.groups)
     }
 
+    /// Says which dirty segments are settled, and learns which are left. Nodes of earlier releases know of none.
+    pub fn settle_dirty(
+        &self,
+        body: v1::SettleDirtyRequest,
+    ) -> BoxFuture<'_, Result<v1::DirtySegments, ClusterError>> {
+        let call = move |mut client: v1::admin_client::AdminClient<_>| {
+            let request = self.request(body.clone());
+            async move { or_nothing(client.settle_dirty(request).await) }
+        };
+        Box::pin(self.call("settle_dirty", false, call))
+    }
+
+    /// The nodes of the further meta store that keeps a volume; none, if no such store does. Each peer is asked once, all at the same time.
+    ///
+    /// Errors: none of them can tell now.
+    pub fn locate<'a>(
+        &'a self,
+        volume: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<String>, ClusterError>> {
+        let asked = self.peers().into_iter().map(|peer| {
+            let request = self.request(v1::GetVolumeRequest {
+                name: volume.to_owned(),
+            });
+            let call = |mut client: v1::admin_client::AdminClient<_>| async move {
+                or_nothing(client.locate_volume(request).await)
+            };
+            Box::pin(async move {
+                let answer = self.call_peer(&peer, call).await;
+                answer.map_err(|answer| unanswered(&peer, answer))
+            })
+        });
+        let first = select_ok(asked);
+        Box::pin(async { Ok(first.await?.0.addresses) })
+    }
+
     /// Deletes what an operator has made.
-    pub async fn delete_object(&self, kind: &str, name: &str) -> Result<(), ClusterError> {
+    pub async fn delete_object(
+        &self,
+        kind: &str,
+        name: &str,
+    ) -> Result<v1::DeleteObjectResponse, ClusterError> {
         let body = v1::DeleteObjectRequest {
             kind: kind.to_owned(),
             name: name.to_owned(),
@@ -510,7 +542,15 @@ impl Cluster {
             let request = self.request(body.clone());
             async move { client.delete_object(request).await.map_err(without_tokens) }
         };
-        self.call("delete_object", true, call).await.map(drop)
+        self.call("delete_object", true, call).await
+    }
+}
+
+/// A node that does not know a question has nothing of what it asks for.
+fn or_nothing<T: Default>(answer: Result<Response<T>, Status>) -> Result<Response<T>, Status> {
+    match answer {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(T::default())),
+        answer => answer,
     }
 }
 

@@ -294,6 +294,11 @@ impl Session {
         self.shared().region().cluster.clone()
     }
 
+    /// That cluster, and what the volume is called there.
+    pub fn region(&self) -> Region {
+        self.shared().region().clone()
+    }
+
     /// The volume as the cluster knows it now, with the secrets of its buckets.
     ///
     /// Errors: as of [`Cluster::get_volume`].

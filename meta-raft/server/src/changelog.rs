@@ -1,7 +1,7 @@
 //! The changelog: the Raft log projected to one volume's commands, with positions and effective times, from any replica.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
@@ -38,6 +38,12 @@ const FRAME_ENTRIES_MAX: usize = 1000;
 
 /// Frames that wait for a slow follower.
 const FRAMES_MAX: usize = 4;
+
+/// How often somebody looks who waits for dirty segments: they are settled without a command of the volume, which alone would ring.
+const DIRTY_LOOK: Duration = Duration::from_millis(20);
+
+/// A copy fails when the oldest dirty segment stays for this long: twice the longest `--writeback-delay`.
+const DIRTY_STALLED: Duration = Duration::from_secs(120);
 
 /// Says that something was applied; cheap to clone.
 #[derive(Clone, Default)]
@@ -243,7 +249,9 @@ fn copy(
         let whole = frame.is_ok();
         frames.blocking_send(frame).is_ok() && whole
     };
+    let mut at = Position::START;
     let begin = |position: Position| {
+        at = position;
         opened();
         send(v1::CopyFrame {
             begin: Some(v1::CopyBegin {
@@ -264,6 +272,12 @@ fn copy(
     match state.copy(volume, begin, page) {
         Ok(None) => {}
         Ok(Some(copied)) => {
+            if let Err(status) =
+                wait_for_bucket(state, volume, at, || send(v1::CopyFrame::default()))
+            {
+                frames.blocking_send(Err(status)).ok();
+                return;
+            }
             let end = v1::CopyEnd {
                 digest: copied.digest.to_le_bytes().to_vec().into(),
                 head: copied.head,
@@ -279,6 +293,28 @@ fn copy(
             frames.blocking_send(Err(status)).ok();
         }
     }
+}
+
+/// Waits until the bucket has all that the volume names at a position, while `keep_alive` says that somebody listens. Blocks.
+fn wait_for_bucket(
+    state: &State,
+    volume: VolumeId,
+    at: Position,
+    keep_alive: impl Fn() -> bool,
+) -> Result<(), Status> {
+    let mut moved = (Position::START, Instant::now());
+    while let Some(since) = state.dirty_since(volume).filter(|since| *since <= at) {
+        if since != moved.0 {
+            moved = (since, Instant::now());
+        }
+        if moved.1.elapsed() > DIRTY_STALLED || !keep_alive() {
+            return Err(Status::failed_precondition(
+                "proxies do not upload what was written through them: start them, or see `heliofs fsck`",
+            ));
+        }
+        std::thread::sleep(BEAT_EVERY);
+    }
+    Ok(())
 }
 
 /// What packs a stream for whom can unpack it.
@@ -499,9 +535,10 @@ impl Follower {
             self.next_index = entry.log_id.index + 1;
         }
         while !found.entries.is_empty() || !found.digests.is_empty() {
-            let rest = found
-                .entries
-                .split_off(found.entries.len().min(FRAME_ENTRIES_MAX));
+            let Some(ready) = self.in_bucket(&found.entries).await? else {
+                return Ok(false);
+            };
+            let rest = found.entries.split_off(ready.min(FRAME_ENTRIES_MAX));
             let mut entries = std::mem::replace(&mut found.entries, rest);
             if let Some(confined) = &self.confined {
                 entries.iter_mut().for_each(|entry| confined.recount(entry));
@@ -528,6 +565,34 @@ impl Follower {
             return Err(Status::not_found("the volume was destroyed"));
         }
         Ok(true)
+    }
+
+    /// How many of the entries may be sent, as soon as that is any. Mirrors know nothing of the source's proxies: they get an entry
+    /// when the bucket has its data. `None`: the follower is gone.
+    async fn in_bucket(&mut self, entries: &[v1::ChangelogEntry]) -> Result<Option<usize>, Status> {
+        let mut told = Instant::now();
+        loop {
+            let since = self.state.dirty_since(self.projection.volume);
+            let Some(since) = since.filter(|_| self.follow && !entries.is_empty()) else {
+                return Ok(Some(entries.len()));
+            };
+            let ready =
+                entries.partition_point(|entry| entry.position.map(Position::from) < Some(since));
+            if ready > 0 {
+                return Ok(Some(ready));
+            }
+            if told.elapsed() >= BEAT_EVERY {
+                told = Instant::now();
+                let frame = v1::ChangelogFrame {
+                    head: self.head(),
+                    ..Default::default()
+                };
+                if !self.send(frame).await? {
+                    return Ok(None);
+                }
+            }
+            tokio::time::sleep(DIRTY_LOOK).await;
+        }
     }
 
     /// How far this replica is, and when that was.

@@ -8,6 +8,8 @@ use std::time::Duration;
 use heliofs_proto::ids::NodeId;
 use meta_transport::Tls;
 
+use crate::store::Seal;
+
 /// How linearizable reads prove that nobody else leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ReadMode {
@@ -132,6 +134,8 @@ pub struct NodeConfig {
     pub token: String,
     /// With which certificate this node listens and calls others; `None`: everything is clear text.
     pub tls: Option<Arc<Tls>>,
+    /// What secrets in `data_dir` are encrypted with. All nodes of a cluster need it, since they send each other their state.
+    pub seal: Seal,
     /// Raft's timers.
     pub raft: RaftTimings,
     /// How reads are made linearizable.
@@ -156,6 +160,7 @@ impl NodeConfig {
             advertise: None,
             token: token.into(),
             tls: None,
+            seal: Seal::default(),
             raft: RaftTimings::default(),
             reads: ReadMode::default(),
             log: LogRetention::default(),

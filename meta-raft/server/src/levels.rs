@@ -21,10 +21,13 @@ pub(crate) const TOKENS: u32 = 4;
 /// Operators name buckets in which volumes are made, and tokens open one directory: earlier nodes would let them have the whole volume.
 pub(crate) const STORES_AND_DIRECTORIES: u32 = 5;
 
+/// Deployments have several meta stores, and proxies take writes before the bucket has them.
+pub(crate) const DEPLOYMENTS_AND_WRITEBACK: u32 = 6;
+
 /// The highest level that this process applies: whoever pretends to be of an earlier release is of one that knew none.
 pub(crate) fn known() -> u32 {
     match core_level_known() == CORE_LEVEL_MAX {
-        true => STORES_AND_DIRECTORIES,
+        true => DEPLOYMENTS_AND_WRITEBACK,
         false => 0,
     }
 }
@@ -38,6 +41,7 @@ pub(crate) fn of(item: &Item) -> u32 {
             Op::MirrorRejoin(_) => REJOINS,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),
             Op::ObjectDelete(_) => TOKENS,
+            Op::Inheritance(_) | Op::DirtySettled(_) => DEPLOYMENTS_AND_WRITEBACK,
             Op::VolumeCreate(create) if !create.block_store.is_empty() => STORES_AND_DIRECTORIES,
             _ => 0,
         },
@@ -49,6 +53,8 @@ pub(crate) fn of(item: &Item) -> u32 {
 /// What a node must know to keep and heed this.
 pub(crate) fn of_object(object: &v1::AdminObject) -> u32 {
     match &object.is {
+        Some(Is::MetaStore(_) | Is::Volume(_) | Is::Deployment(_)) => DEPLOYMENTS_AND_WRITEBACK,
+        Some(Is::VolumeProxyGroup(of)) if of.writeback => DEPLOYMENTS_AND_WRITEBACK,
         Some(Is::BlockStore(_)) => STORES_AND_DIRECTORIES,
         Some(Is::Token(token)) if token.directory != 0 => STORES_AND_DIRECTORIES,
         _ => TOKENS,

@@ -3,7 +3,7 @@
 //! - [`node`]: starts and stops everything; [`config`]: its settings
 //! - [`raft`]: openraft glue: types, wire, log, state machine, network, membership
 //! - [`store`]: the two RocksDB instances (log and state), views, the one batch
-//! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`leadership`]: who leads
+//! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`consensus`]: what both need of Raft; [`leadership`]: who leads
 //! - [`observer`]: who watches what is applied; [`damage`]: what a read met that makes the node stop
 //! - [`mirrors`]: what the followers of mirrored volumes say of themselves
 //! - [`room`]: whether the disks have some
@@ -14,6 +14,7 @@
 pub mod auth;
 pub mod changelog;
 pub mod config;
+pub mod consensus;
 pub mod damage;
 pub mod drivers;
 pub mod fence;

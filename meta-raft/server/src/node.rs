@@ -462,13 +462,14 @@ impl Node {
 
 fn open_stores(config: &NodeConfig) -> Result<(LogStore, State), OpenError> {
     let state_exists = State::exists(&config.data_dir)?;
-    let log = LogStore::open(
+    let log = LogStore::open_sealed(
         &config.data_dir,
         config.node_id,
         config.cache.log_cache_bytes,
         state_exists,
+        &config.seal,
     )?;
-    let state = State::open(&config.data_dir, &config.cache)?;
+    let state = State::open_sealed(&config.data_dir, &config.cache, &config.seal)?;
     Ok((log, state))
 }
 

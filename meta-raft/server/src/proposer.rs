@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use heliofs_proto::ids::{ClusterId, NodeId, Position, VolumeId};
 use heliofs_proto::v1;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 
+use crate::consensus::{Committed, Log};
 use crate::fence::{Fences, Shut};
 use crate::leadership::Peer;
 use crate::raft::types::{LogData, OnComplete, Raft, TypeConfig};
@@ -139,7 +141,7 @@ struct Queue {
 }
 
 struct Shared {
-    raft: Raft,
+    log: Arc<dyn Log>,
     fences: Fences,
     queue: Mutex<Queue>,
     runtime: tokio::runtime::Handle,
@@ -154,9 +156,13 @@ pub struct Proposer {
 impl Proposer {
     /// Must be called within the runtime that is to carry the proposals.
     pub fn new(raft: Raft, fences: Fences) -> Self {
+        Self::over(Arc::new(raft), fences)
+    }
+
+    pub(crate) fn over(log: Arc<dyn Log>, fences: Fences) -> Self {
         Self {
             shared: Arc::new(Shared {
-                raft,
+                log,
                 fences,
                 queue: Mutex::default(),
                 runtime: tokio::runtime::Handle::current(),
@@ -363,13 +369,22 @@ impl Shared {
             shared: Arc::downgrade(self),
         };
         let data = LogData::new(v1::LogBatch { items });
+        let done = Box::new(move |outcome| in_flight.answer(outcome));
+        self.log.append(data, done).await;
+    }
+}
+
+impl Log for Raft {
+    fn append(&self, entry: LogData, done: Committed) -> BoxFuture<'_, ()> {
         let responder = OnComplete::new(move |outcome: ClientWriteResult<TypeConfig>| {
-            in_flight.answer(outcome)
+            done(outcome.map(|response| response.data.0).map_err(refusal));
         });
-        if let Err(fatal) = self.raft.client_write_ff(data, Some(responder)).await {
-            // The responder went with the message; its waiters see `Unknown`.
-            tracing::warn!(%fatal, "a proposal found raft stopped");
-        }
+        Box::pin(async {
+            if let Err(fatal) = self.client_write_ff(entry, Some(responder)).await {
+                // The responder went with the message; its waiters see `Unknown`.
+                tracing::warn!(%fatal, "a proposal found raft stopped");
+            }
+        })
     }
 }
 
@@ -382,18 +397,17 @@ struct InFlight {
 }
 
 impl InFlight {
-    fn answer(&mut self, outcome: ClientWriteResult<TypeConfig>) {
+    fn answer(&mut self, outcome: Result<Vec<Proposed>, ProposeError>) {
         let waiters = std::mem::take(&mut self.waiters);
         match outcome {
-            Ok(response) => {
-                debug_assert_eq!(response.data.0.len(), waiters.len());
-                for (waiter, reply) in waiters.into_iter().zip(response.data.0) {
+            Ok(replies) => {
+                debug_assert_eq!(replies.len(), waiters.len());
+                for (waiter, reply) in waiters.into_iter().zip(replies) {
                     // A caller that no longer waits is no error.
                     waiter.send(Ok(reply)).ok();
                 }
             }
             Err(error) => {
-                let error = refusal(error);
                 for waiter in waiters {
                     waiter.send(Err(error.clone())).ok();
                 }

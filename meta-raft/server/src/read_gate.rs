@@ -4,6 +4,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::planted::Bug;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -13,6 +14,7 @@ use prometheus::{Histogram, IntCounter};
 use tokio::sync::oneshot;
 
 use crate::config::ReadMode;
+use crate::consensus::Quorum;
 use crate::leadership::Peer;
 use crate::proposer::forwarded;
 use crate::raft::failures::why_stopped;
@@ -54,12 +56,19 @@ pub(crate) struct RoundCounts {
 }
 
 struct Shared {
-    raft: Raft,
+    quorum: Arc<dyn Quorum>,
+    /// The same, if it is openraft's.
+    raft: Option<Arc<OfRaft>>,
     counts: OnceLock<RoundCounts>,
+    rounds: Mutex<Rounds>,
+}
+
+/// Rounds and leases of openraft.
+pub(crate) struct OfRaft {
+    raft: Raft,
     peers: Peers,
     mode: ReadMode,
     round_max: Duration,
-    rounds: Mutex<Rounds>,
     sleeps: Mutex<Sleeps>,
 }
 
@@ -103,15 +112,25 @@ pub struct ReadGate {
 impl ReadGate {
     /// `round_max` bounds one round.
     pub fn new(raft: Raft, peers: Peers, mode: ReadMode, round_max: Duration) -> Self {
+        let sleeps = Mutex::new(Sleeps::new());
+        let raft = Arc::new(OfRaft {
+            raft,
+            peers,
+            mode,
+            round_max,
+            sleeps,
+        });
+        Self::over(raft.clone(), Some(raft))
+    }
+
+    pub(crate) fn over(quorum: Arc<dyn Quorum>, raft: Option<Arc<OfRaft>>) -> Self {
+        let (counts, rounds) = Default::default();
         Self {
             shared: Arc::new(Shared {
+                quorum,
                 raft,
-                counts: OnceLock::new(),
-                peers,
-                mode,
-                round_max,
-                rounds: Mutex::default(),
-                sleeps: Mutex::new(Sleeps::new()),
+                counts,
+                rounds,
             }),
         }
     }
@@ -128,10 +147,11 @@ impl ReadGate {
         if Bug::StaleReads.is_planted() {
             return Ok(());
         }
-        if self.shared.mode == ReadMode::LeaderLease
+        if let Some(raft) = &self.shared.raft
+            && raft.mode == ReadMode::LeaderLease
             // Not shorter than the lease.
-            && !self.shared.sleeps.lock().woke_within(self.shared.round_max)
-            && let Some(outcome) = self.shared.by_lease().await
+            && !raft.sleeps.lock().woke_within(raft.round_max)
+            && let Some(outcome) = raft.by_lease().await
         {
             return outcome;
         }
@@ -153,7 +173,8 @@ impl ReadGate {
 
     /// The log index up to which a read that arrived before this call must wait; only the leader knows.
     pub(crate) async fn read_index(&self) -> Result<LogId, ReadError> {
-        self.shared.confirm(ReadPolicy::ReadIndex).await
+        let raft = self.shared.raft.as_ref().ok_or(ReadError::NoQuorum)?;
+        raft.confirm(ReadPolicy::ReadIndex).await
     }
 }
 
@@ -169,7 +190,7 @@ impl Shared {
                 std::mem::take(&mut rounds.waiting)
             };
             let began = Instant::now();
-            let outcome = self.round().await;
+            let outcome = self.quorum.round().await;
             if let Some(counts) = self.counts.get() {
                 counts.seconds.observe(began.elapsed().as_secs_f64());
                 counts.failed.inc_by(u64::from(outcome.is_err()));
@@ -180,17 +201,23 @@ impl Shared {
             }
         }
     }
+}
 
-    async fn round(&self) -> Result<(), ReadError> {
-        let log_id = match self.confirm(ReadPolicy::ReadIndex).await {
-            Err(ReadError::NoLeader {
-                leader: Some(leader),
-            }) => self.peers.read_index(leader.id.0, self.round_max).await?,
-            other => other?,
-        };
-        self.applied(log_id.index).await
+impl Quorum for OfRaft {
+    fn round(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async {
+            let log_id = match self.confirm(ReadPolicy::ReadIndex).await {
+                Err(ReadError::NoLeader {
+                    leader: Some(leader),
+                }) => self.peers.read_index(leader.id.0, self.round_max).await?,
+                other => other?,
+            };
+            self.applied(log_id.index).await
+        })
     }
+}
 
+impl OfRaft {
     /// `None`: there is no lease to rely on, a round is needed.
     async fn by_lease(&self) -> Option<Result<(), ReadError>> {
         match self.confirm(ReadPolicy::LeaseRead).await {

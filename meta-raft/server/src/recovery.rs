@@ -19,7 +19,7 @@ use crate::raft::machine::StateMachine;
 use crate::raft::types::{Entry, LogData, LogId, Membership, RaftPeer, Vote};
 use crate::store::directory::StateDirectory;
 use crate::store::identity::Identity;
-use crate::store::{LogStore, OpenError, State};
+use crate::store::{LogStore, OpenError, Seal, State};
 
 /// Elections that only lost nodes took part in: what mounts know of them must lie in the past.
 const TERMS_SKIPPED: u64 = 1000;
@@ -102,12 +102,17 @@ pub struct Survivor {
 impl Survivor {
     /// Reads everything that the node has, its whole log applied, and compares all records with their digests. Changes nothing.
     pub async fn look(data_dir: &Path) -> Result<Self, RecoveryError> {
+        Self::look_sealed(data_dir, &Seal::default()).await
+    }
+
+    /// As [`Survivor::look`], with the keys that the node runs with.
+    pub async fn look_sealed(data_dir: &Path, seal: &Seal) -> Result<Self, RecoveryError> {
         let identity = Identity::read(data_dir)?;
         let identity = identity.ok_or_else(|| RecoveryError::NoNode(data_dir.to_owned()))?;
-        let log = LogStore::open(data_dir, NodeId(identity.node), READ_BYTES, true)?;
+        let log = LogStore::open_sealed(data_dir, NodeId(identity.node), READ_BYTES, true, seal)?;
         let last = log.last().ok_or(RecoveryError::Unformed(identity.node))?;
         let scratch = StateDirectory::new(data_dir).snapshot_path(SCRATCH);
-        let state = beside(data_dir, &scratch)?;
+        let state = beside(data_dir, &scratch, seal)?;
         let read = read(&log, &state, last).await;
         drop(state);
         std::fs::remove_dir_all(&scratch).map_err(failed("remove the copy of the state"))?;
@@ -224,10 +229,10 @@ impl Survivor {
 }
 
 /// The node's state, to be written to without harm: files are shared with it, and what is changed is written beside them.
-fn beside(data_dir: &Path, scratch: &Path) -> Result<State, RecoveryError> {
+fn beside(data_dir: &Path, scratch: &Path, seal: &Seal) -> Result<State, RecoveryError> {
     let sizes = CacheSizes::default();
     let copy = {
-        let state = State::open(data_dir, &sizes)?;
+        let state = State::open_sealed(data_dir, &sizes, seal)?;
         state.checkpoint()?.0
     };
     let directory = StateDirectory::new(scratch);
@@ -235,7 +240,7 @@ fn beside(data_dir: &Path, scratch: &Path) -> Result<State, RecoveryError> {
         .and_then(|()| std::fs::rename(&copy, directory.path(1)))
         .and_then(|()| directory.switch(1));
     made.map_err(failed("copy the state"))?;
-    Ok(State::open(scratch, &sizes)?)
+    Ok(State::open_sealed(scratch, &sizes, seal)?)
 }
 
 /// Applies the whole log; the membership at its end, and the volumes.

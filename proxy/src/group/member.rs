@@ -11,9 +11,10 @@ use reqwest::{Client, Response, StatusCode};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::breaker::Breaker;
+use super::breaker::{Admission, Breaker};
 use super::pace::Pace;
 use super::place::MemberName;
+use crate::dirty::{HOLDER, PARTNER, ROLE};
 
 /// A member that has not begun to answer by then does not.
 const HEAD_WITHIN: Duration = Duration::from_secs(2);
@@ -54,6 +55,8 @@ pub(super) struct Member {
     pub(super) bit: u64,
     scheme: &'static str,
     pub(super) breaker: Mutex<Breaker>,
+    /// For writeback: a member that is full still serves readers.
+    pub(super) takes: Mutex<Breaker>,
     pace: Mutex<Pace>,
     went_out: Notify,
 }
@@ -85,6 +88,7 @@ impl Member {
             bit,
             scheme,
             breaker: Mutex::default(),
+            takes: Mutex::default(),
             pace: Mutex::default(),
             went_out: Notify::new(),
         }
@@ -151,9 +155,47 @@ impl Member {
         }
         got
     }
-}
 
-impl Member {
+    /// Has it keep a whole object on its disk, in a role beside a partner. Returns which process does; `None`: it does not.
+    pub(super) async fn hold(
+        &self,
+        client: &Client,
+        bearer: HeaderValue,
+        object: Object<'_>,
+        (role, partner): (&str, &Self),
+        bytes: Bytes,
+    ) -> Option<HeaderValue> {
+        self.takes.lock().ask(Instant::now());
+        let request = client
+            .put(self.url(object))
+            .header(AUTHORIZATION, bearer)
+            .header(ROLE, role)
+            .header(PARTNER, &partner.name.address)
+            .timeout(GIVEN_WITHIN)
+            .body(bytes);
+        let refused = match request.send().await {
+            Ok(answer) => match answer.headers().get(HOLDER) {
+                Some(holder) if answer.status() == StatusCode::ACCEPTED => {
+                    self.takes.lock().worked();
+                    return Some(holder.clone());
+                }
+                _ => unwilling(answer).await,
+            },
+            Err(error) => broken(error),
+        };
+        self.takes_nothing(&refused);
+        None
+    }
+
+    /// It is left out of writeback for a while.
+    pub(super) fn takes_nothing(&self, why: &dyn std::fmt::Display) {
+        let (mut takes, now) = (self.takes.lock(), Instant::now());
+        if takes.looks(now) == Admission::Asked {
+            tracing::warn!(member = %self.name, %why, "a member of the proxy group takes no writes; others or the bucket do");
+        }
+        takes.lied(now);
+    }
+
     /// Hands over what lies at `at` in an object of `object_bytes`.
     pub(super) async fn give(
         &self,
@@ -211,6 +253,16 @@ fn content_range(answer: &Response) -> Option<(Range<u64>, u64)> {
     Some((first.parse().ok()?..last.checked_add(1)?, all.parse().ok()?))
 }
 
+async fn unwilling(mut answer: Response) -> Refused {
+    let said = timeout(SILENT_MAX, answer.chunk()).await;
+    let said = said.ok().and_then(Result::ok).flatten().unwrap_or_default();
+    let said = String::from_utf8_lossy(&said[..said.len().min(200)]);
+    Refused::Unwilling {
+        status: answer.status(),
+        said: said.trim().to_owned(),
+    }
+}
+
 async fn read(mut answer: Response, asked: &Asked) -> Result<Got, Refused> {
     match answer.status() {
         StatusCode::PARTIAL_CONTENT => {}
@@ -218,15 +270,7 @@ async fn read(mut answer: Response, asked: &Asked) -> Result<Got, Refused> {
         | StatusCode::RANGE_NOT_SATISFIABLE
         | StatusCode::BAD_GATEWAY
         | StatusCode::SERVICE_UNAVAILABLE) => return Err(Refused::Declined(status)),
-        status => {
-            let said = timeout(SILENT_MAX, answer.chunk()).await;
-            let said = said.ok().and_then(Result::ok).flatten().unwrap_or_default();
-            let said = String::from_utf8_lossy(&said[..said.len().min(200)]);
-            return Err(Refused::Unwilling {
-                status,
-                said: said.trim().to_owned(),
-            });
-        }
+        _ => return Err(unwilling(answer).await),
     }
     let other = || Refused::Broken("it sends other bytes than were asked for".to_owned());
     let (range, object_bytes) = content_range(&answer).ok_or_else(other)?;

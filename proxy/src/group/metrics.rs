@@ -11,6 +11,8 @@ pub(super) struct Metrics {
     pub(super) get_bytes: IntCounter,
     /// What was written here and handed over.
     pub(super) given_bytes: IntCounter,
+    /// What members took instead of the bucket.
+    pub(super) handed_bytes: IntCounter,
     /// Parts that the bucket had to give.
     pub(super) passed_by: IntCounter,
     /// Of those and the others: asked for at both, since the member was late.
@@ -57,6 +59,10 @@ impl Metrics {
             given_bytes: counter(
                 "given_bytes_total",
                 "Bytes that were stored in the bucket, and handed over to the group",
+            )?,
+            handed_bytes: counter(
+                "writeback_bytes_total",
+                "Bytes that two members took instead of the bucket",
             )?,
             passed_by: counter(
                 "passed_by_total",

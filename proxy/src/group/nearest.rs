@@ -1,8 +1,9 @@
 //! Of the groups that a volume has, its mounts use the nearest one that answers.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::v1::ProxyUse;
+use heliofs_proto::v1::{NamedProxyGroup, ProxyUse};
 use rand::seq::SliceRandom;
 
 use super::{Choice, Group, MemberName};
@@ -23,6 +24,26 @@ pub struct NamedGroup {
     pub name: String,
     /// Its members.
     pub members: Vec<MemberName>,
+    /// They may take writes instead of the bucket.
+    pub writeback: bool,
+}
+
+impl From<NamedProxyGroup> for NamedGroup {
+    fn from(found: NamedProxyGroup) -> Self {
+        let addresses = found.group.unwrap_or_default().addresses;
+        let members = addresses.iter().filter_map(|address| {
+            let member = address.parse();
+            // Written by a later release, perhaps.
+            member
+                .inspect_err(|error| tracing::warn!(address, %error, "a proxy is left out"))
+                .ok()
+        });
+        Self {
+            members: members.collect(),
+            name: found.name,
+            writeback: found.writeback,
+        }
+    }
 }
 
 impl Group {
@@ -76,9 +97,11 @@ impl Group {
                 tracing::info!("no proxy group of the volume answers: all is read from the bucket");
             }
         }
-        self.tell(used);
         let members = found.map_or_else(Vec::new, |group| group.members.clone());
+        let writeback = found.is_some_and(|group| group.writeback);
+        self.writeback.store(writeback, Ordering::Relaxed);
         self.set_members(members);
+        self.tell(used);
     }
 
     /// The round trip to a group. `None`: nobody there answers.

@@ -72,6 +72,17 @@ pub fn owner<'a>(
         .map(|(at, _)| at)
 }
 
+/// Places in `members`, in the order in which they would have a segment's first range.
+pub fn ranking<'a>(
+    members: impl IntoIterator<Item = &'a MemberName>,
+    segment: SegmentId,
+) -> Vec<usize> {
+    let scores = members.into_iter().map(|member| score(member, segment, 0));
+    let mut scores: Vec<(usize, f64)> = scores.enumerate().collect();
+    scores.sort_by(|one, other| other.1.total_cmp(&one.1));
+    scores.into_iter().map(|(at, _)| at).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

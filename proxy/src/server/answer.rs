@@ -1,5 +1,5 @@
 //! HTTP: `GET /<volume>/<segment>` with `Range`, `PUT` with `Content-Range` for what was just stored, `DELETE` for what turned out to
-//! be wrong, `/metrics`, `/healthz`.
+//! be wrong, the requests of [`crate::dirty`], `/metrics`, `/healthz`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,10 +14,16 @@ use axum::response::{IntoResponse, Response};
 use blockstore::Kind;
 use heliofs_proto::ids::SegmentId;
 
-use super::gate;
+use super::gate::{self, Right};
 use super::reading::{ReadError, Reading};
+use super::spool::Partner;
+use super::writeback::NotTaken;
 use super::{Server, Volume};
+use crate::dirty;
 use crate::ranges::{length_of, range_of, start_of};
+
+/// Of an object that is handed over: the largest `--block-size`, with headers and footer.
+const OBJECT_BYTES_MAX: usize = 72 << 20;
 
 /// Answers one request. The only place where it is decided who gets an answer.
 pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) -> Response {
@@ -45,11 +51,11 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
     };
     for known in volumes.get(name).into_iter().flatten() {
         match known.gate.admits(token).await {
-            Some(true) => {
-                (volume, is_admitted) = (Some(Arc::clone(known)), Some(true));
+            Some(Right::Nothing) => {}
+            Some(right) => {
+                (volume, is_admitted) = (Some((Arc::clone(known), right)), Some(true));
                 break;
             }
-            Some(false) => {}
             None => is_admitted = None,
         }
     }
@@ -71,13 +77,16 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
     if path == "/metrics" {
         return server.shown_metrics().into_response();
     }
+    if let (Some((volume, _)), dirty::LIST) = (&volume, segment) {
+        return server.promised(volume).into_response();
+    }
     let Ok(segment) = u64::from_str_radix(segment, 16).map(SegmentId) else {
         return refuse(
             StatusCode::BAD_REQUEST,
             "ask for /VOLUME/SEGMENT, the segment in hex",
         );
     };
-    let Some(volume) = volume else {
+    let Some((volume, right)) = volume else {
         return refuse(
             StatusCode::MISDIRECTED_REQUEST,
             "this proxy does not serve the volume",
@@ -95,6 +104,17 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
             server.forget(&volume, segment).await;
             StatusCode::NO_CONTENT.into_response()
         }
+        // Checksums don't tell who wrote the bytes that others would be given.
+        Method::PUT if right != Right::Write => {
+            refuse(StatusCode::FORBIDDEN, "this token only reads")
+        }
+        Method::PUT if head.headers.contains_key(dirty::ROLE) => match name == volume.own.uuid() {
+            true => hold(server, volume, segment, (&head.headers, body)).await,
+            false => refuse(
+                StatusCode::MISDIRECTED_REQUEST,
+                "this proxy uploads to another bucket",
+            ),
+        },
         Method::PUT => put(server, volume, segment, (&head.headers, body))
             .await
             .unwrap_or_else(|error| failed(&error)),
@@ -142,6 +162,39 @@ async fn put(
         true => StatusCode::NO_CONTENT.into_response(),
         false => refuse(StatusCode::BAD_REQUEST, "these are not the segment's bytes"),
     })
+}
+
+/// Takes a whole object instead of the bucket.
+async fn hold(
+    server: Arc<Server>,
+    volume: Arc<Volume>,
+    segment: SegmentId,
+    (headers, body): (&HeaderMap, Body),
+) -> Response {
+    let said = |name| {
+        headers
+            .get(name)
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or_default()
+    };
+    let partner = Partner {
+        address: said(dirty::PARTNER).to_owned(),
+        is_first: said(dirty::ROLE) == dirty::SECOND,
+    };
+    let Ok(object) = axum::body::to_bytes(body, OBJECT_BYTES_MAX).await else {
+        return refuse(StatusCode::BAD_REQUEST, "the body is cut off, or too long");
+    };
+    let holder = [(dirty::HOLDER, server.holder.to_string())];
+    let taken =
+        tokio::task::spawn_blocking(move || server.take_dirty(&volume, segment, &object, partner));
+    match taken
+        .await
+        .unwrap_or_else(|error| Err(NotTaken::Disk(error.into())))
+    {
+        Ok(()) => (StatusCode::ACCEPTED, holder).into_response(),
+        Err(why @ NotTaken::Unsound) => refuse(StatusCode::BAD_REQUEST, &why.to_string()),
+        Err(why) => refuse(StatusCode::SERVICE_UNAVAILABLE, &why.to_string()),
+    }
 }
 
 fn refuse(status: StatusCode, why: &str) -> Response {

@@ -1,12 +1,13 @@
 //! Memory that is used again for what is read from disk: its pages are there, and still in the processor's cache.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rustix::io::{ReadWriteFlags, preadv2};
 
 /// Bytes of a buffer: the most that is read at once.
 pub(super) const BUFFER_BYTES: usize = 256 << 10;
@@ -41,16 +42,34 @@ impl Drop for Piece {
 }
 
 impl Buffers {
-    /// Reads `length` bytes, at most [`BUFFER_BYTES`]. Blocks on the disk.
-    pub(super) fn read(self: &Arc<Self>, file: &File, at: u64, length: usize) -> io::Result<Bytes> {
+    fn piece(self: &Arc<Self>, length: usize) -> Piece {
         let waiting = self.0.lock().pop();
-        let mut piece = Piece {
+        Piece {
             buffer: waiting.unwrap_or_else(|| vec![0; BUFFER_BYTES]),
             length,
             buffers: Arc::clone(self),
-        };
+        }
+    }
+
+    /// Reads `length` bytes, at most [`BUFFER_BYTES`]. Blocks on the disk.
+    pub(super) fn read(self: &Arc<Self>, file: &File, at: u64, length: usize) -> io::Result<Bytes> {
+        let mut piece = self.piece(length);
         file.read_exact_at(&mut piece.buffer[..length], at)?;
         Ok(Bytes::from_owner(piece))
+    }
+
+    /// The front of the same bytes, as far as the kernel has them in memory: that saves the way to another thread and back.
+    pub(super) fn read_cached(
+        self: &Arc<Self>,
+        file: &File,
+        at: u64,
+        length: usize,
+    ) -> Option<Bytes> {
+        let mut piece = self.piece(length);
+        let into = &mut [IoSliceMut::new(&mut piece.buffer[..length])];
+        // Whatever is wrong, the read that blocks meets it again.
+        piece.length = preadv2(file, into, at, ReadWriteFlags::NOWAIT).ok()?;
+        (piece.length > 0).then(|| Bytes::from_owner(piece))
     }
 }
 

@@ -7,7 +7,7 @@ use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use blockstore::cache::two_lists::TwoLists;
@@ -69,6 +69,8 @@ pub(super) struct Cache {
     free_ratio: f64,
     index: Mutex<TwoLists<Key, Entry>>,
     full: AtomicBool,
+    /// Bytes of the quota that dirty segments take.
+    lent: AtomicU64,
     metrics: Metrics,
     _lock: File,
 }
@@ -146,6 +148,7 @@ impl Cache {
             free_ratio,
             index: Mutex::new(TwoLists::new(bytes_max, |entry| entry.file_bytes)),
             full: AtomicBool::new(false),
+            lent: AtomicU64::new(0),
             metrics,
             _lock: lock,
         };
@@ -268,6 +271,12 @@ impl Cache {
         Ok(())
     }
 
+    /// Dirty segments take `dirty_bytes`. Whether there is room for `more` now: they may have half of the quota. Blocks on the disk.
+    pub(super) fn lend(&self, dirty_bytes: u64, more: u64) -> bool {
+        self.lent.store(dirty_bytes, Ordering::Relaxed);
+        more == 0 || (dirty_bytes + more <= self.bytes_max / 2 && self.make_room(more))
+    }
+
     fn make_room(&self, bytes: u64) -> bool {
         if bytes > self.bytes_max {
             return false;
@@ -290,7 +299,8 @@ impl Cache {
         let left = disk.blocks_available().saturating_mul(disk.fragment_size());
         let all = disk.blocks().saturating_mul(disk.fragment_size());
         left.saturating_sub(bytes) as f64 >= all as f64 * self.free_ratio
-            && self.index.lock().bytes() + bytes <= self.bytes_max
+            && self.index.lock().bytes() + self.lent.load(Ordering::Relaxed) + bytes
+                <= self.bytes_max
     }
 
     /// Whether there was anything to remove.

@@ -1,4 +1,4 @@
-//! Who may read a volume here: whoever has a token of which the volume's cluster says so.
+//! Who may read or write a volume here: whoever has a token of which the volume's cluster says so.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,18 +19,29 @@ const TRUSTED_FOR: Duration = Duration::from_secs(60);
 /// Tokens that are remembered; then they are asked for anew.
 const KNOWN_MAX: usize = 10_000;
 
+/// What a token is good for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Right {
+    /// Nothing.
+    Nothing,
+    /// Reading.
+    Read,
+    /// Reading, and handing over what others will read.
+    Write,
+}
+
 /// Knows a cluster's tokens.
 pub trait Keeper: Send + Sync {
     /// The token that this proxy uses itself.
     fn own(&self) -> String;
 
-    /// Whether a token opens the volume. `None`: the cluster can't be asked now.
-    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<bool>>;
+    /// What a token may do with the volume. `None`: the cluster can't be asked now.
+    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<Right>>;
 }
 
 #[derive(Clone, Copy)]
 struct Known {
-    opens: bool,
+    opens: Right,
     /// When the cluster said so.
     said: Instant,
     /// When it was asked last.
@@ -70,26 +81,26 @@ impl Gate {
         bool::from(self.keeper.own().as_bytes().ct_eq(token.as_bytes()))
     }
 
-    /// Whether whoever has this token may read. `None`: that can't be told now.
-    pub(super) async fn admits(self: &Arc<Self>, token: &str) -> Option<bool> {
+    /// What whoever has this token may do. `None`: that can't be told now.
+    pub(super) async fn admits(self: &Arc<Self>, token: &str) -> Option<Right> {
         let known = self.known.lock().get(token).copied();
         match known {
             Some(known) if known.said.elapsed() < ASK_AGAIN_AFTER => Some(known.opens),
             // Reads go on meanwhile: the cluster may be far away.
-            Some(known) if known.opens && known.said.elapsed() < TRUSTED_FOR => {
+            Some(known) if known.opens != Right::Nothing && known.said.elapsed() < TRUSTED_FOR => {
                 if known.asked.elapsed() >= ASK_AGAIN_AFTER {
                     let asked = Instant::now();
                     self.note(token, Known { asked, ..known });
                     let (gate, token) = (Arc::clone(self), token.to_owned());
                     tokio::spawn(async move { gate.ask(&token).await });
                 }
-                Some(true)
+                Some(known.opens)
             }
             _ => self.ask(token).await,
         }
     }
 
-    async fn ask(&self, token: &str) -> Option<bool> {
+    async fn ask(&self, token: &str) -> Option<Right> {
         let opens = self.keeper.opens(token).await?;
         let said = Instant::now();
         let asked = said;
@@ -122,12 +133,12 @@ mod tests {
             "own".to_owned()
         }
 
-        fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<bool>> {
+        fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<Right>> {
             self.asked.fetch_add(1, Ordering::Relaxed);
             let answer = match token {
-                "own" | "good" => Some(true),
+                "own" | "good" => Some(Right::Read),
                 "far" => None,
-                _ => Some(false),
+                _ => Some(Right::Nothing),
             };
             Box::pin(async move { answer })
         }
@@ -139,10 +150,10 @@ mod tests {
         let gate = Gate::new(Arc::clone(&cluster) as Arc<dyn Keeper>);
         assert!(gate.is_own("own") && !gate.is_own("good"));
         for _ in 0..3 {
-            assert_eq!(gate.admits("own").await, Some(true));
-            assert_eq!(gate.admits("good").await, Some(true));
-            assert_eq!(gate.admits("").await, Some(false));
-            assert_eq!(gate.admits("ow").await, Some(false));
+            assert_eq!(gate.admits("own").await, Some(Right::Read));
+            assert_eq!(gate.admits("good").await, Some(Right::Read));
+            assert_eq!(gate.admits("").await, Some(Right::Nothing));
+            assert_eq!(gate.admits("ow").await, Some(Right::Nothing));
         }
         assert_eq!(cluster.asked.load(Ordering::Relaxed), 4);
         // What nobody can judge is asked again at once.

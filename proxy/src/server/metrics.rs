@@ -1,6 +1,6 @@
 //! What a member counts. What it reads from buckets, `heliofs_blockstore_get_bytes_total` says.
 
-use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
+use prometheus::{Histogram, HistogramOpts, IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 
 /// Names: `heliofs_proxy_<name>`.
 #[derive(Clone, Debug)]
@@ -17,6 +17,10 @@ pub(super) struct Metrics {
     pub(super) evictions: IntCounter,
     pub(super) disk_bytes: IntGauge,
     pub(super) disk_full: IntGauge,
+    pub(super) dirty_bytes: IntGauge,
+    pub(super) dirty_seconds: IntGauge,
+    pub(super) uploaded_bytes: IntCounter,
+    pub(super) writeback: IntGaugeVec,
 }
 
 impl Metrics {
@@ -39,7 +43,23 @@ impl Metrics {
             .buckets(prometheus::exponential_buckets(0.005, 2.0, 14)?),
         )?;
         registry.register(Box::new(fetch_seconds.clone()))?;
+        let writeback = Opts::new(
+            "heliofs_proxy_writeback_bool",
+            "1: it takes writes instead of the bucket",
+        );
+        let writeback = IntGaugeVec::new(writeback, &["volume"])?;
+        registry.register(Box::new(writeback.clone()))?;
         Ok(Self {
+            writeback,
+            dirty_bytes: gauge("dirty_bytes", "Bytes on disk that the bucket may lack")?,
+            dirty_seconds: gauge(
+                "dirty_oldest_seconds",
+                "For how long the oldest of them has been here",
+            )?,
+            uploaded_bytes: counter(
+                "uploaded_bytes_total",
+                "Bytes of dirty segments that it uploaded",
+            )?,
             hit_bytes: counter("hit_bytes_total", "Bytes answered from disk")?,
             passed_bytes: counter(
                 "passed_bytes_total",

@@ -111,8 +111,14 @@ impl Reading {
                 let (file, at) = (Arc::clone(file), wanted.start - start_of(range));
                 let length = (wanted.end - wanted.start).min(BUFFER_BYTES as u64) as usize;
                 let buffers = Arc::clone(&self.server.buffers);
-                let read = tokio::task::spawn_blocking(move || buffers.read(&file, at, length));
-                let piece = read.await.map_err(io::Error::other)??;
+                let piece = match buffers.read_cached(&file, at, length) {
+                    Some(piece) => piece,
+                    None => {
+                        let read =
+                            tokio::task::spawn_blocking(move || buffers.read(&file, at, length));
+                        read.await.map_err(io::Error::other)??
+                    }
+                };
                 self.server.metrics.hit_bytes.inc_by(piece.len() as u64);
                 Ok(piece)
             }

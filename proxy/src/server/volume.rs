@@ -7,6 +7,7 @@ use blockstore::{Bucket, Kind, StoreError};
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 
+use super::cache::bucket_number;
 use super::flight::Flight;
 use super::gate::Gate;
 use crate::ranges::{RANGE_BYTES, start_of};
@@ -33,6 +34,11 @@ impl Volume {
         [self.name.as_str(), self.own.uuid()]
             .into_iter()
             .chain(second)
+    }
+
+    /// Under which number its objects lie on disk.
+    pub(super) fn bucket_number(&self) -> u128 {
+        bucket_number(self.own.uuid())
     }
 
     /// Brings a range.

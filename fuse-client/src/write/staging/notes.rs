@@ -4,6 +4,18 @@
 //! Before a commit is proposed, the places of its extents are noted; once it is answered, what identifies the file's content since.
 //! Only between the two must be looked at the file: its newest extents are the commit's own if all of them are where they were
 //! noted. A copy of them, by clone or copy_file_range, lies elsewhere in the file, or the commit was answered before.
+//!
+//! Notes have 32 bytes; the last 4 are the CRC32 of the others. Reading ends at a wrong one.
+//!
+//! | at | bytes | before a commit, for each place | after its answer |
+//! |---|---|---|---|
+//! | 0 | 8 | inode | inode |
+//! | 8 | 8 | segment | 0 |
+//! | 16 | 4 | frame | 0 |
+//! | 20 | 8 | offset in the file less offset in the frame, wrapping | the file's `data_seq` |
+//!
+//! An answer ends the inode's earlier notes. A file's last change was this mount's if its `data_seq` is the noted one, or if all extents
+//! of that change lie in places noted since. Inline bytes are not noted: equal bytes of others can't be told apart.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;

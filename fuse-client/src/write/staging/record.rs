@@ -1,4 +1,25 @@
-//! One file's data as it is staged: a header that says where it belongs, then a segment. docs/design/format.md holds the byte map.
+//! One file's data as it is staged: a header that says where it belongs, then a segment. Numbers are little endian.
+//!
+//! `<cache directory>/<volume uuid>/staging/<16 hex>.staged`: data of one file, for `--writeback`; the name is the record's number.
+//! Written as `.part`, synced, renamed, folder synced.
+//!
+//! | at | bytes | |
+//! |---|---|---|
+//! | 0 | 8 | `HELIOWBK` |
+//! | 8 | 4 | length L of the header from byte 16 on |
+//! | 12 | 4 | CRC32 of these L bytes |
+//! | 16 | 2 | version, 1 |
+//! | 18 | 2 | 0 |
+//! | 20 | 4 | volume id |
+//! | 24 | 8 | epoch of the volume |
+//! | 32 | 8 | inode |
+//! | 40 | 8 | the record's number |
+//! | 48 | 8 | `data_seq` of the file when it was staged |
+//! | 56 | 8 | mtime of the newest write, nanoseconds since 1970; 0: unknown |
+//! | 64 | 8 | number of ranges n |
+//! | 72 | 8 | 0 |
+//! | 80 | 16 n | file offset and length of each range |
+//! | 16 + L | | a segment whose id is the record's number; its frames, end to end, hold the ranges, end to end |
 
 use std::io::Read;
 use std::ops::Deref;

@@ -3,6 +3,7 @@
 mod file;
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use blockstore::object::s3::S3Place;
@@ -10,20 +11,24 @@ use clap::Args;
 use heliofs_proto::v1::{self, AdminObject, StorageConfig, Volume, admin_object::Is};
 use heliofs_proxy::MemberName;
 use meta_client::Cluster;
+use meta_client::url::parse_peer;
 use serde_json::{Value, json};
 
 use self::file::{Said, Source, Text};
-use super::{Kind, Place, stores};
-use crate::commands::format::{Keys, Storage, is_name};
+use super::{Kind, Place, all, store, stores, volume_in};
+use crate::commands::format::{Keys, Storage, is_name, make_plain};
+use crate::deployment;
 use crate::failure::Outcome;
 use crate::output;
 use crate::passphrase::read_private;
 
 /// What a file can say, in the order in which one names the other.
-const KINDS: [Kind; 5] = [
+const KINDS: [Kind; 7] = [
     Kind::Provider,
     Kind::Region,
     Kind::BlockStore,
+    Kind::MetaStore,
+    Kind::Volume,
     Kind::ProxyGroup,
     Kind::VolumeProxyGroup,
 ];
@@ -60,13 +65,13 @@ impl There {
         for kind in KINDS {
             let found = match kind {
                 Kind::BlockStore => cluster.block_stores(None).await?,
-                _ => cluster.list_objects(kind.name(), None).await?,
+                _ => all(cluster, kind).await?,
             };
             objects.extend(found.into_iter().map(|object| (kind, object)));
         }
         Ok(Self {
             objects,
-            volumes: cluster.list_volumes().await?,
+            volumes: deployment::volumes(cluster).await?,
         })
     }
 
@@ -159,32 +164,47 @@ impl Check<'_> {
             });
             self.add(Kind::BlockStore, &it.code, &it.name, is)?;
         }
+        for it in &file.meta_stores {
+            let addresses = self.addresses(it, "a meta store without nodes", parse_peer)?;
+            let region = self.named(Kind::Region, &it.region, "region")?;
+            let is = Is::MetaStore(v1::MetaStore { region, addresses });
+            self.add(Kind::MetaStore, &it.code, &it.name, is)?;
+        }
+        for it in &file.volumes {
+            let is = volume_in(
+                self.named(
+                    Kind::BlockStore,
+                    &Some(it.block_store.clone()),
+                    "block-store",
+                )?,
+                self.named(Kind::MetaStore, &it.meta_store, "meta-store")?,
+            );
+            let there = self.there.find(Kind::Volume, &it.code.value);
+            if there.is_some_and(|there| there.is.as_ref() != Some(&is)) {
+                let why = "the volume is in other stores, and a file does not move it";
+                return Err(self.source.wrong(&it.code, "code", why));
+            }
+            self.add(Kind::Volume, &it.code, &None, is)?;
+        }
         for it in &file.proxy_groups {
-            let mut addresses = Vec::new();
-            for address in &it.addresses {
-                let parsed: Result<MemberName, String> = address.value.parse();
-                let parsed = parsed.map_err(|why| self.source.wrong(address, "addresses", why))?;
-                addresses.push(parsed.to_string());
-            }
-            if addresses.is_empty() {
-                let why = "a group without proxies";
-                return Err(self.source.wrong(&it.code, "addresses", why));
-            }
+            let addresses =
+                self.addresses(it, "a group without proxies", str::parse::<MemberName>)?;
             let region = self.named(Kind::Region, &it.region, "region")?;
             let is = Is::ProxyGroup(v1::ProxyGroup { region, addresses });
             self.add(Kind::ProxyGroup, &it.code, &it.name, is)?;
         }
         for it in &file.volume_proxy_groups {
-            let mut volumes = self.there.volumes.iter();
-            let Some(volume) = volumes.find(|volume| volume.name == it.volume.value) else {
-                let why = format!("there is no volume `{}`", it.volume.value);
-                return Err(self.source.wrong(&it.volume, "volume", why));
-            };
+            let volume = self.named(Kind::Volume, &Some(it.volume.clone()), "volume")?;
             let group = Some(it.proxy_group.clone());
             let group = self.named(Kind::ProxyGroup, &group, "proxy-group")?;
-            let name = format!("{}/{group}", volume.name);
-            let volume = volume.id;
-            let is = Is::VolumeProxyGroup(v1::VolumeProxyGroup { volume, group });
+            let name = format!("{volume}/{group}");
+            let there = self.there.volumes.iter().find(|it| it.name == volume);
+            let is = Is::VolumeProxyGroup(v1::VolumeProxyGroup {
+                // One that the file makes has no id yet.
+                volume: there.map_or(0, |there| there.id),
+                group,
+                writeback: it.writeback,
+            });
             self.push(
                 Kind::VolumeProxyGroup,
                 &it.volume,
@@ -195,6 +215,23 @@ impl Check<'_> {
             )?;
         }
         Ok(())
+    }
+
+    /// As they are kept. `empty`: what is wrong if there are none.
+    fn addresses<T: Display, E: Display>(
+        &self,
+        it: &file::Servers,
+        empty: &str,
+        parse: fn(&str) -> Result<T, E>,
+    ) -> Outcome<Vec<String>> {
+        if it.addresses.is_empty() {
+            return Err(self.source.wrong(&it.code, "addresses", empty));
+        }
+        let parsed = it.addresses.iter().map(|text| match parse(&text.value) {
+            Ok(address) => Ok(address.to_string()),
+            Err(why) => Err(self.source.wrong(text, "addresses", why)),
+        });
+        parsed.collect()
     }
 
     /// Where a block store is to be. What the file does not say of its keys and its region stays as it is.
@@ -310,14 +347,17 @@ impl Check<'_> {
 }
 
 /// What the file says of an object, field by field.
-fn fields(object: &AdminObject, volumes: &[Volume]) -> Vec<(&'static str, Value)> {
-    let named = |volume: u32| volumes.iter().find(|it| it.id == volume);
+fn fields(object: &AdminObject) -> Vec<(&'static str, Value)> {
     let mut all = vec![("code", json!(object.name)), ("name", json!(object.note))];
     match &object.is {
         Some(Is::Region(region)) => all.push(("provider", json!(region.provider))),
-        Some(Is::ProxyGroup(group)) => all.extend([
-            ("region", json!(group.region)),
-            ("addresses", json!(group.addresses)),
+        Some(
+            Is::ProxyGroup(v1::ProxyGroup { region, addresses })
+            | Is::MetaStore(v1::MetaStore { region, addresses }),
+        ) => all.extend([("region", json!(region)), ("addresses", json!(addresses))]),
+        Some(Is::Volume(it)) => all.extend([
+            ("block-store", json!(it.block_store)),
+            ("meta-store", json!(it.meta_store)),
         ]),
         Some(Is::BlockStore(store)) => {
             let storage = store.storage.clone().unwrap_or_default();
@@ -331,14 +371,20 @@ fn fields(object: &AdminObject, volumes: &[Volume]) -> Vec<(&'static str, Value)
         }
         Some(Is::VolumeProxyGroup(of)) => {
             all = vec![
-                ("volume", json!(named(of.volume).map(|it| &it.name))),
+                ("volume", json!(volume_of(&object.name))),
                 ("proxy-group", json!(of.group)),
+                ("writeback", json!(of.writeback)),
             ];
         }
-        Some(Is::Provider(_) | Is::Token(_)) | None => {}
+        Some(Is::Provider(_) | Is::Token(_) | Is::Deployment(_)) | None => {}
     }
-    all.retain(|(_, value)| *value != json!(""));
+    all.retain(|(_, value)| *value != json!("") && *value != json!(false));
     all
+}
+
+/// In the name of a volume-proxy-group.
+fn volume_of(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(volume, _)| volume)
 }
 
 fn secret(object: &AdminObject) -> Option<&str> {
@@ -350,11 +396,11 @@ fn secret(object: &AdminObject) -> Option<&str> {
 
 impl Change {
     /// The fields that get other values, as `before` and as wanted; secrets without either.
-    fn differs(&self, volumes: &[Volume]) -> Vec<(&'static str, Value, Value)> {
+    fn differs(&self) -> Vec<(&'static str, Value, Value)> {
         let before = self.before.as_ref();
-        let mut old = before.map_or_else(Vec::new, |object| fields(object, volumes));
+        let mut old = before.map_or_else(Vec::new, fields);
         let mut all = Vec::new();
-        for (field, now) in fields(&self.wanted, volumes) {
+        for (field, now) in fields(&self.wanted) {
             let at = old.iter().position(|(it, _)| *it == field);
             let was = at.map_or(Value::Null, |at| old.remove(at).1);
             all.push((field, was, now));
@@ -370,13 +416,13 @@ impl Change {
         all
     }
 
-    fn show(&self, volumes: &[Volume], json: bool) -> Value {
+    fn show(&self, json: bool) -> Value {
         let (kind, name) = (self.kind.name(), &self.wanted.name);
         let what = match self.before.is_some() {
             true => "change",
             false => "create",
         };
-        let differs = self.differs(volumes);
+        let differs = self.differs();
         if json {
             let fields = differs.into_iter();
             let fields = fields.map(
@@ -395,6 +441,16 @@ impl Change {
     }
 
     async fn make(mut self, cluster: &Cluster) -> Outcome {
+        let name = &self.wanted.name;
+        match &mut self.wanted.is {
+            Some(Is::Volume(it)) => {
+                return make_plain(cluster, name, &it.block_store, &it.meta_store).await;
+            }
+            Some(Is::VolumeProxyGroup(of)) => {
+                of.volume = deployment::volume_id(cluster, volume_of(name)).await?
+            }
+            _ => {}
+        }
         if let Some(Is::BlockStore(store)) = &mut self.wanted.is {
             let now = store.storage.take().unwrap_or_default();
             let before = match self.before.as_ref().and_then(|it| it.is.as_ref()) {
@@ -410,7 +466,7 @@ impl Change {
             });
         }
         let replaces = self.before.map_or(0, |before| before.revision);
-        cluster.put_object(self.wanted, replaces).await?;
+        store(cluster, self.wanted, replaces).await?;
         Ok(())
     }
 }
@@ -441,7 +497,7 @@ impl Apply {
         });
         let mut done = Vec::new();
         for change in changes {
-            let shown = change.show(&there.volumes, json);
+            let shown = change.show(json);
             if !self.dry_run {
                 change.make(&cluster).await?;
             }
@@ -462,7 +518,12 @@ pub(super) async fn export(cluster: &Cluster, json: bool) -> Outcome {
     let there = There::ask(cluster).await?;
     let of_kind = |kind: Kind| {
         let objects = there.objects.iter().filter(move |(of, _)| *of == kind);
-        objects.map(|(_, object)| fields(object, &there.volumes))
+        // A file can't make a volume whose bucket is its own.
+        let has_own_bucket =
+            |it: &AdminObject| matches!(&it.is, Some(Is::Volume(it)) if it.block_store.is_empty());
+        objects
+            .filter(move |(_, it)| !has_own_bucket(it))
+            .map(|(_, object)| fields(object))
     };
     if json {
         let all = KINDS.map(|kind| {

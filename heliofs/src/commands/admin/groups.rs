@@ -6,9 +6,9 @@ use heliofs_proxy::MemberName;
 use meta_client::Cluster;
 use serde_json::{Map, Value, json};
 
-use super::{Kind, Place, find, stores};
-use crate::commands::config;
-use crate::failure::Outcome;
+use super::{Kind, Place, all, find, store, stores};
+use crate::deployment;
+use crate::failure::{Failure, Outcome};
 use crate::output;
 
 /// Who has data centres.
@@ -88,6 +88,28 @@ pub(crate) struct VolumeProxyGroup {
     /// The group.
     #[arg(long, aliases = ["proxyGroupID", "proxy-group-id"])]
     proxy_group: String,
+    /// Writes are acknowledged when two members have them on disk, and uploaded from there.
+    #[arg(long)]
+    writeback: bool,
+}
+
+/// What a group does with a volume's writes.
+#[derive(Args)]
+pub(crate) struct UpdateVolumeProxyGroup {
+    #[command(flatten)]
+    place: Place,
+    /// VOLUME/GROUP
+    code: String,
+    /// They are acknowledged when two members have them on disk.
+    #[arg(
+        long,
+        conflicts_with = "no_writeback",
+        required_unless_present = "no_writeback"
+    )]
+    writeback: bool,
+    /// They are acknowledged when the bucket has them.
+    #[arg(long)]
+    no_writeback: bool,
 }
 
 fn texts(addresses: &[MemberName]) -> Vec<String> {
@@ -100,9 +122,9 @@ pub(super) async fn put(
     replaces: u64,
     json: bool,
 ) -> Outcome {
-    let made = cluster.put_object(object, replaces).await?;
+    let made = store(cluster, object, replaces).await?;
     let object = made.object.unwrap_or_default();
-    let volumes = cluster.list_volumes().await?;
+    let volumes = deployment::volumes(cluster).await?;
     match json {
         true => output::print_json(&as_json(&object, &volumes)),
         false => output::line(format_args!(
@@ -113,7 +135,13 @@ pub(super) async fn put(
     }
 }
 
-async fn create(place: &Place, name: String, note: Option<String>, is: Is, json: bool) -> Outcome {
+pub(super) async fn create(
+    place: &Place,
+    name: String,
+    note: Option<String>,
+    is: Is,
+    json: bool,
+) -> Outcome {
     let object = AdminObject {
         name,
         note: note.unwrap_or_default(),
@@ -172,15 +200,45 @@ impl UpdateProxyGroup {
 impl VolumeProxyGroup {
     pub(super) async fn create(self, json: bool) -> Outcome {
         let cluster = self.place.cluster()?;
-        let volume = config::find(&cluster, &self.volume).await?;
+        let volume = deployment::volume_id(&cluster, &self.volume).await?;
+        if self.writeback {
+            expect_two(&cluster, &self.proxy_group).await?;
+        }
         let object = AdminObject {
             is: Some(Is::VolumeProxyGroup(v1::VolumeProxyGroup {
-                volume: volume.id,
+                volume,
+                writeback: self.writeback,
                 group: self.proxy_group,
             })),
             ..AdminObject::default()
         };
         put(&cluster, object, 0, json).await
+    }
+}
+
+impl UpdateVolumeProxyGroup {
+    pub(super) async fn update(self, json: bool) -> Outcome {
+        let cluster = self.place.cluster()?;
+        let mut object = find(&cluster, Kind::VolumeProxyGroup, &self.code).await?;
+        if let Some(Is::VolumeProxyGroup(of)) = &mut object.is {
+            of.writeback = !self.no_writeback;
+            if self.writeback {
+                expect_two(&cluster, &of.group).await?;
+            }
+        }
+        let revision = object.revision;
+        put(&cluster, object, revision, json).await
+    }
+}
+
+/// Errors: the group is too small for writeback.
+async fn expect_two(cluster: &Cluster, group: &str) -> Outcome {
+    match find(cluster, Kind::ProxyGroup, group).await?.is {
+        Some(Is::ProxyGroup(found)) if found.addresses.len() > 1 => Ok(()),
+        _ => Err(Failure::new(format!(
+            "writeback needs two proxies, and `{group}` has one"
+        ))
+        .hint("`heliofs admin update proxy-group --addresses` adds another")),
     }
 }
 
@@ -192,19 +250,24 @@ fn fields(object: &AdminObject, volumes: &[Volume]) -> Vec<(&'static str, Value)
     };
     match &object.is {
         Some(Is::Region(region)) => vec![("provider", or_null(&region.provider))],
-        Some(Is::ProxyGroup(group)) => vec![
-            ("region", or_null(&group.region)),
-            ("addresses", json!(group.addresses)),
+        Some(
+            Is::ProxyGroup(v1::ProxyGroup { region, addresses })
+            | Is::MetaStore(v1::MetaStore { region, addresses }),
+        ) => vec![("region", or_null(region)), ("addresses", json!(addresses))],
+        Some(Is::Volume(it)) => vec![
+            ("meta_store", or_null(&it.meta_store)),
+            ("block_store", or_null(&it.block_store)),
         ],
         Some(Is::VolumeProxyGroup(of)) => {
             let volume = volumes.iter().find(|volume| volume.id == of.volume);
             vec![
                 ("volume", json!(volume.map(|volume| &volume.name))),
                 ("proxy_group", json!(of.group)),
+                ("writeback", json!(of.writeback)),
             ]
         }
         Some(Is::BlockStore(store)) => stores::fields(&object.name, store, volumes),
-        Some(Is::Provider(_) | Is::Token(_)) | None => Vec::new(),
+        Some(Is::Provider(_) | Is::Token(_) | Is::Deployment(_)) | None => Vec::new(),
     }
 }
 
@@ -222,7 +285,8 @@ fn describe(object: &AdminObject, volumes: &[Volume]) -> String {
         .into_iter()
         .filter_map(|(field, value)| {
             let value = match value {
-                Value::Null => return None,
+                Value::Null | Value::Bool(false) => return None,
+                Value::Bool(true) => return Some(field.to_owned()),
                 Value::String(text) => text,
                 Value::Array(all) => {
                     let all = all.iter().filter_map(Value::as_str);
@@ -242,8 +306,8 @@ fn describe(object: &AdminObject, volumes: &[Volume]) -> String {
 }
 
 pub(super) async fn list(cluster: &Cluster, kind: Kind, json: bool) -> Outcome {
-    let objects = cluster.list_objects(kind.name(), None).await?;
-    let volumes = cluster.list_volumes().await?;
+    let objects = all(cluster, kind).await?;
+    let volumes = deployment::volumes(cluster).await?;
     if json {
         return output::print_json(&objects.iter().map(|it| as_json(it, &volumes)).collect());
     }
@@ -262,7 +326,7 @@ pub(super) async fn list(cluster: &Cluster, kind: Kind, json: bool) -> Outcome {
 
 pub(super) async fn show(cluster: &Cluster, kind: Kind, name: &str, json: bool) -> Outcome {
     let object = find(cluster, kind, name).await?;
-    let volumes = cluster.list_volumes().await?;
+    let volumes = deployment::volumes(cluster).await?;
     match json {
         true => output::print_json(&as_json(&object, &volumes)),
         false => output::line(format_args!("{name}: {}", describe(&object, &volumes))),

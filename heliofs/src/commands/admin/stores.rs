@@ -15,6 +15,7 @@ use super::{Place, groups, input};
 use crate::buckets;
 use crate::commands::config::prefix;
 use crate::commands::format::{Keys, Storage, place, store_options};
+use crate::deployment;
 use crate::failure::{Failure, Outcome, While};
 use crate::passphrase::read_private;
 
@@ -143,7 +144,7 @@ pub(super) async fn open_again(
     before: &StorageConfig,
     now: StorageConfig,
 ) -> Outcome<StorageConfig> {
-    let mut volumes = cluster.list_volumes().await?;
+    let mut volumes = deployment::volumes(cluster).await?;
     volumes.retain(|volume| volume.block_store == code);
     if volumes.is_empty() {
         return open_new(now).await;

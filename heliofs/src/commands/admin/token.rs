@@ -10,9 +10,11 @@ use heliofs_proto::v1::{
 use meta_client::Cluster;
 use serde_json::{Value, json};
 
-use super::{Kind, Place, enclosure, find};
+use super::{Kind, Place, enclosure, find, store};
 use crate::cli::Access;
 use crate::commands::{gateway, raft};
+use crate::connect::meta_store_at;
+use crate::deployment;
 use crate::failure::{Failure, Outcome};
 use crate::output;
 use crate::units::{parse_duration, show_time};
@@ -189,7 +191,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         connected.cluster,
         options.volume.clone().or(connected.url.volume),
     );
-    let volumes = cluster.list_volumes().await?;
+    let volumes = deployment::volumes(&cluster).await?;
     let (kind, volume) = match (options.purpose, volume) {
         (None, Some(name)) => {
             let found = volumes.iter().find(|volume| volume.name == name);
@@ -240,7 +242,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         is: Some(Is::Token(token)),
         ..AdminObject::default()
     };
-    let made = cluster.put_object(object, 0).await?;
+    let made = store(&cluster, object, 0).await?;
     let object = made.object.unwrap_or_default();
     if json {
         let mut value = as_json(&object, &volumes);
@@ -287,9 +289,9 @@ pub(super) async fn update(options: Update, json: bool) -> Outcome {
         object.note = note;
     }
     let revision = object.revision;
-    let changed = cluster.put_object(object, revision).await?;
+    let changed = store(&cluster, object, revision).await?;
     let object = changed.object.unwrap_or_default();
-    let volumes = cluster.list_volumes().await?;
+    let volumes = deployment::volumes(&cluster).await?;
     if json {
         return output::print_json(&as_json(&object, &volumes));
     }
@@ -302,7 +304,7 @@ pub(super) async fn update(options: Update, json: bool) -> Outcome {
 
 pub(super) async fn list(cluster: &Cluster, json: bool) -> Outcome {
     let tokens = cluster.list_objects(Kind::Token.name(), None).await?;
-    let volumes = cluster.list_volumes().await?;
+    let volumes = deployment::volumes(cluster).await?;
     if json {
         return output::print_json(&tokens.iter().map(|it| as_json(it, &volumes)).collect());
     }
@@ -331,8 +333,15 @@ pub(super) async fn list(cluster: &Cluster, json: bool) -> Outcome {
 
 pub(super) async fn show(cluster: &Cluster, name: &str, json: bool) -> Outcome {
     let object = find(cluster, Kind::Token, name).await?;
-    let volumes = cluster.list_volumes().await?;
-    let answers = raft::ask_all(cluster).await?;
+    let volumes = deployment::volumes(cluster).await?;
+    // Its mounts are known where its volume is.
+    let addresses = cluster
+        .locate(&volume_name(&token_of(&object), &volumes))
+        .await?;
+    let answers = match addresses.is_empty() {
+        true => raft::ask_all(cluster).await?,
+        false => raft::ask_all(&meta_store_at(cluster, addresses)).await?,
+    };
     let sessions = raft::leader(&answers).map(|leader| leader.sessions.clone());
     let mut sessions = sessions.unwrap_or_default();
     sessions.retain(|session| session.token == name);

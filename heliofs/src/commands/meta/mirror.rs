@@ -25,7 +25,7 @@ const SOURCE_NODES: &str = "source-nodes";
 const FIND_EVERY: Duration = Duration::from_secs(2);
 
 /// What is mirrored; the same on every node of the cluster.
-#[derive(Args, Default, Deserialize)]
+#[derive(Args, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Options {
     /// Mirrors volumes of this cluster: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME].

@@ -22,6 +22,7 @@ pub(super) struct FileSettings {
     pub(super) advertise: Option<String>,
     pub(super) metrics: Option<SocketAddr>,
     pub(super) token_file: Option<PathBuf>,
+    pub(super) seal_key_file: Option<PathBuf>,
     /// `read-index` or `leader-lease`
     reads: Option<String>,
     scrub_interval: Option<Time>,

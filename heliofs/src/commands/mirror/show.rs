@@ -184,7 +184,10 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     if options.missing {
         return missing(options.at, json).await;
     }
-    let connected = options.at.access.connect(&options.at.url)?;
+    let connected = options
+        .at
+        .access
+        .connect_for(&options.at.url, options.at.name.as_deref())?;
     let volume = options.at.name.or(connected.url.volume);
     loop {
         let (mirrors, rotten) = tokio::join!(

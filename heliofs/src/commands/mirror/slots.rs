@@ -105,7 +105,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
 }
 
 pub(super) async fn list(at: At, json: bool) -> Outcome {
-    let connected = at.access.connect(&at.url)?;
+    let connected = at.access.connect_for(&at.url, at.name.as_deref())?;
     let volume = at.name.or(connected.url.volume);
     let slots = connected.cluster.list_slots(volume.as_deref()).await?;
     if json {

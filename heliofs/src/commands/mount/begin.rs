@@ -15,7 +15,6 @@ use prometheus::Registry;
 use tokio_util::sync::CancellationToken;
 
 use super::home::{Home, Opened};
-use super::near;
 use super::options::{MirrorRead, Serving};
 use crate::commands::version;
 use crate::connect::host_name;
@@ -51,8 +50,8 @@ impl Serving {
             );
         }
         let registry = Registry::new();
-        let group = self.group(&first, &registry)?;
-        let proxies = near::serves(group.as_ref());
+        let group = self.group(&first, others.is_empty(), &registry)?;
+        let proxies = group.serves();
         let home = Home::new(self.clone(), &first.volume, registry.clone(), group);
         let coherence = Coherence::new(META_CACHE_ENTRIES, META_CACHE_ENTRIES, self.buffer_size);
         let follow_promotion = (self.follow_promotion || !others.is_empty()) && !self.read_only;
@@ -184,8 +183,8 @@ impl Serving {
     /// A volume without a mount, for a program that serves its files in another way. `place` is where, for `heliofs status`.
     pub(crate) async fn open(&self, region: Region, place: String) -> Outcome<(Arc<Fs>, Registry)> {
         let registry = Registry::new();
-        let group = self.group(&region, &registry)?;
-        let proxies = near::serves(group.as_ref());
+        let group = self.group(&region, true, &registry)?;
+        let proxies = group.serves();
         let home = Home::new(self.clone(), &region.volume, registry.clone(), group);
         let coherence = Coherence::new(ENTRIES_UNMOUNTED, ENTRIES_UNMOUNTED, self.buffer_size);
         // There is no kernel that could know anything.
@@ -272,8 +271,7 @@ impl Serving {
             let bucket = blockstore::Bucket::open(second, prefix, &quick)?;
             copying::check_second(&bucket, &second.uuid).await?;
         }
-        let group = home.group.as_ref();
-        let opened = Opened::new(self, &welcome, &storage, second.as_ref(), group)?;
+        let opened = Opened::new(self, &welcome, &storage, second.as_ref(), &home.group)?;
         let staging = self.staging_directory(&storage.uuid);
         Ok(Ready {
             fs: FsOptions {

@@ -17,8 +17,8 @@ use prometheus::{IntGauge, Opts, Registry};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::epochs;
 use super::options::Serving;
+use super::{epochs, near};
 use crate::copying::{self, CopyMetrics};
 use crate::failure::{Failure, Outcome};
 use crate::readdress::{self, Open};
@@ -54,12 +54,12 @@ impl Opened {
         welcome: &Welcome,
         storage: &StorageConfig,
         second: Option<&StorageConfig>,
-        group: Option<&Arc<Group>>,
+        group: &Arc<Group>,
     ) -> Outcome<Self> {
         // Of its own: the counters of the store before can't be registered twice.
         let registry = Registry::new();
         let options = StoreOptions {
-            nearby: group.map(|group| group.of(&storage.uuid)),
+            nearby: Some(group.of(&storage.uuid)),
             ..serving.store_options(storage, &registry)?
         };
         let copies = match second {
@@ -111,7 +111,7 @@ pub(super) struct Home {
     /// The mount's; stores have their own.
     registry: Registry,
     /// Proxies that are asked before the bucket, wherever that is.
-    pub(super) group: Option<Arc<Group>>,
+    pub(super) group: Arc<Group>,
     /// `None`: nothing is cached on disk.
     cache_free: Option<CacheFree>,
     now: Mutex<Now>,
@@ -172,7 +172,7 @@ impl Home {
         serving: Serving,
         volume: &str,
         registry: Registry,
-        group: Option<Arc<Group>>,
+        group: Arc<Group>,
     ) -> Arc<Self> {
         let directories = (serving.cache_size > 0).then(|| serving.cache_directories());
         Arc::new(Self {
@@ -202,6 +202,9 @@ impl Home {
             )
             .hint("mount it again"));
         }
+        let served = Arc::downgrade(fs);
+        self.group
+            .ask_at(move || Some(served.upgrade()?.session().region()));
         let mut mounted = InUse {
             fs: Arc::downgrade(fs),
             registry: opened.registry.clone(),
@@ -217,6 +220,10 @@ impl Home {
     /// Has the buckets told of the volume's epoch, and the region's `own` one filled from the other, if there is one.
     fn begin(&self, mounted: &mut InUse, fs: &Arc<Fs>, own: &str, opened: Opened) {
         let stop = mounted.leaving.clone();
+        if !self.serving.no_bgjob {
+            let settle = near::settle(Arc::downgrade(fs), opened.store.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(settle));
+        }
         tokio::spawn(epochs::tell(
             Arc::downgrade(fs),
             opened.store.clone(),
@@ -286,7 +293,7 @@ impl Arrival for Home {
         };
         let storage = welcome.storage.as_ref().map(reached).unwrap_or_default();
         let second = welcome.second.as_ref().map(reached);
-        let group = self.group.as_ref();
+        let group = &self.group;
         let opened = Opened::new(&self.serving, welcome, &storage, second.as_ref(), group);
         let opened = opened.map_err(|failure| failure.message().to_owned())?;
         tracing::info!(

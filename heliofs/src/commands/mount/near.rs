@@ -1,13 +1,13 @@
 //! The proxies that a mount asks before its bucket: those on its command line, or the nearest group that its volume has.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use heliofs_proto::v1::{NamedProxyGroup, ProxyUse};
-use heliofs_proxy::{Choice, Credentials, Group, NamedGroup};
+use blockstore::SegmentStore;
+use fuse_client::Fs;
+use heliofs_proxy::{Choice, Credentials, Group, NamedGroup, dirty};
 use meta_client::Region;
 use prometheus::Registry;
-use tokio::sync::watch;
 
 use super::options::Serving;
 use crate::failure::{Failure, Outcome, While};
@@ -18,54 +18,39 @@ const LOOK_EVERY: Duration = Duration::from_secs(20);
 const JITTER: f64 = 0.25;
 
 impl Serving {
-    /// `None`: the mount asks no proxies, whatever its volume has.
+    /// Also a mount without proxies has one, for segments that others' proxies have yet to upload. `stays`: the mount does not
+    /// follow the volume to other clusters, which would not know of these proxies.
     pub(super) fn group(
         &self,
         region: &Region,
+        stays: bool,
         registry: &Registry,
-    ) -> Outcome<Option<Arc<Group>>> {
+    ) -> Outcome<Arc<Group>> {
+        let credentials = Credentials::of(&region.cluster).while_("read the CA of --tls-ca")?;
+        let group = Group::new(Vec::new(), credentials, &region.volume, registry);
+        let (group, first) = (group.map_err(Failure::new)?, region.clone());
+        group.ask_at(move || Some(first.clone()));
         if self.no_proxy_group {
-            return Ok(None);
-        }
-        let cluster = region.cluster.clone();
-        let ca = cluster.options().dial.ca().map(std::fs::read).transpose();
-        let credentials = Credentials {
-            ca: ca.while_("read the CA of --tls-ca")?,
-            token: Box::new(move || cluster.token().secret().to_owned()),
-        };
-        let members = self.proxy_group.clone();
-        let group = Group::new(members, credentials, &region.volume, registry);
-        let group = group.map_err(Failure::new)?;
-        if self.proxy_group.is_empty() {
-            tokio::spawn(follow(region.clone(), Arc::clone(&group)));
+            group.explain("--no-proxy-group");
+        } else if self.proxy_group.is_empty() {
+            tokio::spawn(follow(region.clone(), stays, Arc::clone(&group)));
         } else {
+            group.set_members(self.proxy_group.clone());
             group.explain("--proxy-group");
         }
-        Ok(Some(group))
-    }
-}
-
-/// Which proxies are asked, and why, now and later.
-pub(super) fn serves(group: Option<&Arc<Group>>) -> watch::Receiver<ProxyUse> {
-    match group {
-        Some(group) => group.serves(),
-        None => {
-            let why = "--no-proxy-group".to_owned();
-            let off = ProxyUse {
-                why,
-                ..ProxyUse::default()
-            };
-            watch::Sender::new(off).subscribe()
-        }
+        Ok(group)
     }
 }
 
 /// Has the mount read from the nearest group that its volume has, for as long as it runs.
-async fn follow(region: Region, group: Arc<Group>) {
+async fn follow(region: Region, stays: bool, group: Arc<Group>) {
     let (mut groups, mut choice) = (Vec::new(), Choice::default());
     loop {
         match region.cluster.list_proxy_groups(&region.volume).await {
-            Ok(found) => groups = found.into_iter().map(named).collect(),
+            Ok(found) => {
+                groups = found.into_iter().map(NamedGroup::from).collect();
+                groups.iter_mut().for_each(|group| group.writeback &= stays);
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot tell which proxy groups there are; those that are known stay in use");
             }
@@ -76,17 +61,15 @@ async fn follow(region: Region, group: Arc<Group>) {
     }
 }
 
-fn named(found: NamedProxyGroup) -> NamedGroup {
-    let addresses = found.group.unwrap_or_default().addresses;
-    let members = addresses.iter().filter_map(|address| {
-        let member = address.parse();
-        // Written by a later release, perhaps.
-        member
-            .inspect_err(|error| tracing::warn!(address, %error, "a proxy is left out"))
-            .ok()
-    });
-    NamedGroup {
-        members: members.collect(),
-        name: found.name,
+/// Settles dirty segments that are in the bucket, for as long as the mount runs: all proxies may have stopped.
+pub(super) async fn settle(fs: Weak<Fs>, store: Arc<SegmentStore>) {
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let Some(region) = fs.upgrade().map(|fs| fs.session().region()) else {
+            return;
+        };
+        if let Err(error) = dirty::settle_uploaded(&region, store.bucket()).await {
+            tracing::debug!(%error, "the cluster does not say which segments are dirty");
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use heliofs_proxy::server::Keeper;
+use heliofs_proxy::server::{Keeper, Right};
 use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
 
 /// A mount that waits longer has asked the bucket.
@@ -20,10 +20,10 @@ impl Keeper for OfCluster {
         self.cluster.token().secret().to_owned()
     }
 
-    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<bool>> {
+    fn opens<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Option<Right>> {
         Box::pin(async move {
             let Ok(token) = Token::new(token) else {
-                return Some(false);
+                return Some(Right::Nothing);
             };
             let options = ClusterOptions {
                 deadline: ANSWER_WITHIN,
@@ -33,12 +33,13 @@ impl Keeper for OfCluster {
             // Whoever may look at the volume has its bucket's keys.
             let asked = Cluster::new(self.cluster.peers(), token, options);
             match asked.get_volume(&self.volume).await {
-                Ok(_) => Some(true),
+                Ok(volume) if volume.read_only => Some(Right::Read),
+                Ok(_) => Some(Right::Write),
                 Err(
                     ClusterError::TokenRefused { .. }
                     | ClusterError::Denied(_)
                     | ClusterError::NotFound(_),
-                ) => Some(false),
+                ) => Some(Right::Nothing),
                 Err(error) => {
                     tracing::warn!(volume = self.volume, %error, "cannot tell whether a mount's token is good");
                     None

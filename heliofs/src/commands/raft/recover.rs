@@ -16,6 +16,7 @@ use serde_json::json;
 use crate::cli::Access;
 use crate::commands::meta::keep_private;
 use crate::failure::{Failure, Outcome, While};
+use crate::seal_key::{self, SealKey};
 use crate::{output, units};
 
 /// A member that does not answer within this time is taken for lost.
@@ -38,6 +39,8 @@ pub(crate) struct Options {
     /// Also while other members answer (they must never be started again), of a node that did not vote, or with damaged records.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    seal: SealKey,
 }
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
@@ -47,9 +50,11 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         false => Some(options.access.token()?),
     };
     let reached = options.access.options()?;
+    let seal = options.seal.read(None)?;
     keep_private();
     become_owner(&options.from_node)?;
-    let survivor = look(&options.from_node).await?;
+    let survivor = Survivor::look_sealed(&options.from_node, &seal).await;
+    let survivor = survivor.map_err(|error| refusal(error, &options.from_node))?;
     let address = match &options.advertise {
         Some(address) => parse_peer(address)?,
         None => survivor.address(),
@@ -113,11 +118,6 @@ fn become_owner(directory: &Path) -> Outcome {
     Ok(())
 }
 
-async fn look(directory: &Path) -> Outcome<Survivor> {
-    let survivor = Survivor::look(directory).await;
-    survivor.map_err(|error| refusal(error, directory))
-}
-
 fn refusal(error: RecoveryError, directory: &Path) -> Failure {
     let shown = directory.display();
     match error {
@@ -125,6 +125,7 @@ fn refusal(error: RecoveryError, directory: &Path) -> Failure {
             "the node in {shown} is running"
         ))
         .hint("stop it first; while a majority of the nodes runs, nothing needs to be recovered"),
+        RecoveryError::Open(OpenError::Sealed) => Failure::new(error).hint(seal_key::MISSING),
         RecoveryError::Open(OpenError::Damaged(why)) => {
             Failure::damaged(format!("the log in {shown} is damaged: {why}"))
                 .hint("recover from another node that is left, or promote a mirror")

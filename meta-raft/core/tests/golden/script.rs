@@ -94,6 +94,7 @@ impl<'a> Words<'a> {
             checksum: 7,
             data_bytes: 1000,
             live_bytes: 0,
+            dirty: false,
         });
         Ok(new.collect())
     }

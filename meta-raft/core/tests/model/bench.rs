@@ -95,6 +95,7 @@ impl Bench {
             checksum: 5,
             data_bytes: 90_000_000,
             live_bytes: 0,
+            dirty: false,
         }
     }
 

@@ -715,6 +715,7 @@ impl Writer {
             checksum: id as u32,
             data_bytes: 900_000,
             live_bytes: 0,
+            dirty: false,
         });
         Op::Commit(v1::Commit {
             segments: segments.collect(),

@@ -85,6 +85,11 @@ impl Grant {
         self.rights.read_only
     }
 
+    /// Files may be changed.
+    pub fn writes(&self) -> bool {
+        self.is_one_of(&[TokenKind::Volume]) && !self.is_read_only()
+    }
+
     /// An enclosure: all that the caller may see or change. `None`: the whole volume.
     pub fn directory(&self) -> Option<Ino> {
         self.rights.directory

@@ -43,6 +43,9 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/ListObjects", ADMINS),
     ("/heliofs.v1.Admin/DeleteObject", ADMINS),
     ("/heliofs.v1.Admin/ListProxyGroups", &[Volume, Proxy]),
+    ("/heliofs.v1.Admin/SettleDirty", &[Volume, Proxy]),
+    ("/heliofs.v1.Admin/LocateVolume", &[Volume, Metrics, Proxy]),
+    ("/heliofs.v1.Admin/Inherit", ADMINS),
     // Mounts look there what became of a commit without an answer.
     ("/heliofs.v1.Changelog/Follow", &[Volume]),
     ("/heliofs.v1.Changelog/Copy", ADMINS),
@@ -55,6 +58,8 @@ const OF_DIRECTORIES: &[&str] = &[
     "/heliofs.v1.Admin/Status",
     "/heliofs.v1.Admin/GetVolume",
     "/heliofs.v1.Admin/ListProxyGroups",
+    "/heliofs.v1.Admin/SettleDirty",
+    "/heliofs.v1.Admin/LocateVolume",
     "/heliofs.v1.Changelog/Follow",
     "/heliofs.v1.Sessions/Attach",
 ];

@@ -124,7 +124,7 @@ impl AdminService {
     }
 
     /// As [`AdminService::named`]; what the caller may not see is not there for him.
-    fn seen(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
+    pub(super) fn seen(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
         let volume = self.named(name)?;
         match grant.sees(VolumeId(volume.id)) {
             true => Ok(volume),
@@ -179,6 +179,7 @@ impl AdminService {
             used_inodes: counters.used_inodes,
             segments: counters.segments,
             deletions_waiting: self.ctx.state.deletions_waiting(id),
+            dirty_segments: self.ctx.state.dirty_count(id),
             fenced: match self.ctx.leadership.borrow().leading() {
                 Some(_) => self.ctx.proposer.fences().shut(id).unwrap_or_default(),
                 None => String::new(),
@@ -481,6 +482,7 @@ impl Admin for AdminService {
         self.current().await?;
         let record = self.seen(&request.into_inner().name, &grant)?;
         let mut volume = self.describe(record)?;
+        volume.read_only = !grant.writes();
         if !grant.is_admin() {
             // Who can write there decides which region writes the volume.
             volume.fence = None;
@@ -490,6 +492,7 @@ impl Admin for AdminService {
             volume.used_inodes = 0;
             volume.segments = 0;
             volume.deletions_waiting = 0;
+            volume.dirty_segments = 0;
         }
         Ok(Response::new(volume))
     }
@@ -622,6 +625,23 @@ impl Admin for AdminService {
         ask: Request<v1::DeleteObjectRequest>,
     ) -> Answer<v1::DeleteObjectResponse> {
         self.object_deleted(ask.into_inner()).await
+    }
+
+    async fn settle_dirty(
+        &self,
+        ask: Request<v1::SettleDirtyRequest>,
+    ) -> Answer<v1::DirtySegments> {
+        let grant = Grant::of(&ask)?;
+        self.dirty_settled(ask.into_inner(), &grant).await
+    }
+
+    async fn locate_volume(&self, ask: Request<v1::GetVolumeRequest>) -> Answer<v1::MetaStore> {
+        let grant = Grant::of(&ask)?;
+        self.located(&ask.into_inner().name, &grant).await
+    }
+
+    async fn inherit(&self, ask: Request<v1::InheritRequest>) -> Answer<v1::InheritResponse> {
+        self.inherited(ask.into_inner()).await
     }
 
     async fn list_proxy_groups(

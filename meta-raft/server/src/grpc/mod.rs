@@ -1,11 +1,14 @@
 //! The services that clients and operators call.
 //!
 //! - [`admin`]: cluster and volumes; `loads`: volumes from kept records; [`mirrors`]: slots and mirrors; `objects`: what operators make;
-//!   [`status`]: how failures look
+//!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; [`status`]: how failures look
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
+mod dirty;
+mod inherit;
 mod loads;
+mod meta_stores;
 pub mod mirrors;
 mod objects;
 pub mod status;
@@ -77,6 +80,8 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let (raft, authority) = (node.raft.clone(), node.authority.clone());
     let admin = admin::AdminService::new(ctx.clone(), raft, authority, applies.clone());
+    node.tasks
+        .spawn(admin.clone().keep_meta_stores(node.cancel.clone()));
     let admin = AdminServer::new(admin).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let follow = ChangelogService::new(ctx, node, applies);
     let follow = ChangelogServer::new(follow).max_encoding_message_size(MESSAGE_BYTES_MAX);

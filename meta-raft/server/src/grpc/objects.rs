@@ -1,15 +1,18 @@
-//! What operators make, change and delete: tokens, and where proxies are.
+//! What operators make, change and delete: tokens, stores, and where proxies are.
 
 use std::time::Duration;
 
 use futures::future::join_all;
 use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::v1::{self, TokenKind, admin_object::Is, local_command::Op};
+use heliofs_proto::v1::{
+    self, TokenKind, admin_object::Is, inherit_request::Claim, local_command::Op,
+};
 use ipnet::IpNet;
 use meta_core::query::{self, QueryError};
 use tonic::{Response, Status};
 
 use super::admin::{AdminService, Answer, is_name, no_volume, unexpected};
+use super::meta_stores::WHILE_ASKED;
 use crate::auth::authority::hash;
 use crate::grpc::status;
 use crate::levels::{self, TOKENS};
@@ -105,6 +108,7 @@ impl AdminService {
     ) -> Answer<v1::PutObjectResponse> {
         self.leads()?;
         self.current().await?;
+        self.keeps_own_objects()?;
         let mut object = ask.object.unwrap_or_default();
         self.all_know_tokens().await?;
         let Some(kind) = objects::kind(&object) else {
@@ -114,6 +118,12 @@ impl AdminService {
         };
         let kinds = match &object.is {
             Some(Is::Token(token)) if token.directory != 0 => "tokens for directories".to_owned(),
+            Some(Is::VolumeProxyGroup(of)) if of.writeback => "writeback".to_owned(),
+            Some(Is::Volume(_) | Is::Deployment(_)) => {
+                return Err(Status::invalid_argument(
+                    "meta stores make these by themselves",
+                ));
+            }
             _ => format!("{kind}s"),
         };
         self.all_know(levels::of_object(&object), &kinds).await?;
@@ -161,9 +171,10 @@ impl AdminService {
                 }
             }
             Some(Is::VolumeProxyGroup(of)) => {
-                let volume = self.ctx.state.volume(VolumeId(of.volume));
-                let volume = volume.ok_or_else(|| no_volume(of.volume))?;
-                object.name = format!("{}/{}", volume.name, of.group);
+                let volume = self
+                    .name_of(of.volume)
+                    .ok_or_else(|| no_volume(of.volume))?;
+                object.name = format!("{volume}/{}", of.group);
             }
             Some(Is::BlockStore(store)) => {
                 check_store(store, before.as_ref().and_then(|it| it.is.as_ref()))?;
@@ -185,6 +196,14 @@ impl AdminService {
             )));
         }
         let name = object.name.clone();
+        // Only if the log will take it: the other cluster belongs to this one afterwards.
+        if let Some(Is::MetaStore(store)) = &object.is
+            && before.as_ref().map_or(0, |it| it.revision) == ask.replaces
+            && self.ctx.state.objects().borrow().lacks(&object).is_none()
+        {
+            let claim = before.map_or(Claim::Join, |_| Claim::Renew);
+            self.hand_down(&name, store, claim, WHILE_ASKED).await?;
+        }
         let put = v1::ObjectPut {
             object: Some(object),
             replaces: ask.replaces,
@@ -192,9 +211,17 @@ impl AdminService {
         match self.propose_local(Op::ObjectPut(put)).await? {
             LocalReply::Object(object) => {
                 tracing::info!(kind, name, "an operator has made or changed something");
+                let round = self.round(WHILE_ASKED).await;
+                if let Some(why) = round.refused.get(&name).filter(|_| !secret.is_empty()) {
+                    let kind = kind.to_owned();
+                    self.propose_local(Op::ObjectDelete(v1::ObjectDelete { kind, name }))
+                        .await?;
+                    return Err(Status::invalid_argument(why));
+                }
                 Ok(Response::new(v1::PutObjectResponse {
                     object: Some(shown(&object, false)),
                     secret,
+                    unaware: round.unaware(),
                 }))
             }
             LocalReply::ObjectExists => Err(Status::already_exists(format!(
@@ -216,9 +243,11 @@ impl AdminService {
             ));
         }
         if token.kind() == TokenKind::Volume {
-            let volume = self.ctx.state.volume(VolumeId(token.volume));
-            let name = volume.ok_or_else(|| no_volume(token.volume))?.name;
-            if token.directory != 0 {
+            let name = self
+                .name_of(token.volume)
+                .ok_or_else(|| no_volume(token.volume))?;
+            // A further meta store looks at its own directories.
+            if token.directory != 0 && self.ctx.state.volume(VolumeId(token.volume)).is_some() {
                 self.check_enclosure(token)?;
             }
             return Ok(name);
@@ -234,7 +263,7 @@ impl AdminService {
     }
 
     /// Errors: a token can't open this directory alone, since what is in it could come to be outside.
-    fn check_enclosure(&self, token: &v1::AccessToken) -> Result<(), Status> {
+    pub(super) fn check_enclosure(&self, token: &v1::AccessToken) -> Result<(), Status> {
         let (volume, directory) = (VolumeId(token.volume), Ino(token.directory));
         let found = self
             .ctx
@@ -286,7 +315,7 @@ impl AdminService {
     }
 
     /// Refuses what would stop a node, since that can't keep such objects.
-    async fn all_know(&self, level: u32, kinds: &str) -> Result<(), Status> {
+    pub(super) async fn all_know(&self, level: u32, kinds: &str) -> Result<(), Status> {
         if self.ctx.state.level() >= level {
             return Ok(());
         }
@@ -312,13 +341,28 @@ impl AdminService {
         let asked = members.map(async |member| {
             let answer = match member.id == self.ctx.node {
                 true => Some(self.own_status(true)),
-                false => tokio::time::timeout(ANSWER_WITHIN, self.raft.ask(&member.address))
-                    .await
-                    .ok()
-                    .and_then(Result::ok),
+                false => self.ask_node(&member.address).await,
             };
             (format!("node {} at {}", member.id, member.address), answer)
         });
+        join_all(asked).await
+    }
+
+    async fn ask_node(&self, address: &str) -> Option<v1::StatusResponse> {
+        let answer = tokio::time::timeout(ANSWER_WITHIN, self.raft.ask(address));
+        answer.await.ok()?.ok()
+    }
+
+    /// As [`AdminService::ask_members`], of the further meta stores.
+    async fn ask_further_nodes(&self) -> Vec<(String, Option<v1::StatusResponse>)> {
+        let objects = self.ctx.state.objects().borrow().clone();
+        let mut asked = Vec::new();
+        for (name, store) in objects.meta_stores() {
+            for address in &store.addresses {
+                let node = format!("the node of `{name}` at {address}");
+                asked.push(async { (node, self.ask_node(address).await) });
+            }
+        }
         join_all(asked).await
     }
 
@@ -327,6 +371,11 @@ impl AdminService {
         ask: v1::ListObjectsRequest,
     ) -> Answer<v1::ListObjectsResponse> {
         self.current().await?;
+        if ask.kind == objects::VOLUME {
+            self.leads()?;
+            // Of a store that does not answer, what it said last is listed.
+            self.round(WHILE_ASKED).await;
+        }
         let objects = self.ctx.state.objects().borrow().clone();
         let found: Vec<_> = objects
             .of_kind(&ask.kind)
@@ -354,13 +403,29 @@ impl AdminService {
     ) -> Answer<v1::DeleteObjectResponse> {
         self.leads()?;
         self.current().await?;
-        let v1::DeleteObjectRequest { kind, name } = ask;
+        let v1::DeleteObjectRequest { mut kind, name } = ask;
+        match self.keeps_own_objects() {
+            // A further meta store leaves its deployment.
+            Err(_) if kind == objects::META_STORE => kind = objects::DEPLOYMENT.to_owned(),
+            own => own?,
+        }
         let known = self.ctx.state.objects().borrow().get(&kind, &name).cloned();
         let known = known.ok_or_else(|| no_object(&kind, &name))?;
-        if let Some(Is::Token(token)) = &known.is
-            && token.kind() == TokenKind::Admin
-        {
-            self.no_node_uses(&name).await?;
+        match &known.is {
+            Some(Is::Token(token)) if token.kind() == TokenKind::Admin => {
+                self.no_node_uses(&name).await?
+            }
+            // Volumes that use it may have come or gone.
+            Some(Is::MetaStore(_) | Is::BlockStore(_)) => drop(self.round(WHILE_ASKED).await),
+            Some(Is::Volume(placed)) => {
+                let missed = self.round(WHILE_ASKED).await.missed;
+                if missed.iter().all(|(store, _)| *store != placed.meta_store) {
+                    return Err(Status::invalid_argument(
+                        "only volumes of a lost meta store are deleted so: `heliofs destroy` removes a volume and its data",
+                    ));
+                }
+            }
+            _ => {}
         }
         let delete = v1::ObjectDelete {
             kind: kind.clone(),
@@ -369,7 +434,19 @@ impl AdminService {
         match self.propose_local(Op::ObjectDelete(delete)).await? {
             LocalReply::Done => {
                 tracing::info!(kind, name, "an operator has deleted something");
-                Ok(Response::new(v1::DeleteObjectResponse {}))
+                let unaware = match &known.is {
+                    Some(Is::MetaStore(store)) => {
+                        if !self.release(&name, store).await {
+                            tracing::warn!(
+                                name,
+                                "the meta store was not told that it has left the deployment"
+                            );
+                        }
+                        Vec::new()
+                    }
+                    _ => self.round(WHILE_ASKED).await.unaware(),
+                };
+                Ok(Response::new(v1::DeleteObjectResponse { unaware }))
             }
             LocalReply::NoSuchObject => Err(no_object(&kind, &name)),
             other => Err(unexpected(&other)),
@@ -378,7 +455,8 @@ impl AdminService {
 
     /// The others would refuse a node that does.
     async fn no_node_uses(&self, token: &str) -> Result<(), Status> {
-        for (node, answer) in self.ask_members().await {
+        let (own, further) = tokio::join!(self.ask_members(), self.ask_further_nodes());
+        for (node, answer) in own.into_iter().chain(further) {
             let why = match answer {
                 Some(status) if status.token != token => continue,
                 Some(_) => {

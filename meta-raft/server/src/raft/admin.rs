@@ -13,6 +13,8 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, Instant, ServerState};
 use tokio::sync::watch;
 use tonic::Code;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
 
 use super::failures::{NoChange, no_change, stopped, why_stopped};
 use super::network::Dialer;
@@ -86,6 +88,23 @@ pub struct RaftAdmin {
 
 fn unavailable(error: impl std::fmt::Display) -> AdminError {
     AdminError::Unavailable(error.to_string())
+}
+
+/// See [`RaftAdmin::client`].
+pub(crate) type PeerClient = AdminClient<InterceptedService<Channel, TokenBearer>>;
+
+/// Why a call of another node failed.
+pub(crate) fn unanswered(address: &str, status: &tonic::Status) -> AdminError {
+    match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied => AdminError::Refused(format!(
+            "the node at {address} was started with another token than this cluster's: start it with the same --token-file"
+        )),
+        Code::Unimplemented => AdminError::Refused(format!(
+            "the node at {address} is of an earlier release: upgrade it"
+        )),
+        Code::InvalidArgument => AdminError::Refused(status.message().to_owned()),
+        _ => unavailable(format!("no answer from {address}")),
+    }
 }
 
 impl From<ProposeError> for AdminError {
@@ -333,27 +352,27 @@ impl RaftAdmin {
 
     /// What the node at `address` says about itself.
     pub(crate) async fn ask(&self, address: &str) -> Result<v1::StatusResponse, AdminError> {
+        let mut client = self.client(address).await?;
+        let asked = client.status(v1::StatusRequest { brief: true }).await;
+        asked
+            .map(tonic::Response::into_inner)
+            .map_err(|status| unanswered(address, &status))
+    }
+
+    /// Calls another node with this one's token.
+    pub(crate) async fn client(&self, address: &str) -> Result<PeerClient, AdminError> {
         let endpoint = self.dialer.endpoint(address).map_err(|_| {
             AdminError::Refused(format!("`{address}` is not an address: write host:port"))
         })?;
-        let unreachable = || unavailable(format!("no answer from {address}"));
         let connected = self.dialer.connect(endpoint).await;
         let channel = connected.map_err(|error| match Refusal::find(&error) {
             Some(why) => AdminError::Refused(format!(
                 "no connection from here to {address}: {why}; {}",
                 why.advice()
             )),
-            None => unreachable(),
+            None => unavailable(format!("no answer from {address}")),
         })?;
-        let asked = AdminClient::with_interceptor(channel, self.token.clone())
-            .status(v1::StatusRequest { brief: true })
-            .await;
-        asked.map(tonic::Response::into_inner).map_err(|status| match status.code() {
-            Code::Unauthenticated | Code::PermissionDenied => AdminError::Refused(format!(
-                "the node at {address} was started with another token than this cluster's: start it with the same --token-file"
-            )),
-            _ => unreachable(),
-        })
+        Ok(AdminClient::with_interceptor(channel, self.token.clone()))
     }
 
     /// Removes a node, voter or learner; it may be dead. Its id is never used again.

@@ -91,7 +91,7 @@ pub(super) async fn serve(
         .state
         .head(volume.id)
         .map_or(Epoch(0), |(at, _)| at.epoch);
-    let candidates = ctx
+    let mut candidates = ctx
         .state
         .deletions(
             volume.id,
@@ -100,6 +100,8 @@ pub(super) async fn serve(
             max + leased,
         )
         .map_err(|error| Failed::Corrupt(Corruption::Store(error.to_string())))?;
+    // Their upload would come after the deletion.
+    candidates.retain(|segment| !ctx.state.is_dirty(volume.id, *segment));
     let candidates = dead(ctx, volume, candidates)?;
     let segments = volume
         .soft()

@@ -213,7 +213,9 @@ async fn take_sparse(
             ..v1::SparseSegments::default()
         });
     }
-    let except: HashSet<u64> = ask.except.into_iter().take(EXCEPT_MAX).collect();
+    let mut except: HashSet<u64> = ask.except.into_iter().take(EXCEPT_MAX).collect();
+    // Compaction reads from the bucket.
+    except.extend(ctx.state.dirty_segments(volume.id, usize::MAX));
     let (state, id) = (ctx.state.clone(), volume.id);
     let search = move || {
         state.snapshot_view(|view| sparse(view, id, after, max, ask.live_percent_max, &except))
@@ -280,6 +282,7 @@ fn sparse(
 
 fn as_segment((id, record): (SegmentId, SegmentRecord)) -> v1::Segment {
     v1::Segment {
+        dirty: false,
         id: id.0,
         length: record.length,
         checksum: record.checksum,

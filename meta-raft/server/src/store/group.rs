@@ -1,6 +1,7 @@
 //! One applied group: any number of log entries, one overlay, one write batch.
 
 mod copies;
+mod dirty;
 mod mirror;
 mod objects;
 mod rejoin;
@@ -21,7 +22,8 @@ use rocksdb::WriteBatch;
 
 use super::digests::Digest;
 use super::local::{self, Place};
-use super::objects::{VOLUME_PROXY_GROUP, same_way, store_followed};
+use super::objects::{VOLUME, same_way, store_followed};
+use super::seal::Seal;
 use super::state::{Generation, Known, Memory, Reigns, State, without_wal};
 use super::view::LiveView;
 use crate::levels;
@@ -161,6 +163,7 @@ pub fn pinned(entry: &Entry) -> Vec<VolumeId> {
 
 struct Group<'g, 'e> {
     generation: &'g Generation,
+    seal: &'g Seal,
     memory: &'g mut Memory,
     overlay: Overlay<LiveView>,
     batch: WriteBatch,
@@ -193,6 +196,7 @@ impl State {
                 applies: true,
             }),
             generation: &generation,
+            seal: self.seal(),
             memory: &mut memory,
             batch: WriteBatch::default(),
             sums: BTreeSet::new(),
@@ -321,6 +325,12 @@ impl<'e> Group<'_, 'e> {
         self.batch.put_cf(self.generation.local(), key, value);
     }
 
+    /// For the records of [`local::secrets`].
+    fn put_sealed(&mut self, key: &[u8], value: &[u8]) {
+        let sealed = self.seal.close(key, value);
+        self.put_local(key, &sealed);
+    }
+
     fn command(
         &mut self,
         index: u64,
@@ -370,6 +380,10 @@ impl<'e> Group<'_, 'e> {
         let mirrored = known.record.mirror.is_some();
         let dual = known.record.second.is_some();
         self.overlay.absorb(&applied.changes);
+        // A mirror is sent a commit only when its segments are in the bucket.
+        if !mirrored {
+            self.note_dirty(&command, &applied);
+        }
         if dual {
             self.note_segments(volume, &applied.changes, applied.position, mirrored)?;
         }
@@ -490,6 +504,8 @@ impl<'e> Group<'_, 'e> {
             Some(Op::CopyReport(report)) => self.copy_report(time, report)?,
             Some(Op::ObjectPut(put)) => self.object_put(index, put),
             Some(Op::ObjectDelete(delete)) => self.object_delete(delete),
+            Some(Op::Inheritance(inheritance)) => self.inherit(index, inheritance),
+            Some(Op::DirtySettled(settled)) => self.dirty_settled(settled),
             None => LocalReply::Invalid("this build does not know the command".to_owned()),
         })
     }
@@ -510,7 +526,7 @@ impl<'e> Group<'_, 'e> {
 
     fn put_volume(&mut self, record: &v1::Volume) {
         let key = local::volume(VolumeId(record.id));
-        self.put_local(&key, &record.encode_to_vec());
+        self.put_sealed(&key, &record.encode_to_vec());
         self.volumes_changed = true;
     }
 
@@ -523,6 +539,12 @@ impl<'e> Group<'_, 'e> {
         let mut volumes = self.memory.volumes.iter();
         if let Some((volume, _)) = volumes.find(|(_, known)| known.record.name == create.name) {
             return Ok(LocalReply::VolumeExists(*volume));
+        }
+        if self.memory.objects.get(VOLUME, &create.name).is_some() {
+            let name = &create.name;
+            return Ok(LocalReply::Invalid(format!(
+                "another meta store has a volume `{name}` already"
+            )));
         }
         if create.name.is_empty() {
             return Ok(LocalReply::Invalid("a volume needs a name".to_owned()));
@@ -627,11 +649,7 @@ impl<'e> Group<'_, 'e> {
             self.put_local(&local::away(&name), &[]);
             self.memory.away.insert(name);
         }
-        for name in self.memory.objects.forget_volume(volume) {
-            let key = local::object(VOLUME_PROXY_GROUP, &name);
-            self.batch.delete_cf(self.generation.local(), key);
-            self.objects_changed = true;
-        }
+        self.forget_groups_of(volume);
         self.forget(volume);
         self.volumes_changed = true;
         LocalReply::Done
@@ -640,6 +658,7 @@ impl<'e> Group<'_, 'e> {
     /// Nothing of the volume is to be written; what is stored is removed with the batch.
     fn forget(&mut self, volume: VolumeId) {
         self.destroyed.insert(volume);
+        self.memory.dirty.remove(&volume);
         self.sums.retain(|(of, _)| *of != volume);
         self.queues_changed.remove(&volume);
         self.freed.retain(|(of, _), _| *of != volume);

@@ -10,8 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::OpenError;
 
-/// The latest format of `log/` and `state-<n>/`.
-pub const FORMAT: u32 = 1;
+/// The latest format of `log/` and `state-<n>/`: with sealed values.
+pub const FORMAT: u32 = 2;
+
+/// Without them.
+const FORMAT_PLAIN: u32 = 1;
 
 const FILE: &str = "IDENTITY";
 
@@ -35,7 +38,7 @@ impl Identity {
         Self {
             node: node.0,
             store: rand::random(),
-            format: FORMAT,
+            format: FORMAT_PLAIN,
             recovered: None,
         }
     }

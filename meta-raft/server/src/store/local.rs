@@ -7,6 +7,7 @@
 //! | `cluster` | cluster id, u32 |
 //! | `next-volume` | id of the next volume, u32 |
 //! | `level` | the highest level of the items applied, u32; nothing: 0 |
+//! | `sealed` | with which keys the records `X`, `V` and `I` are sealed; nothing: with none |
 //! | `A` name | nothing: a mirror of this name was destroyed here, and is not loaded before somebody asks for it |
 //! | `X` kind, 0 (1), name | AdminObject: what an operator has made |
 //! | `V` volume | Volume: name, storage, settings as created |
@@ -20,6 +21,7 @@
 //! | `H` volume | nothing: the volume's records lie in the upper half of the keys, with the highest bit set |
 //! | `I` volume | MirrorIncoming: a copy that is being loaded; its records lie in the half that is not in use |
 //! | `i` volume, bucket (1) | digest sum of what has arrived of it, u128 little endian |
+//! | `U` volume, segment | epoch (u32) and seq (u64) of the commit that named it as dirty |
 //! | `W` volume | length of the deletion queue, u64 |
 //! | `P` volume, seq | log index (u64), epoch (u32), time (i64), replayed (1, since mirrors): `seq` is the volume's first command in that entry; sparse |
 
@@ -51,9 +53,11 @@ const COPIES: u8 = b'O';
 const UPPER: u8 = b'H';
 const INCOMING: u8 = b'I';
 const INCOMING_SUM: u8 = b'i';
+const DIRTY: u8 = b'U';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 13] = [
+const TAGS: [u8; 14] = [
+    DIRTY,
     VOLUME,
     SUM,
     DELETION,
@@ -107,6 +111,21 @@ pub fn objects() -> (Vec<u8>, Vec<u8>) {
 /// All volumes.
 pub fn volumes() -> (Vec<u8>, Vec<u8>) {
     (vec![VOLUME], vec![VOLUME + 1])
+}
+
+/// All records that hold keys of buckets or of tokens.
+pub(super) fn secrets() -> [(Vec<u8>, Vec<u8>); 3] {
+    [OBJECT, VOLUME, INCOMING].map(|tag| (vec![tag], vec![tag + 1]))
+}
+
+/// A segment that proxies have yet to upload.
+pub(super) fn dirty(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
+    key(DIRTY, volume, &[&segment.0.to_be_bytes()])
+}
+
+/// All of a volume's.
+pub(super) fn all_dirty(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+    range(DIRTY, volume)
 }
 
 /// One of a volume's 256 sums.

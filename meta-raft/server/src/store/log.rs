@@ -13,12 +13,13 @@ use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
 use prost::Message;
 use rocksdb::{
-    DB, DBCompressionType, DBRecoveryMode, Direction, IteratorMode, Options, ReadOptions,
-    WriteBatch, WriteOptions,
+    DB, DBCompressionType, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, IteratorMode,
+    Options, ReadOptions, WriteBatch, WriteOptions,
 };
 use tokio::sync::oneshot;
 
-use super::identity::Identity;
+use super::identity::{FORMAT, Identity};
+use super::seal::Seal;
 use super::writer::{Job, Writer, encode_entry};
 use super::{OpenError, io_error};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
@@ -143,6 +144,7 @@ impl Tail {
 
 pub(super) struct Shared {
     pub tail: Mutex<Tail>,
+    pub seal: Seal,
 }
 
 struct Inner {
@@ -195,7 +197,8 @@ fn read_all() -> ReadOptions {
     options
 }
 
-fn decode_entry(value: &[u8]) -> Result<Entry, String> {
+fn decode_entry(seal: &Seal, key: &[u8], value: &[u8]) -> Result<Entry, String> {
+    let value = seal.open(key, value)?;
     let (crc, message) = value
         .split_first_chunk::<4>()
         .ok_or_else(|| "shorter than its checksum".to_owned())?;
@@ -217,6 +220,17 @@ impl LogStore {
         cache_bytes: usize,
         state_exists: bool,
     ) -> Result<Self, OpenError> {
+        Self::open_sealed(data_dir, node, cache_bytes, state_exists, &Seal::default())
+    }
+
+    /// As [`LogStore::open`]; all entries are sealed afterwards, if there is a key.
+    pub fn open_sealed(
+        data_dir: &Path,
+        node: NodeId,
+        cache_bytes: usize,
+        state_exists: bool,
+        seal: &Seal,
+    ) -> Result<Self, OpenError> {
         std::fs::create_dir_all(data_dir).map_err(OpenError::io("create the data directory"))?;
         let known = Identity::read(data_dir)?;
         if let Some(known) = known {
@@ -227,7 +241,9 @@ impl LogStore {
         if must_exist && !path.join("CURRENT").exists() {
             return Err(OpenError::Damaged("it is missing".to_owned()));
         }
-        let db = DB::open(&options(!must_exist), &path).map_err(|error| match error.kind() {
+        let families = [(DEFAULT_COLUMN_FAMILY_NAME, options(!must_exist))];
+        let db = DB::open_cf_with_opts(&options(!must_exist), &path, families);
+        let db = db.map_err(|error| match error.kind() {
             rocksdb::ErrorKind::Corruption => OpenError::Damaged(error.to_string()),
             _ if must_exist && is_missing(&error) => OpenError::Damaged(error.to_string()),
             _ if is_locked(&error) => OpenError::InUse(data_dir.to_owned()),
@@ -262,15 +278,28 @@ impl LogStore {
             }
             Some(_) => {}
         }
-        let (tail, bytes) = load(&db, cache_bytes)?;
-        Self::start(db, tail, bytes, identity)
+        if seal.is_on() && known.is_none_or(|known| known.format < FORMAT) {
+            // Earlier releases would take sealed entries for damage.
+            Identity {
+                format: FORMAT,
+                ..identity
+            }
+            .write(data_dir)?;
+        }
+        let family = db
+            .cf_handle(DEFAULT_COLUMN_FAMILY_NAME)
+            .expect("it was opened above");
+        seal.renew(&db, family, &[(vec![ENTRY], ENTRIES_END.to_vec())])?;
+        let (tail, bytes) = load(&db, seal, cache_bytes)?;
+        let shared = Shared {
+            tail: Mutex::new(tail),
+            seal: seal.clone(),
+        };
+        Self::start(db, shared, bytes, identity)
     }
 
-    fn start(db: DB, tail: Tail, bytes: u64, identity: Identity) -> Result<Self, OpenError> {
-        let db = Arc::new(db);
-        let shared = Arc::new(Shared {
-            tail: Mutex::new(tail),
-        });
+    fn start(db: DB, shared: Shared, bytes: u64, identity: Identity) -> Result<Self, OpenError> {
+        let (db, shared) = (Arc::new(db), Arc::new(shared));
         let (jobs, receiver) = std::sync::mpsc::channel();
         let writer = Writer {
             db: db.clone(),
@@ -446,8 +475,8 @@ impl LogStore {
             }
             (from, to.min(first))
         };
-        let db = self.inner.db.clone();
-        tokio::task::spawn_blocking(move || read_disk(&db, from, disk_to, bytes_max))
+        let (db, seal) = (self.inner.db.clone(), self.inner.shared.seal.clone());
+        tokio::task::spawn_blocking(move || read_disk(&db, &seal, from, disk_to, bytes_max))
             .await
             .map_err(std::io::Error::other)?
     }
@@ -481,7 +510,8 @@ impl LogStore {
         for entry in entries {
             let mut value = Vec::new();
             encode_entry(entry, &mut value);
-            batch.put(entry_key(entry.log_id.index), value);
+            let key = entry_key(entry.log_id.index);
+            batch.put(key, self.inner.shared.seal.close(&key, &value));
         }
         let mut sync = WriteOptions::default();
         sync.set_sync(true);
@@ -527,7 +557,7 @@ fn log_id(db: &DB, key: &'static [u8]) -> Result<Option<LogId>, OpenError> {
 }
 
 /// Reads and checks the whole log; keeps its end in memory.
-fn load(db: &DB, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
+fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
     let vote = match get(db, VOTE)? {
         None => None,
         Some(bytes) => {
@@ -574,7 +604,7 @@ fn load(db: &DB, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
                 "entry {expected} is missing, the next is {index}"
             )));
         }
-        let entry = decode_entry(&value)
+        let entry = decode_entry(seal, &key, &value)
             .map_err(|why| OpenError::Damaged(format!("entry {index}: {why}")))?;
         if entry.log_id.index != index || tail.last.is_some_and(|last| last > entry.log_id) {
             return Err(OpenError::Damaged(format!(
@@ -591,7 +621,13 @@ fn load(db: &DB, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
     Ok((tail, total))
 }
 
-fn read_disk(db: &DB, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<Entry>> {
+fn read_disk(
+    db: &DB,
+    seal: &Seal,
+    from: u64,
+    to: u64,
+    bytes_max: usize,
+) -> std::io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     let mut bytes = 0;
     let key = entry_key(from);
@@ -603,7 +639,7 @@ fn read_disk(db: &DB, from: u64, to: u64, bytes_max: usize) -> std::io::Result<V
                 "log entry {expected} is missing"
             )));
         }
-        let entry = decode_entry(&value)
+        let entry = decode_entry(seal, &key, &value)
             .map_err(|why| std::io::Error::other(format!("log entry {expected}: {why}")))?;
         bytes += entry_bytes(&entry);
         if !entries.is_empty() && bytes > bytes_max {

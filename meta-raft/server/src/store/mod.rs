@@ -8,6 +8,8 @@
 //! - [`group`]: one applied group, written as one batch
 //! - `copies`: what this region's bucket lacks; `copy_state`: what that comes to
 //! - `pins`: records held as they were at one position; `shown`: kept on disk, when that position stands still
+//! - `dirty`: segments that proxies have yet to upload
+//! - `seal`: secrets at rest
 //! - `scrub`: sums of the records, recomputed
 //! - `mirrors`: what the state knows of mirrors of its volumes, and of those that are mirrors
 //! - [`digests`]: sums per volume, kept as changes are applied
@@ -17,6 +19,7 @@ mod copies;
 mod copy_state;
 pub mod digests;
 pub mod directory;
+mod dirty;
 mod emptied;
 pub mod group;
 mod halves;
@@ -27,6 +30,7 @@ mod mirrors;
 pub mod objects;
 mod pins;
 mod scrub;
+mod seal;
 mod shown;
 pub mod state;
 pub mod view;
@@ -36,6 +40,7 @@ pub(crate) use copy_state::is_needless;
 pub use log::LogStore;
 pub use pins::Pin;
 pub use scrub::Scrubbed;
+pub use seal::{BadSealKey, Seal};
 pub use state::State;
 
 /// Why a store can't be opened.
@@ -76,6 +81,9 @@ pub enum OpenError {
         /// What this build knows.
         known: u32,
     },
+    /// Nothing is wrong with the disk.
+    #[error("the secrets are sealed with a key that this node was not given")]
+    Sealed,
     /// The state can't be read, though the log is sound.
     #[error("the state can't be opened: {0}")]
     State(String),

@@ -1,5 +1,7 @@
 //! What operators have made, as all nodes know it: by kind and name, and tokens by the hash of their text.
 
+mod deployment;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -20,6 +22,15 @@ pub const VOLUME_PROXY_GROUP: &str = "volume-proxy-group";
 /// Buckets that volumes are made in.
 pub const BLOCK_STORE: &str = "block-store";
 
+/// Further Raft groups.
+pub const META_STORE: &str = "meta-store";
+
+/// Their volumes.
+pub const VOLUME: &str = "volume";
+
+/// Makes this cluster a further meta store of another one.
+pub const DEPLOYMENT: &str = "deployment";
+
 /// An object's kind, as the field of the message is called, with dashes; `None`: this build knows no such kind.
 pub fn kind(object: &v1::AdminObject) -> Option<&'static str> {
     Some(match object.is.as_ref()? {
@@ -29,19 +40,27 @@ pub fn kind(object: &v1::AdminObject) -> Option<&'static str> {
         Is::ProxyGroup(_) => PROXY_GROUP,
         Is::VolumeProxyGroup(_) => VOLUME_PROXY_GROUP,
         Is::BlockStore(_) => BLOCK_STORE,
+        Is::MetaStore(_) => META_STORE,
+        Is::Volume(_) => VOLUME,
+        Is::Deployment(_) => DEPLOYMENT,
     })
 }
 
 /// What an object names, by kind and name.
-fn named_by(object: &v1::AdminObject) -> Option<(&'static str, &str)> {
-    let (kind, name) = match object.is.as_ref()? {
-        Is::Token(_) | Is::Provider(_) => return None,
-        Is::Region(region) => (PROVIDER, &region.provider),
-        Is::ProxyGroup(group) => (REGION, &group.region),
-        Is::VolumeProxyGroup(of) => (PROXY_GROUP, &of.group),
-        Is::BlockStore(store) => (REGION, &store.region),
+fn named_by(object: &v1::AdminObject) -> impl Iterator<Item = (&'static str, &str)> {
+    let named: Vec<(_, &str)> = match &object.is {
+        Some(Is::Token(_) | Is::Provider(_) | Is::Deployment(_)) | None => Vec::new(),
+        Some(Is::Region(region)) => vec![(PROVIDER, &region.provider)],
+        Some(Is::ProxyGroup(group)) => vec![(REGION, &group.region)],
+        Some(Is::VolumeProxyGroup(of)) => vec![(PROXY_GROUP, &of.group)],
+        Some(Is::BlockStore(store)) => vec![(REGION, &store.region)],
+        Some(Is::MetaStore(store)) => vec![(REGION, &store.region)],
+        Some(Is::Volume(placed)) => vec![
+            (META_STORE, &placed.meta_store),
+            (BLOCK_STORE, &placed.block_store),
+        ],
     };
-    (!name.is_empty()).then_some((kind, name))
+    named.into_iter().filter(|(_, name)| !name.is_empty())
 }
 
 /// What says where a bucket is and opens it.
@@ -116,14 +135,14 @@ impl Objects {
     }
 
     /// What an object names and what is not there, by kind and name.
-    pub(super) fn lacks<'o>(&self, object: &'o v1::AdminObject) -> Option<(&'static str, &'o str)> {
-        named_by(object).filter(|(kind, name)| self.get(kind, name).is_none())
+    pub(crate) fn lacks<'o>(&self, object: &'o v1::AdminObject) -> Option<(&'static str, &'o str)> {
+        named_by(object).find(|(kind, name)| self.get(kind, name).is_none())
     }
 
     /// An object that names this one, with its kind.
     pub(super) fn user_of(&self, kind: &str, name: &str) -> Option<(&str, &str)> {
         let mut all = self.named.iter();
-        let names = |object| named_by(object) == Some((kind, name));
+        let names = |object| named_by(object).any(|named| named == (kind, name));
         let user = all.find(|(_, object)| names(object))?;
         Some((&user.0.0, &user.0.1))
     }
@@ -151,6 +170,7 @@ impl Objects {
                     Some(Is::ProxyGroup(group)) => Some(v1::NamedProxyGroup {
                         name: of.group.clone(),
                         group: Some(group.clone()),
+                        writeback: of.writeback,
                     }),
                     _ => None,
                 }
@@ -263,6 +283,7 @@ mod tests {
             let of = v1::VolumeProxyGroup {
                 volume,
                 group: group.to_owned(),
+                writeback: false,
             };
             objects.put(
                 VOLUME_PROXY_GROUP,

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use heliofs_proto::ids::{ClusterId, Position, SegmentId, UnixNanos, VolumeId};
+use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
 use meta_core::{Sums, query};
 use parking_lot::Mutex;
@@ -22,12 +23,14 @@ use tokio::sync::watch;
 
 use super::digests::Digest;
 use super::directory::{StateDirectory, sync_tree};
+use super::dirty::Dirty;
 use super::emptied::Emptied;
 use super::halves::{self, Halves};
 use super::identity::sync_directory;
 use super::local::{self, Place};
 use super::objects::{self, Objects};
 use super::pins::Pins;
+use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
 use super::{OpenError, io_error};
 use crate::config::CacheSizes;
@@ -113,6 +116,7 @@ pub(super) struct Memory {
     /// Names of mirrors that were destroyed here and that nobody has asked for since.
     pub away: BTreeSet<String>,
     pub objects: Objects,
+    pub dirty: BTreeMap<VolumeId, Dirty>,
 }
 
 /// Under which leaders clients have changed something of a volume.
@@ -204,6 +208,7 @@ struct Inner {
     directory: StateDirectory,
     cache: Cache,
     sizes: CacheSizes,
+    seal: Seal,
     live: ArcSwap<Generation>,
     memory: Mutex<Memory>,
     /// Index after the last flush's entry, so that 0 means nothing.
@@ -280,6 +285,15 @@ fn open_db(path: &Path, sizes: &CacheSizes, cache: &Cache, create: bool) -> Resu
 impl State {
     /// Opens the live state below `data_dir`, or makes an empty one. Leftovers of a crash are removed.
     pub fn open(data_dir: &Path, sizes: &CacheSizes) -> Result<Self, OpenError> {
+        Self::open_sealed(data_dir, sizes, &Seal::default())
+    }
+
+    /// As [`State::open`]; its secrets are sealed afterwards, if there is a key.
+    pub fn open_sealed(
+        data_dir: &Path,
+        sizes: &CacheSizes,
+        seal: &Seal,
+    ) -> Result<Self, OpenError> {
         let directory = StateDirectory::new(data_dir);
         let current = directory.current()?;
         directory
@@ -294,7 +308,7 @@ impl State {
                 .map_err(OpenError::io("create the state"))?;
         }
         let generation = Generation::new(db, number)?;
-        let memory = load(&generation)?;
+        let memory = load(&generation, seal)?;
         halves::empty_unused(&generation, &memory.volumes)?;
         let flushed = memory.applied.map_or(0, |applied| applied.index + 1);
         let lacking = memory.lacks_any();
@@ -305,6 +319,7 @@ impl State {
                 directory,
                 cache,
                 sizes: sizes.clone(),
+                seal: seal.clone(),
                 live: ArcSwap::from_pointee(generation),
                 memory: Mutex::new(memory),
                 flushed: AtomicU64::new(flushed),
@@ -317,6 +332,10 @@ impl State {
         };
         state.load_shown();
         Ok(state)
+    }
+
+    pub(super) fn seal(&self) -> &Seal {
+        &self.inner.seal
     }
 
     pub(super) fn directory(&self) -> &StateDirectory {
@@ -379,6 +398,12 @@ impl State {
     /// What operators have made, kept up to date.
     pub fn objects(&self) -> watch::Receiver<Arc<Objects>> {
         self.inner.objects.subscribe()
+    }
+
+    /// What operators have made, and the last entry that is applied to it.
+    pub(crate) fn objects_as_of(&self) -> (Objects, Option<LogId>) {
+        let memory = self.memory();
+        (memory.objects.clone(), memory.applied)
     }
 
     pub(super) fn set_objects(&self, memory: &Memory) {
@@ -523,7 +548,8 @@ impl State {
         let horizon = [self.slots_horizon(volume), shown]
             .into_iter()
             .flatten()
-            .min();
+            .min()
+            .filter(|_| !Bug::EarlyDeletions.is_planted());
         let generation = self.generation();
         let (from, to) = local::deletions_before(volume, freed_before);
         let mut segments = Vec::new();
@@ -695,7 +721,7 @@ impl State {
         sync_tree(path).map_err(OpenError::io("sync the received state"))?;
         let db = open_db(path, &self.inner.sizes, &self.inner.cache, false)?;
         let generation = Generation::new(db, number)?;
-        let memory = load(&generation)?;
+        let memory = load(&generation, self.seal())?;
         halves::empty_unused(&generation, &memory.volumes)?;
         sync_directory(path)
             .and_then(|()| self.inner.directory.switch(number))
@@ -769,7 +795,18 @@ fn number(bytes: Option<Vec<u8>>, what: &str) -> Result<Option<u32>, OpenError> 
         .transpose()
 }
 
-fn load(generation: &Generation) -> Result<Memory, OpenError> {
+/// One of the records of [`local::secrets`].
+fn unseal<M: Message + Default>(
+    seal: &Seal,
+    key: &[u8],
+    value: &[u8],
+    what: &str,
+) -> Result<M, OpenError> {
+    let plain = seal.open(key, value).map_err(|why| bad(what, why))?;
+    M::decode(&*plain).map_err(|error| bad(what, error))
+}
+
+fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
     let (applied, membership) = load_applied(generation)?;
     let cluster = number(generation.local_get(local::CLUSTER)?, "cluster id")?.map(ClusterId);
     let next_volume = number(generation.local_get(local::NEXT_VOLUME)?, "next volume")?;
@@ -778,13 +815,15 @@ fn load(generation: &Generation) -> Result<Memory, OpenError> {
     if level > known {
         return Err(OpenError::Upgrade { level, known });
     }
-    let mut volumes = BTreeMap::new();
+    seal.renew(&generation.db, generation.local(), &local::secrets())?;
+    let (mut volumes, mut dirty) = (BTreeMap::new(), BTreeMap::new());
     let (from, to) = local::volumes();
     for item in generation.local_range(from, to) {
-        let (_, value) = item.map_err(|error| bad("volumes", error))?;
-        let record = v1::Volume::decode(value.as_ref()).map_err(|error| bad("a volume", error))?;
+        let (key, value) = item.map_err(|error| bad("volumes", error))?;
+        let record: v1::Volume = unseal(seal, &key, &value, "a volume")?;
         let volume = VolumeId(record.id);
-        let mut known = load_volume(generation, volume, record)?;
+        dirty.insert(volume, Dirty::load(generation, volume)?);
+        let mut known = load_volume(generation, seal, volume, record)?;
         // When it was loaded is not known any more: perhaps just now.
         known.loaded = applied.map_or(0, |applied| applied.index);
         known.reigns = Reigns::since(applied);
@@ -799,14 +838,14 @@ fn load(generation: &Generation) -> Result<Memory, OpenError> {
     let mut made = Objects::default();
     let (from, to) = local::objects();
     for item in generation.local_range(from, to) {
-        let (_, value) = item.map_err(|error| bad("objects", error))?;
-        let object =
-            v1::AdminObject::decode(value.as_ref()).map_err(|error| bad("an object", error))?;
+        let (key, value) = item.map_err(|error| bad("objects", error))?;
+        let object = unseal(seal, &key, &value, "an object")?;
         let kind = objects::kind(&object).ok_or_else(|| bad("an object", "of no known kind"))?;
         made.put(kind, object);
     }
     Ok(Memory {
         objects: made,
+        dirty,
         applied,
         membership,
         cluster,
@@ -831,6 +870,7 @@ fn load_sums(generation: &Generation, range: (Vec<u8>, Vec<u8>)) -> Result<Sums,
 
 fn load_volume(
     generation: &Generation,
+    seal: &Seal,
     volume: VolumeId,
     record: v1::Volume,
 ) -> Result<Known, OpenError> {
@@ -838,8 +878,12 @@ fn load_volume(
     let incoming = match generation.local_get(&local::incoming(volume))? {
         None => None,
         Some(bytes) => Some(Incoming {
-            record: v1::MirrorIncoming::decode(bytes.as_slice())
-                .map_err(|error| bad("a copy that is being loaded", error))?,
+            record: unseal(
+                seal,
+                &local::incoming(volume),
+                &bytes,
+                "a copy that is being loaded",
+            )?,
             sums: load_sums(generation, local::incoming_sums(volume))?,
         }),
     };

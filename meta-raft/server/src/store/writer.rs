@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::io_error;
 use super::log::{COMMITTED, PURGED, START, Shared, VOTE, entry_key};
+use super::seal::Seal;
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::wire::{entry_to_wire, log_id_to_wire, vote_to_wire};
 
@@ -97,12 +98,12 @@ impl Writer {
                 }
             };
             if let Some(job) = job {
-                batch.add(job);
+                batch.add(job, &self.shared.seal);
                 while batch.bytes < BATCH_BYTES_MAX && batch.stop.is_none() {
                     let Ok(job) = self.jobs.try_recv() else {
                         break;
                     };
-                    batch.add(job);
+                    batch.add(job, &self.shared.seal);
                 }
                 if !batch.sync && batch.stop.is_none() {
                     // A commit index alone: it may wait for company.
@@ -117,7 +118,7 @@ impl Writer {
 }
 
 impl Batch {
-    fn add(&mut self, job: Job) {
+    fn add(&mut self, job: Job, seal: &Seal) {
         match job {
             Job::Append {
                 entries,
@@ -134,7 +135,8 @@ impl Batch {
                 for entry in &entries {
                     self.buffer.clear();
                     encode_entry(entry, &mut self.buffer);
-                    self.batch.put(entry_key(entry.log_id.index), &self.buffer);
+                    let key = entry_key(entry.log_id.index);
+                    self.batch.put(key, seal.close(&key, &self.buffer));
                     self.bytes += self.buffer.len();
                 }
                 self.sync = true;

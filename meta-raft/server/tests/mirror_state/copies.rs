@@ -169,6 +169,7 @@ impl World {
                 checksum: id as u32,
                 data_bytes: 1000,
                 live_bytes: 0,
+                dirty: false,
             }],
             files: vec![v1::FileCommit {
                 ino: self.files[file],

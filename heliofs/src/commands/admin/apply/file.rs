@@ -23,7 +23,11 @@ pub(super) struct Said {
     #[serde(deserialize_with = "list")]
     pub(super) block_stores: Vec<BlockStore>,
     #[serde(deserialize_with = "list")]
-    pub(super) proxy_groups: Vec<ProxyGroup>,
+    pub(super) proxy_groups: Vec<Servers>,
+    #[serde(deserialize_with = "list")]
+    pub(super) meta_stores: Vec<Servers>,
+    #[serde(deserialize_with = "list")]
+    pub(super) volumes: Vec<Volume>,
     #[serde(deserialize_with = "list")]
     pub(super) volume_proxy_groups: Vec<VolumeProxyGroup>,
 }
@@ -67,7 +71,16 @@ pub(super) struct BlockStore {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub(super) struct ProxyGroup {
+pub(super) struct Volume {
+    pub(super) code: Text,
+    pub(super) block_store: Text,
+    pub(super) meta_store: Option<Text>,
+}
+
+/// A proxy group or a meta store.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+pub(super) struct Servers {
     pub(super) code: Text,
     pub(super) name: Option<Text>,
     pub(super) region: Option<Text>,
@@ -79,6 +92,8 @@ pub(super) struct ProxyGroup {
 pub(super) struct VolumeProxyGroup {
     pub(super) volume: Text,
     pub(super) proxy_group: Text,
+    #[serde(default)]
+    pub(super) writeback: bool,
 }
 
 /// The file, for errors about it.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
+use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, MirrorState};
 use meta_core::records::{HeadRecord, Record};
 use meta_core::{Sums, keys};
@@ -79,6 +80,9 @@ impl<'e> Group<'_, 'e> {
             }
             // Its answer was the source's to give.
             self.command(index, UnixNanos(entry.time), Cow::Borrowed(command))?;
+            if Bug::ReplayedTwice.is_planted() && position.seq.is_multiple_of(100) {
+                self.command(index, UnixNanos(entry.time), Cow::Borrowed(command))?;
+            }
         }
         let Some(known) = self.memory.volumes.get_mut(&volume) else {
             return Ok(LocalReply::NoSuchVolume);
@@ -363,7 +367,7 @@ impl<'e> Group<'_, 'e> {
             },
             sums: Sums::default(),
         };
-        self.put_local(&local::incoming(volume), &incoming.record.encode_to_vec());
+        self.put_sealed(&local::incoming(volume), &incoming.record.encode_to_vec());
         let known = self.memory.volumes.entry(volume).or_insert_with(|| Known {
             record: v1::Volume {
                 id: volume.0,
@@ -461,7 +465,7 @@ impl<'e> Group<'_, 'e> {
         }
         let record = incoming.record.encode_to_vec();
         // Not `put_volume`: nothing that anybody watches has changed.
-        self.put_local(&local::incoming(volume), &record);
+        self.put_sealed(&local::incoming(volume), &record);
         for (bucket, sum) in summed {
             self.put_local(&local::incoming_sum(volume, bucket), &sum.to_le_bytes());
         }
@@ -508,9 +512,11 @@ impl<'e> Group<'_, 'e> {
             "the volume was loaded anew".clone_into(&mut slot.invalid);
             self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         }
+        self.memory.dirty.remove(&volume);
         let families = self.generation.local();
         for (from, to) in [
             local::places(volume),
+            local::all_dirty(volume),
             local::all_pending(volume),
             local::all_missing(volume),
             local::all_deletions(volume),

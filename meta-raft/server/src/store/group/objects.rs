@@ -6,7 +6,8 @@ use prost::Message;
 
 use super::Group;
 use crate::proposer::LocalReply;
-use crate::store::{local, objects};
+use crate::store::local;
+use crate::store::objects::{self, Objects};
 
 impl Group<'_, '_> {
     pub(super) fn object_put(&mut self, index: u64, put: &v1::ObjectPut) -> LocalReply {
@@ -33,10 +34,37 @@ impl Group<'_, '_> {
                 "there is no {lacks} `{name}`: create it first, or see `heliofs admin list {lacks}`"
             ));
         }
+        LocalReply::Object(Box::new(self.heed_object(index, kind, object)))
+    }
+
+    /// All objects become those of the deployment's first meta store.
+    pub(super) fn inherit(&mut self, index: u64, inheritance: &v1::Inheritance) -> LocalReply {
+        let (now, wanted) = (
+            self.memory.objects.clone(),
+            Objects::of(&inheritance.objects),
+        );
+        if let (Some((_, had)), Some((_, comes))) = (now.deployment(), wanted.deployment())
+            && had.cluster_id == comes.cluster_id
+            && (had.term, had.index) > (comes.term, comes.index)
+        {
+            // It was late, and would bring revoked tokens back.
+            return LocalReply::Done;
+        }
+        for (kind, object) in now.not_in(&wanted) {
+            self.drop_object(kind, &object.name);
+        }
+        for (kind, object) in wanted.not_in(&now) {
+            self.heed_object(index, kind, object);
+        }
+        LocalReply::Done
+    }
+
+    /// Keeps an object, and has volumes follow it.
+    fn heed_object(&mut self, index: u64, kind: &str, object: &v1::AdminObject) -> v1::AdminObject {
         if let Some(Is::BlockStore(store)) = &object.is {
             self.reach_volumes_as(&object.name, &store.storage.clone().unwrap_or_default());
         }
-        LocalReply::Object(Box::new(self.keep_object(index, kind, object)))
+        self.keep_object(index, kind, object)
     }
 
     fn keep_object(&mut self, index: u64, kind: &str, object: &v1::AdminObject) -> v1::AdminObject {
@@ -44,7 +72,7 @@ impl Group<'_, '_> {
             revision: index,
             ..object.clone()
         };
-        self.put_local(&local::object(kind, &object.name), &object.encode_to_vec());
+        self.put_sealed(&local::object(kind, &object.name), &object.encode_to_vec());
         self.memory.objects.put(kind, object.clone());
         self.objects_changed = true;
         object
@@ -96,12 +124,27 @@ impl Group<'_, '_> {
                 ));
             }
         }
-        if !self.memory.objects.remove(&delete.kind, &delete.name) {
+        let Some(object) = self.memory.objects.get(&delete.kind, &delete.name) else {
             return LocalReply::NoSuchObject;
+        };
+        if let Some(Is::Volume(placed)) = &object.is {
+            self.forget_groups_of(VolumeId(placed.number));
         }
-        let key = local::object(&delete.kind, &delete.name);
+        self.drop_object(&delete.kind, &delete.name);
+        LocalReply::Done
+    }
+
+    /// The volume is no more.
+    pub(super) fn forget_groups_of(&mut self, volume: VolumeId) {
+        for name in self.memory.objects.forget_volume(volume) {
+            self.drop_object(objects::VOLUME_PROXY_GROUP, &name);
+        }
+    }
+
+    fn drop_object(&mut self, kind: &str, name: &str) {
+        self.memory.objects.remove(kind, name);
+        let key = local::object(kind, name);
         self.batch.delete_cf(self.generation.local(), key);
         self.objects_changed = true;
-        LocalReply::Done
     }
 }

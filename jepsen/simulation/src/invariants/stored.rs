@@ -1,0 +1,27 @@
+//! No extent names an object that was not stored, or that was deleted.
+
+use futures::FutureExt;
+use heliofs_proto::ids::SegmentId;
+use meta_core::query;
+use meta_server::store::State;
+use object_store::ObjectStoreExt;
+use object_store::memory::InMemory;
+
+use crate::cluster::{NAME, VOLUME};
+
+pub(super) fn check(state: &State, bucket: &InMemory) {
+    let live = query::segments(&state.view(), VOLUME, SegmentId(0), query::PAGE_MAX);
+    for (segment, record) in live.expect("records can be read") {
+        let path = format!("{NAME}/{}", segment.object_name()).into();
+        let found = bucket
+            .head(&path)
+            .now_or_never()
+            .expect("memory answers at once");
+        if !found.is_ok_and(|object| object.size == record.length) {
+            super::broken(
+                "stored",
+                format!("the bucket lacks {path}, which files refer to"),
+            );
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! The product's file system under a kernel that caches nothing: system calls become the requests that FUSE would send.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::layers::failing::{FailingStore, Rates};
+use blockstore::{Bucket, SegmentStore, StoreOptions};
+use fuse_client::fs::data::WriteHow;
+use fuse_client::fs::file::OpenHow;
+use fuse_client::fs::lock::LockRange;
+use fuse_client::fs::namespace::{Looked, NewNode};
+use fuse_client::fs::{Caller, Entry};
+use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{FileKind, LockKind};
+use meta_client::{ClusterOptions, Dial, Session, SessionOptions, Token};
+use object_store::throttle::{ThrottleConfig, ThrottledStore};
+
+use crate::cluster::{Cluster, NAME, NODES, TOKEN, VOLUME};
+use crate::network::Link;
+
+/// Who walks paths. The mount looks the thread up in /proc, and this one is there on every machine.
+const WALKER: Caller = Caller {
+    uid: 0,
+    gid: 0,
+    pid: 1,
+};
+
+/// For whom no signals are looked up.
+const ANYBODY: Caller = Caller { pid: 0, ..WALKER };
+
+/// Small, so that short files have several.
+const SEGMENT_BYTES: u64 = 16 << 10;
+
+/// See the module.
+pub(crate) struct Mount {
+    pub(crate) fs: Arc<Fs>,
+    pub(crate) link: Arc<Link>,
+    pub(crate) bucket: Arc<FailingStore>,
+    /// One path is walked at a time, as by one thread.
+    walking: tokio::sync::Mutex<()>,
+}
+
+/// An open file.
+pub(crate) struct File {
+    fs: Arc<Fs>,
+    ino: u64,
+    handle: u64,
+}
+
+impl Mount {
+    /// With options that the seed chooses.
+    pub(crate) async fn start(cluster: &Cluster, host: String) -> anyhow::Result<Self> {
+        let link = Link::new(cluster.ports.clone());
+        let reached = ClusterOptions {
+            dial: Dial::simulated(link.clone()),
+            unreachable_after: Duration::from_secs(30),
+            ..Default::default()
+        };
+        let nodes =
+            meta_client::Cluster::new(NODES.map(str::to_owned).into(), Token::new(TOKEN)?, reached);
+        let coherence = Coherence::new(100, 100, 16 << 20);
+        coherence.close();
+        let defer_close = rand::random_ratio(5, 6);
+        let options = SessionOptions {
+            volume: NAME.to_owned(),
+            mount_point: "/mnt".to_owned(),
+            host,
+            watcher: Some(coherence.clone()),
+            takes_leases: defer_close,
+            takes_directories: rand::random_ratio(5, 6),
+            ..Default::default()
+        };
+        let session = Session::attach(nodes, options).await?;
+        let wait = Duration::from_millis([1, 20, 200][rand::random_range(0..3)]);
+        let slow = ThrottleConfig {
+            wait_put_per_call: wait,
+            wait_get_per_call: wait / 2,
+            ..Default::default()
+        };
+        let slow = Arc::new(ThrottledStore::new(cluster.bucket.clone(), slow));
+        let bucket = Arc::new(FailingStore::new(slow, rand::random(), Rates::default()));
+        let options = StoreOptions {
+            memory_cache_bytes: rand::random_range(0..2) << 22,
+            ..Default::default()
+        };
+        let store = SegmentStore::over(
+            Bucket::over_store(bucket.clone(), NAME, &options)?,
+            VOLUME,
+            options,
+        )?;
+        // The leader looks for sparse segments on another thread.
+        let options = FsOptions {
+            segment_bytes: SEGMENT_BYTES,
+            compaction: None,
+            defer_close,
+            ..Default::default()
+        };
+        let (runtime, metrics) = (
+            tokio::runtime::Handle::current(),
+            fuse_client::metrics::Metrics::new(NAME, None)?,
+        );
+        let fs = Fs::start(&runtime, session, coherence, store, None, options, metrics);
+        Ok(Self {
+            fs,
+            link,
+            bucket,
+            walking: Default::default(),
+        })
+    }
+
+    /// The kernel is told of a name.
+    fn told(&self, parent: u64, name: &str, entry: &Entry) -> u64 {
+        self.fs
+            .kernel_lifetime(entry, Some((parent, name.as_bytes())));
+        entry.attr.ino
+    }
+
+    async fn find(&self, parent: u64, name: &str) -> FsResult<u64> {
+        match self
+            .fs
+            .lookup_by(WALKER.pid, parent, name.as_bytes())
+            .await?
+        {
+            Looked::Found(entry) => Ok(self.told(parent, name, &entry)),
+            Looked::Absent => Err(Errno::NOENT),
+        }
+    }
+
+    /// A directory below the root, which is made if it is missing.
+    pub(crate) async fn directory(&self, name: &str) -> FsResult<u64> {
+        let (_walking, root) = (self.walking.lock().await, Ino::ROOT.0);
+        let node = NewNode {
+            kind: FileKind::Directory,
+            mode: 0o755,
+            umask: 0,
+            rdev: 0,
+            target: Default::default(),
+        };
+        match self.find(root, name).await {
+            Err(Errno::NOENT) => match self.fs.make_node(root, name.as_bytes(), node, WALKER).await
+            {
+                Err(Errno::EXIST) => self.find(root, name).await,
+                made => made.map(|entry| self.told(root, name, &entry)),
+            },
+            found => found,
+        }
+    }
+
+    /// open(2); for writing with O_CREAT.
+    pub(crate) async fn open(&self, parent: u64, name: &str, write: bool) -> FsResult<File> {
+        let _walking = self.walking.lock().await;
+        let how = OpenHow {
+            truncate: false,
+            kill_suidgid: false,
+            write,
+        };
+        let walk = async || match self.find(parent, name).await {
+            Ok(ino) => Ok((ino, self.fs.open(ino, how, WALKER).await?)),
+            Err(Errno::NOENT) if write => {
+                let (entry, opened) = self
+                    .fs
+                    .create(parent, name.as_bytes(), (0o644, 0), false, how, WALKER)
+                    .await?;
+                Ok((self.told(parent, name, &entry), opened))
+            }
+            Err(error) => Err(error),
+        };
+        let (ino, opened) = match walk().await {
+            Err(Errno::STALE) => walk().await,
+            opened => opened,
+        }?;
+        Ok(File {
+            fs: Arc::clone(&self.fs),
+            ino,
+            handle: opened.handle,
+        })
+    }
+
+    pub(crate) async fn rename(&self, parent: u64, from: &str, to: &str) -> FsResult<()> {
+        let _walking = self.walking.lock().await;
+        self.find(parent, from).await?;
+        match self.find(parent, to).await {
+            Ok(_) | Err(Errno::NOENT) => {
+                self.fs
+                    .rename(
+                        (parent, from.as_bytes()),
+                        (parent, to.as_bytes()),
+                        false,
+                        false,
+                        WALKER,
+                    )
+                    .await
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+impl File {
+    pub(crate) async fn read_all(&self) -> FsResult<Vec<u8>> {
+        let file = self.fs.file(self.handle)?;
+        Ok(self.fs.read(&file, 0, 1 << 20).await?.into())
+    }
+
+    pub(crate) async fn write_at(&self, offset: u64, data: Vec<u8>) -> FsResult<()> {
+        let how = WriteHow {
+            offset,
+            append: false,
+            kill_suidgid: false,
+            uid: None,
+        };
+        self.fs
+            .write(&*self.fs.file(self.handle)?, how, data.into(), ANYBODY)
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn sync(&self) -> FsResult<()> {
+        self.fs.sync(&*self.fs.file(self.handle)?).await
+    }
+
+    /// flock(2), exclusive, until the file is dropped.
+    pub(crate) async fn lock(&self) -> FsResult<()> {
+        let lock = LockRange {
+            owner: self.handle,
+            kind: LockKind::Write,
+            start: 0,
+            end: u64::MAX,
+            flock: true,
+            pid: 0,
+        };
+        self.fs
+            .lock((self.handle, self.ino), lock, true, ANYBODY)
+            .await
+    }
+
+    pub(crate) async fn close(self) -> FsResult<()> {
+        self.fs.close(&*self.fs.file(self.handle)?).await
+    }
+}
+
+impl Drop for File {
+    /// The kernel releases a file in the background, and tells nobody how that went.
+    fn drop(&mut self) {
+        let (fs, handle) = (Arc::clone(&self.fs), self.handle);
+        tokio::task::spawn_local(async move { fs.release(handle).await });
+    }
+}

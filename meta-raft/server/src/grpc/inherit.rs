@@ -1,0 +1,109 @@
+//! A further meta store of a deployment: takes the objects of the first one, and says which volumes it has.
+
+use std::collections::HashMap;
+
+use heliofs_proto::v1::{self, admin_object::Is, inherit_request::Claim, local_command::Op};
+use tonic::{Response, Status};
+
+use super::admin::{AdminService, Answer};
+use crate::levels::DEPLOYMENTS_AND_WRITEBACK;
+use crate::store::objects::{DEPLOYMENT, Objects};
+
+fn placed(volume: v1::Volume) -> v1::AdminObject {
+    v1::AdminObject {
+        name: volume.name,
+        is: Some(Is::Volume(v1::PlacedVolume {
+            id: volume.id,
+            block_store: volume.block_store,
+            prefix: volume.mirror.map_or(volume.prefix, |mirror| mirror.prefix),
+            uuid: volume.storage.unwrap_or_default().uuid,
+            ..Default::default()
+        })),
+        ..Default::default()
+    }
+}
+
+impl AdminService {
+    pub(super) async fn inherited(&self, ask: v1::InheritRequest) -> Answer<v1::InheritResponse> {
+        self.leads()?;
+        self.current().await?;
+        let (claim, mut inheritance) = (ask.claim(), ask.inheritance.unwrap_or_default());
+        let own = self.ctx.state.objects().borrow().clone();
+        let mut refused = HashMap::new();
+        inheritance.objects.retain(|object| match &object.is {
+            // Only this store can look at the directory.
+            Some(Is::Token(token)) if token.directory != 0 && own.token(&token.hash).is_none() => {
+                let checked = self.check_enclosure(token);
+                checked
+                    .map_err(|why| refused.insert(object.name.clone(), why.message().to_owned()))
+                    .is_ok()
+            }
+            _ => true,
+        });
+        let wanted = Objects::of(&inheritance.objects);
+        self.check_claim(claim, &own, &wanted)
+            .map_err(Status::invalid_argument)?;
+        let differs = own
+            .not_in(&wanted)
+            .chain(wanted.not_in(&own))
+            .any(|(kind, _)| kind != DEPLOYMENT);
+        if differs || claim != Claim::Keep {
+            self.all_know(DEPLOYMENTS_AND_WRITEBACK, "meta stores")
+                .await?;
+            self.propose_local(Op::Inheritance(inheritance)).await?;
+        }
+        let volumes = self.ctx.state.volumes().into_iter().map(placed).collect();
+        Ok(Response::new(v1::InheritResponse { volumes, refused }))
+    }
+
+    /// Errors: why this cluster is not the store that the caller takes it for.
+    fn check_claim(&self, claim: Claim, own: &Objects, wanted: &Objects) -> Result<(), String> {
+        let (name, caller) = wanted.deployment().ok_or("no deployment is named")?;
+        if self
+            .ctx
+            .state
+            .cluster_id()
+            .is_some_and(|id| id.0 == caller.cluster_id)
+        {
+            return Err(
+                "these are nodes of the first meta store itself: name those of another cluster"
+                    .to_owned(),
+            );
+        }
+        match own.deployment() {
+            Some((known, _)) if known != name => Err(format!(
+                "the cluster there is the meta store `{known}` already"
+            )),
+            Some((_, first)) if first.cluster_id != caller.cluster_id && claim != Claim::Renew => {
+                Err(format!(
+                    "the cluster there belongs to another deployment: `heliofs admin delete meta-store ITS-URL {name}` frees it"
+                ))
+            }
+            Some(_) => Ok(()),
+            None if claim != Claim::Join => {
+                Err(format!("the cluster there is not the meta store `{name}`"))
+            }
+            None => {
+                // Both clusters have a record of the secret that their nodes share.
+                let is_shared = |object: &v1::AdminObject| matches!(&object.is, Some(Is::Token(token)) if wanted.token(&token.hash).is_some());
+                match own.not_in(wanted).find(|(_, it)| !is_shared(it)) {
+                    Some((kind, object)) => Err(format!(
+                        "the cluster there has a {kind} `{}` of its own, which it would lose: delete that first",
+                        object.name
+                    )),
+                    None => Ok(()),
+                }
+            }
+        }
+    }
+
+    /// Errors: this is a further meta store, whose objects are copies.
+    pub(super) fn keeps_own_objects(&self) -> Result<(), Status> {
+        match self.ctx.state.objects().borrow().deployment() {
+            Some((name, _)) => Err(Status::invalid_argument(format!(
+                "this cluster is the meta store `{name}` of a deployment: give the address of its first meta store"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
