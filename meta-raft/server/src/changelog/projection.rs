@@ -173,12 +173,22 @@ impl Projection {
         if self.next > self.after {
             found.entries.push(v1::ChangelogEntry {
                 position: Some(self.next.into()),
-                time: self.time.0,
+                time: if is_ahead(&command, time) {
+                    time
+                } else {
+                    self.time.0
+                },
                 command: Some(command),
             });
         }
         self.next = self.next.next();
     }
+}
+
+/// Whether the core cuts a command's times back to what its stamp allows. With a later stamp a mirror would cut them elsewhere.
+fn is_ahead(command: &v1::Command, stamp: i64) -> bool {
+    let most = stamp.saturating_add(meta_core::limits::CHANGE_AHEAD_MAX);
+    matches!(&command.op, Some(v1::command::Op::Batch(batch)) if batch.changes.iter().any(|change| change.time > most))
 }
 
 #[cfg(test)]
@@ -249,6 +259,39 @@ mod tests {
             [(11, 100, 2), (12, 150, 3), (13, 150, 4)]
         );
         assert_eq!(projection.last().seq, 13);
+    }
+
+    proptest::proptest! {
+        /// Clocks in tenths of a second: of leaders, and of mounts that answer ahead.
+        #[test]
+        fn a_mirror_gets_the_records_of_its_source_whatever_the_clocks_say(
+            clocks in proptest::collection::vec((0..50_i64, 0..50_i64, proptest::bool::ANY), 1..9),
+        ) {
+            let settings = Some(v1::VolumeSettings {
+                core_level: meta_core::limits::CORE_LEVEL_MAX,
+                ..Default::default()
+            });
+            let init = volume_init(VolumeId(3), &v1::VolumeCreate { settings, ..Default::default() });
+            let mut records = meta_core::Overlay::new(std::collections::BTreeMap::new());
+            let stamp = |time| meta_core::Stamp { time: UnixNanos(time) };
+            let mut source = meta_core::apply(&records, stamp(0), &init).unwrap();
+            let mut reader = projection(2, 0, 0);
+            for (leader, mount, reconnects) in clocks {
+                records.absorb(&source.changes);
+                if reconnects {
+                    reader = projection(source.position.seq + 1, source.time.0, 0);
+                }
+                let [logged, time] = [leader, mount].map(|tenths| tenths * 100_000_000);
+                let changes = vec![v1::Change { time, ..Default::default() }];
+                let op = Some(v1::command::Op::Batch(v1::Batch { changes }));
+                let command = v1::Command { volume: 3, op, ..Default::default() };
+                let mut found = Found::default();
+                reader.command(logged, command.clone(), &mut found);
+                source = meta_core::apply(&records, stamp(logged), &command).unwrap();
+                let mirror = meta_core::apply(&records, stamp(found.entries[0].time), &command).unwrap();
+                assert_eq!(mirror.changes, source.changes);
+            }
+        }
     }
 
     #[test]
