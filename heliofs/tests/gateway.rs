@@ -1,7 +1,7 @@
 //! Files as objects, and objects as files, through clients that we did not write.
 
 mod beside_programs;
-mod served;
+pub(crate) mod served;
 mod transfers;
 
 use crate::support;

@@ -71,6 +71,7 @@ mod rolling_upgrade;
 mod store_faults;
 mod store_habits;
 mod store_s3;
+mod strangers;
 mod support;
 mod tokens;
 mod write_leases;

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::support::edge::{VOLUME, ask};
 use crate::support::mirror::{self, catch_up, mirror_of, wait_for_status};
+use crate::support::odd_s3::Habit;
 use crate::support::{
     Disk, Edge, Mount, Proxy, Ran, Relay, SetAtEnd, free_ports, metric, noise, scratch, wait_for,
 };
@@ -312,6 +313,31 @@ fn a_power_cut_of_all_members_and_one_rotten_copy_lose_nothing() {
         region.restart(1);
     });
     region.finish(8);
+}
+
+#[test]
+fn members_whose_keys_are_revoked_keep_what_they_have_and_take_no_more() {
+    let disk = scratch();
+    let region = Region::start(
+        2,
+        disk.path(),
+        &["--access-key", "theirs", "--secret-key", "secret"],
+    );
+    region.edge.s3.set(&[Habit::Keys("key".to_owned())]);
+    region.write(0..1);
+    let handed = region.handed_bytes();
+    region
+        .proxies
+        .iter()
+        .for_each(|it| wait_for_writeback(it, false));
+    region.write(1..5);
+    assert_eq!(region.handed_bytes(), handed);
+    region.edge.s3.set(&[]);
+    region
+        .proxies
+        .iter()
+        .for_each(|it| wait_for_writeback(it, true));
+    region.finish(5);
 }
 
 #[test]

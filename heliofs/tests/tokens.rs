@@ -199,3 +199,24 @@ fn no_token_is_made_before_all_nodes_know_tokens() {
     cluster.run(&create).success();
     cluster.assert_replicas_equal(VOLUME);
 }
+
+#[test]
+fn the_token_of_a_destroyed_volume_does_not_open_one_that_is_loaded_under_its_id() {
+    let [here, mut there] = [VOLUME, "music"].map(|volume| {
+        let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+        cluster.format_file(volume, &[]);
+        cluster
+    });
+    let old = token(&here, "old", &[VOLUME]);
+    let dump = format!("{}/dump.json", here.directory.display());
+    there
+        .run(&["dump", &there.volume_url("music"), &dump])
+        .success();
+    there.kill_node(0);
+    here.run(&["destroy", &here.volume_url(VOLUME), "--yes"])
+        .success();
+    let music = here.volume_url("music");
+    here.run(&["load", &music, &dump]).success();
+    here.run(&["info", &music, "/", "--token-file", old.to_str().unwrap()])
+        .failure(1, "token");
+}

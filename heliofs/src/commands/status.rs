@@ -156,7 +156,9 @@ fn volume_name(id: u32, volumes: &[Volume]) -> String {
 
 fn print_volumes(volumes: &[Volume]) -> Outcome {
     if volumes.is_empty() {
-        return output::line("no volumes yet: `heliofs format` creates one");
+        return output::line(
+            "no volumes yet on these nodes: `heliofs format` creates one, `heliofs admin list volume` shows those of all meta stores",
+        );
     }
     let mut table = output::table([
         "volume",

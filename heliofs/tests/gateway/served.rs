@@ -10,15 +10,15 @@ use crate::support::cluster::{HELIOFS, run};
 use crate::support::{Cluster, Process, free_ports, scratch, wait_for};
 
 /// Serves a volume's files as objects; killed when dropped.
-pub(super) struct Gateway {
-    pub(super) url: String,
-    pub(super) process: Process,
+pub(crate) struct Gateway {
+    pub(crate) url: String,
+    pub(crate) process: Process,
     secret: String,
     _scratch: tempfile::TempDir,
 }
 
 /// The secret key of who has a token.
-pub(super) fn secret_key(token_file: &Path) -> String {
+pub(crate) fn secret_key(token_file: &Path) -> String {
     let script = "printf %s \"$(cat \"$0\")\" | sha256sum | cut -d' ' -f1";
     let ran = run(Command::new("sh").args(["-c", script]).arg(token_file));
     ran.success().out.trim().to_owned()
@@ -26,7 +26,7 @@ pub(super) fn secret_key(token_file: &Path) -> String {
 
 impl Gateway {
     /// One that answers.
-    pub(super) fn of(cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
+    pub(crate) fn of(cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
         let scratch = scratch();
         let address = format!("127.0.0.1:{}", free_ports(1)[0]);
         let log = scratch.path().join("gateway.log");
@@ -57,7 +57,7 @@ impl Gateway {
     }
 
     /// A signed request that no library makes so: the status, and the whole answer.
-    pub(super) fn ask(&self, method: &str, path: &str, headers: &[&str]) -> (u16, String) {
+    pub(crate) fn ask(&self, method: &str, path: &str, headers: &[&str]) -> (u16, String) {
         let mut curl = Command::new("curl");
         curl.args(["-s", "-i", "-X", method, &format!("{}/{path}", self.url)])
             .args([
@@ -73,11 +73,11 @@ impl Gateway {
     }
 
     /// A client of one bucket, with the key of the cluster's token.
-    pub(super) fn bucket(&self, name: &str) -> AmazonS3 {
+    pub(crate) fn bucket(&self, name: &str) -> AmazonS3 {
         self.bucket_for(name, ("heliofs", &self.secret))
     }
 
-    pub(super) fn bucket_for(&self, name: &str, (access, secret): (&str, &str)) -> AmazonS3 {
+    pub(crate) fn bucket_for(&self, name: &str, (access, secret): (&str, &str)) -> AmazonS3 {
         let retries = object_store::RetryConfig {
             max_retries: 0,
             ..object_store::RetryConfig::default()

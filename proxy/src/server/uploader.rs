@@ -75,6 +75,8 @@ pub struct Uploader {
     members: Mutex<HashSet<String>>,
     /// Segments that the bucket has, and whether the cluster has yet to hear so.
     uploaded: Mutex<LruCache<u64, bool>>,
+    /// When the bucket was last known to be the volume's.
+    marker_seen: tokio::sync::Mutex<Option<Instant>>,
 }
 
 /// What partners promised when they were asked.
@@ -114,6 +116,7 @@ impl Uploader {
             delay,
             members: Mutex::default(),
             uploaded: Mutex::new(LruCache::new(UPLOADED_MAX)),
+            marker_seen: Default::default(),
         })
     }
 
@@ -140,7 +143,6 @@ impl Uploader {
 
     async fn keep_uploading(&self) {
         let mut promises = self.ask_partners(&[]).await;
-        let mut marker_seen = None;
         loop {
             let is_draining = self.server.draining.is_cancelled();
             let mut held = self.server.spool.of_bucket(self.volume.bucket_number());
@@ -163,8 +165,11 @@ impl Uploader {
                 sleep(IDLE).await;
                 continue;
             }
-            let done = self.upload_all(held, &mut marker_seen).await;
+            let done = self.upload_all(held).await;
             self.server.cache.lend(self.server.backlog().bytes, 0);
+            let is_refused =
+                matches!(&done, Err(Failed::Bucket(error)) if error.kind() != Kind::Unavailable);
+            self.show(|it| it.is_refused = is_refused);
             let was_failing = self.show(|it| std::mem::replace(&mut it.is_failing, done.is_err()));
             match done {
                 Ok(()) if was_failing => tracing::info!(
@@ -213,16 +218,20 @@ impl Uploader {
             .collect())
     }
 
-    async fn upload_all(
-        &self,
-        due: Vec<(SegmentId, Spooled)>,
-        marker_seen: &mut Option<Instant>,
-    ) -> Result<(), Failed> {
-        // The volume may have left the bucket, or have been destroyed and its prefix given to another.
-        if marker_seen.is_none_or(|seen| seen.elapsed() > MARKER_FOR) {
+    /// The volume may have left the bucket, or have been destroyed and its prefix given to another.
+    async fn expect_marker(&self) -> Result<(), StoreError> {
+        let needed = Instant::now();
+        let mut seen = self.marker_seen.lock().await;
+        if seen.is_none_or(|seen| seen + MARKER_FOR < needed) {
+            let asked = Instant::now();
             self.volume.own.check_marker(self.volume.own.uuid()).await?;
-            *marker_seen = Some(Instant::now());
+            *seen = Some(asked);
         }
+        Ok(())
+    }
+
+    async fn upload_all(&self, due: Vec<(SegmentId, Spooled)>) -> Result<(), Failed> {
+        self.expect_marker().await?;
         let uploads =
             futures::stream::iter(due).map(|(segment, it)| self.upload(segment, is_first(&it)));
         // All are tried: one file that can't be read must not hold the others back.
@@ -253,6 +262,8 @@ impl Uploader {
                 .uploaded_bytes
                 .inc_by(object.len() as u64);
         }
+        // What arrives long after the volume has left is not copied after it.
+        self.expect_marker().await?;
         self.uploaded.lock().put(segment.0, true);
         let server = Arc::clone(&self.server);
         let done = tokio::task::spawn_blocking(move || {
@@ -291,7 +302,8 @@ impl Uploader {
                 }
                 is_writable = Some(tried.is_ok());
             }
-            let delay = delay.filter(|_| is_writable == Some(true));
+            let delay =
+                delay.filter(|_| is_writable == Some(true) && !self.show(|it| it.is_refused));
             self.show(|it| {
                 it.welcome_until = delay.map(|_| Instant::now() + WELCOME_FOR);
                 it.deadline = delay.unwrap_or_default() + OVERDUE_AFTER;
@@ -333,6 +345,9 @@ impl Uploader {
     async fn keep_sweeping(&self) -> Infallible {
         loop {
             sleep(SWEEP_EVERY).await;
+            if self.show(|it| it.is_refused) {
+                continue;
+            }
             if let Err(error) = dirty::settle_uploaded(&self.region, &self.volume.own).await {
                 tracing::debug!(%error, "the cluster does not say which segments are dirty");
             }

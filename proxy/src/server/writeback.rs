@@ -22,6 +22,8 @@ pub(super) struct Uploads {
     pub(super) deadline: Duration,
     /// The last upload failed: partners must not count on it.
     pub(super) is_failing: bool,
+    /// … and waiting won't help: its keys are revoked, or the volume has left the bucket.
+    pub(super) is_refused: bool,
 }
 
 /// Why a member does not take a segment. The mount turns to others, or to the bucket.

@@ -425,6 +425,12 @@ impl Admin for AdminService {
         let name = self.ctx.state.name(VolumeId(volume));
         destroy.stays_away = found.is_some_and(|found| found.mirror.is_some())
             || promoted.is_some_and(|(head, _)| head.epoch.0 > 0);
+        // Tokens name it by its id, which a volume that is loaded or mirrored later may bring along.
+        let objects = self.ctx.state.objects().borrow().clone();
+        for token in objects.tokens_of(VolumeId(volume)) {
+            self.propose_local(local_command::Op::ObjectDelete(token))
+                .await?;
+        }
         match self
             .propose_local(local_command::Op::VolumeDestroy(destroy))
             .await?

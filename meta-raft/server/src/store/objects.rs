@@ -161,6 +161,16 @@ impl Objects {
         names
     }
 
+    /// What deletes the tokens of a volume.
+    pub(crate) fn tokens_of(&self, volume: VolumeId) -> Vec<v1::ObjectDelete> {
+        let own = self.of_kind(TOKEN).filter(|it| matches!(&it.is, Some(Is::Token(token)) if token.kind() == v1::TokenKind::Volume && token.volume == volume.0));
+        own.map(|it| v1::ObjectDelete {
+            kind: TOKEN.to_owned(),
+            name: it.name.clone(),
+        })
+        .collect()
+    }
+
     /// The groups of proxies that a volume's mounts may read from.
     pub fn groups_of(&self, volume: VolumeId) -> Vec<v1::NamedProxyGroup> {
         let all = self.of_kind(VOLUME_PROXY_GROUP);
