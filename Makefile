@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos simulate wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -56,6 +56,14 @@ chaos: ## Each way to break a cluster with three seeds, a minute each, then both
 	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
 		cargo test --release --workspace --test processes mirror_chaos:: -- --nocapture
+
+simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 for more schedules
+	@.ci/setup build
+	cargo build --release --workspace --bin simulate
+	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),5000)
+
+wipes: ## A hundred times a proxy with dirty segments is killed and its disk wiped
+	HELIOFS_WIPES=100 cargo test --release --workspace --test processes proxy_writeback::nothing_is_lost
 
 soak: ## Ten minutes of two mounts that answer ahead, under killed and silent leaders
 	HELIOFS_SOAK_SECONDS=600 cargo test --release --workspace --test processes directory_soak:: -- --nocapture

@@ -1,5 +1,6 @@
 //! `jepsen`: runs heliofs clusters, breaks them on purpose, and checks what programs saw.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -10,9 +11,11 @@ use clap::{Args, Parser, Subcommand};
 use heliofs_jepsen::Verdict;
 
 use harness::matrix::{matrix, tell};
-use harness::nemesis::{self, Nemesis, UPGRADE};
+use harness::nemesis::{self, Nemesis};
 use harness::programs::Programs;
-use harness::run::{Outcome, Plan, RESULT, WORKLOADS, run};
+use harness::run::{Outcome, Plan, RESULT, run};
+use harness::site::Needs;
+use harness::workload;
 
 mod harness;
 #[path = "../../heliofs/tests/support/mod.rs"]
@@ -47,7 +50,7 @@ enum Task {
     List,
     /// One run.
     Run(Choice),
-    /// Each nemesis with each seed; goes on where it stopped.
+    /// Each class of nemeses with each seed; goes on where it stopped.
     Matrix {
         #[command(flatten)]
         choice: Choice,
@@ -65,9 +68,9 @@ enum Task {
 #[derive(Args)]
 struct Choice {
     /// What programs do; all by default.
-    #[arg(long, value_delimiter = ',', default_values_t = WORKLOADS.iter().map(|(name, ..)| (*name).to_owned()))]
+    #[arg(long, value_delimiter = ',', default_values_t = workload::ALL.iter().map(|it| it.name.to_owned()))]
     workload: Vec<String>,
-    /// What breaks; all by default, but `upgrade`. In one run they take turns.
+    /// What breaks; all by default, but `upgrade`, and disks only for root. In one run they take turns.
     #[arg(long, value_delimiter = ',', default_values_t = by_default())]
     nemesis: Vec<String>,
     /// Which faults, when, and what programs do.
@@ -76,26 +79,36 @@ struct Choice {
     /// Seconds of work under faults.
     #[arg(long, default_value_t = 30)]
     time: u64,
+    /// Milliseconds that each program rests between two pieces of work.
+    #[arg(long, default_value_t = 20)]
+    pause: u64,
+}
+
+/// Whether the user is, and not just in a namespace.
+fn is_root() -> bool {
+    std::env::var_os(INSIDE).map_or_else(|| nix::unistd::geteuid().is_root(), |who| who == "root")
 }
 
 fn by_default() -> Vec<String> {
-    let names = nemesis::ALL.iter().map(|nemesis| nemesis.name);
-    let alone = names.filter(|name| *name != UPGRADE);
-    alone.map(str::to_owned).collect()
+    let possible = nemesis::all()
+        .filter(|it| it.needs != Needs::OtherBuild && (is_root() || it.needs != Needs::Disks));
+    possible.map(|it| it.name.to_owned()).collect()
 }
 
 impl Choice {
     fn plan(self) -> anyhow::Result<Plan> {
         for name in &self.workload {
             ensure!(
-                WORKLOADS.iter().any(|(known, ..)| known == name),
+                workload::ALL.iter().any(|known| known.name == name),
                 "there is no workload `{name}`: see `jepsen list`"
             );
         }
         for name in &self.nemesis {
+            let found = Nemesis::find(name)
+                .with_context(|| format!("there is no nemesis `{name}`: see `jepsen list`"))?;
             ensure!(
-                Nemesis::find(name).is_some(),
-                "there is no nemesis `{name}`: see `jepsen list`"
+                is_root() || found.needs != Needs::Disks,
+                "`{name}` mounts disks: run it as root"
             );
         }
         Ok(Plan {
@@ -103,16 +116,13 @@ impl Choice {
             nemeses: self.nemesis,
             seed: self.seed,
             seconds: self.time,
+            pause_ms: self.pause,
         })
     }
 }
 
 /// Goes on in namespaces of its own: whatever ends this process, even SIGKILL, takes all mounts, hosts and links with it.
 fn enter(cli: &Cli) -> anyhow::Result<()> {
-    ensure!(
-        nix::unistd::geteuid().is_root(),
-        "this mounts disks and cuts links: run it as root"
-    );
     let here = std::env::current_exe()?;
     let program = cli
         .heliofs
@@ -125,8 +135,10 @@ fn enter(cli: &Cli) -> anyhow::Result<()> {
     }
     let programs = Programs::make(&scratch, &program, cli.other.as_deref())?;
     let path = std::env::var("PATH").unwrap_or_default();
-    let script = "ip link set lo up && mkdir -p /run/netns && mount -t tmpfs tmpfs /run/netns && exec \"$0\" \"$@\"";
+    let script =
+        "ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/netns && exec \"$0\" \"$@\"";
     let error = Command::new("unshare")
+        .args((!is_root()).then_some("--map-root-user"))
         .args([
             "--mount",
             "--net",
@@ -138,20 +150,23 @@ fn enter(cli: &Cli) -> anyhow::Result<()> {
         ])
         .arg(here)
         .args(std::env::args_os().skip(1))
-        .env("PATH", format!("{}:{path}", programs.display()))
+        .env("PATH", format!("{}:{path}:/usr/sbin", programs.display()))
         .env("TMPDIR", scratch)
-        .env(INSIDE, "1")
+        .env(INSIDE, if is_root() { "root" } else { "user" })
         .exec();
     Err(error).context("unshare(1) can't be run")
 }
 
 fn list() {
     println!("workloads");
-    for (name, class, what) in WORKLOADS {
+    for workload::Workload {
+        name, class, what, ..
+    } in workload::ALL
+    {
         println!("  {name:<12} {class:<4} {what}");
     }
     println!("nemeses");
-    for nemesis in nemesis::ALL {
+    for nemesis in nemesis::all() {
         println!(
             "  {:<12} {:<4} {}",
             nemesis.name, nemesis.class, nemesis.what
@@ -188,10 +203,17 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         Task::Matrix { choice, seeds } => {
             let plan = choice.plan()?;
-            let each = plan.nemeses.iter().flat_map(|nemesis| {
+            let mut classes: BTreeMap<_, Vec<String>> = BTreeMap::new();
+            for it in plan.nemeses.iter().filter_map(|name| Nemesis::find(name)) {
+                classes
+                    .entry((it.class.len(), it.class))
+                    .or_default()
+                    .push(it.name.to_owned());
+            }
+            let each = classes.values().flat_map(|nemeses| {
                 let plan = &plan;
                 (plan.seed..plan.seed + seeds).map(move |seed| Plan {
-                    nemeses: vec![nemesis.clone()],
+                    nemeses: nemeses.clone(),
                     seed,
                     ..plan.clone()
                 })

@@ -37,7 +37,9 @@ fn programs_keep_what_they_were_promised_while_leaders_are_killed_and_cut_off() 
     let arguments = [
         "run",
         "--nemesis",
-        "kill-leader,cut-leader",
+        "kill-leader,cut-leader,cut-region,proxy",
+        "--pause",
+        "100",
         "--time",
         "15",
         "--seed",
@@ -49,7 +51,7 @@ fn programs_keep_what_they_were_promised_while_leaders_are_killed_and_cut_off() 
     let result: Value =
         serde_json::from_slice(&fs::read(run.join("result.json")).unwrap()).unwrap();
     assert!(result["faults"].as_u64() > Some(0), "{result}");
-    assert_eq!(result["verdicts"].as_array().unwrap().len(), 6, "{result}");
+    assert_eq!(result["verdicts"].as_array().unwrap().len(), 13, "{result}");
     assert!(
         fs::read_to_string(run.join("report.html"))
             .unwrap()
@@ -60,6 +62,19 @@ fn programs_keep_what_they_were_promised_while_leaders_are_killed_and_cut_off() 
             .unwrap()
             .starts_with("{:index 0")
     );
+}
+
+#[test]
+fn a_mirror_goes_on_after_a_clock_of_its_source_was_ahead() {
+    let directory = tempfile::tempdir().unwrap();
+    let arguments =
+        "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6 --pause 100";
+    let ran = jepsen(
+        directory.path(),
+        &heliofs(),
+        &arguments.split(' ').collect::<Vec<_>>(),
+    );
+    assert!(ran.status.success(), "{}", told(&ran));
 }
 
 /// A promise is broken without another build: what nodes sync is not synced.

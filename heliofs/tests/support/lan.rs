@@ -63,6 +63,8 @@ impl Lan {
             lan.nft(host, &["add", "table", "inet", "cuts"]);
             let hook = "{ type filter hook input priority 0 ; }";
             lan.nft(host, &["add", "chain", "inet", "cuts", "in", hook]);
+            let hook = "{ type filter hook output priority 0 ; }";
+            lan.nft(host, &["add", "chain", "inet", "cuts", "out", hook]);
         }
         lan
     }
@@ -115,6 +117,65 @@ impl Lan {
         );
     }
 
+    /// From now on nothing gets from `host` to the test and its mounts; what they send arrives there.
+    pub fn mute(&self, host: usize) {
+        self.nft(
+            host,
+            &[&format!(
+                "add rule inet cuts out ip daddr {}.254 counter drop",
+                self.prefix
+            )],
+        );
+    }
+
+    /// Its hosts reach those of `other`, if this process's network forwards packets.
+    pub fn route_to(&self, other: &Self) {
+        let (to, via) = (
+            format!("{}.0/24", other.prefix),
+            format!("{}.254", self.prefix),
+        );
+        for host in 0..self.hosts {
+            must(
+                "ip",
+                &[
+                    "-n",
+                    &self.namespace(host),
+                    "route",
+                    "add",
+                    &to,
+                    "via",
+                    &via,
+                ],
+            );
+        }
+    }
+
+    /// From now on nothing gets from its hosts to those of `other`, or back.
+    pub fn cut_from(&self, other: &Self) {
+        for (host, way) in
+            (0..self.hosts).flat_map(|host| [(host, "in ip saddr"), (host, "out ip daddr")])
+        {
+            self.nft(
+                host,
+                &[&format!(
+                    "add rule inet cuts {way} {}.0/24 counter drop",
+                    other.prefix
+                )],
+            );
+        }
+    }
+
+    /// From now on a fifth of what `host` is sent vanishes.
+    pub fn lose_some(&self, host: usize) {
+        self.nft(
+            host,
+            &[&format!(
+                "add rule inet cuts in meta random < {} counter drop",
+                u32::MAX / 5
+            )],
+        );
+    }
+
     /// What `host` is sent passes at 1 Mbit/s, after waiting for up to 400 ms, until the link is healed.
     pub fn slow(&self, host: usize) -> SlowLink {
         let link = SlowLink(self.outside(host));
@@ -153,7 +214,7 @@ impl Lan {
     /// All links are whole again.
     pub fn heal(&self) {
         for host in 0..self.hosts {
-            self.nft(host, &["flush", "chain", "inet", "cuts", "in"]);
+            self.nft(host, &["flush", "table", "inet", "cuts"]);
         }
     }
 }

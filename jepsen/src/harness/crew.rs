@@ -60,19 +60,29 @@ impl Stop {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct Crew {
+    /// Between two pieces of work of a thread.
+    pause: Duration,
     stop: Stop,
     threads: Vec<(String, JoinHandle<()>)>,
 }
 
 impl Crew {
+    pub(crate) fn new(pause: Duration) -> Self {
+        Self {
+            pause,
+            stop: Stop::default(),
+            threads: Vec::new(),
+        }
+    }
+
     /// A process of the history; `work` is called again and again.
     pub(crate) fn hire(&mut self, name: &str, mut work: impl FnMut(&str) + Send + 'static) {
-        let (stop, own) = (self.stop.clone(), name.to_owned());
+        let (stop, own, pause) = (self.stop.clone(), name.to_owned(), self.pause);
         let thread = spawn(move || {
             while !stop.is_set() {
                 work(&own);
+                sleep(pause);
             }
         });
         self.threads.push((name.to_owned(), thread));

@@ -1,4 +1,4 @@
-//! Many runs: each nemesis with each seed, all workloads at once. What has a result already is not run again.
+//! Many runs: each class of nemeses with each seed, all workloads at once. What has a result already is not run again.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,8 @@ use super::run::{Outcome, Plan, RESULT, run};
 /// The result of an earlier run with the same plan.
 fn earlier(plan: &Plan, directory: &Path) -> Option<Outcome> {
     let outcome: Outcome = serde_json::from_slice(&fs::read(directory.join(RESULT)).ok()?).ok()?;
-    (outcome.plan == *plan).then_some(outcome)
+    // A void run has shown nothing.
+    (outcome.plan == *plan && !matches!(outcome.verdict(), Verdict::Unknown(_))).then_some(outcome)
 }
 
 /// Runs what is missing, and prints a line for each.

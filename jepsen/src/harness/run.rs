@@ -4,54 +4,22 @@ use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use heliofs_jepsen::call::Malformed;
-use heliofs_jepsen::registers::Register;
 use heliofs_jepsen::report::{Course, Fault, page};
-use heliofs_jepsen::waits::{Waits, waits};
-use heliofs_jepsen::{History, Recorder, Verdict, counter, edn, names, publish, registers, stream};
+use heliofs_jepsen::waits::Waits;
+use heliofs_jepsen::{History, Verdict};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::SliceRandom;
 use serde::{Deserialize, Serialize};
 
 use super::crew::Crew;
-use super::nemesis::{Nemesis, UPGRADE};
+use super::nemesis::Nemesis;
 use super::site::{Broken, Site, said};
-use super::{files, sessions};
+use super::workload::{self, End, Stage};
 
-/// What programs do meanwhile: name, class in `docs/design/chaos.md`, description.
-pub(crate) const WORKLOADS: &[(&str, &str, &str)] = &[
-    (
-        "registers",
-        "W1",
-        "reads, writes, makes and removes values by the cluster's protocol: linearizable, each change once",
-    ),
-    (
-        "names",
-        "W2",
-        "makes, moves, removes and lists names in small directories: likewise",
-    ),
-    (
-        "stream",
-        "W3",
-        "appends, syncs and closes on two mounts, read on both: nothing confirmed is lost, no byte is another",
-    ),
-    (
-        "publish",
-        "W4",
-        "replaces files by renaming new ones over them: readers find one version, and no old one",
-    ),
-    (
-        "counter",
-        "W7",
-        "four programs on two mounts count under flock(2): each addition counts once",
-    ),
-];
-
-/// After the last fault: everybody works on, and whatever waited is done.
+/// Before the first fault and after the last one: everybody gets to work, and whatever waited is done.
 const CALM: Duration = Duration::from_secs(3);
 
 /// What to do; and with the same seed again.
@@ -61,6 +29,8 @@ pub(crate) struct Plan {
     pub(crate) nemeses: Vec<String>,
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
+    #[serde(default)]
+    pub(crate) pause_ms: u64,
 }
 
 /// How it went.
@@ -98,10 +68,7 @@ pub(crate) fn run(plan: &Plan, directory: &Path) -> io::Result<Outcome> {
     let (courses, faults, waits) = match played {
         Ok(played) => played?,
         Err(panic) => {
-            let verdict = match panic.downcast_ref::<Broken>() {
-                Some(Broken(what)) => Verdict::Invalid(vec![what.clone()]),
-                None => Verdict::Unknown(format!("the run is void: {}", said(&*panic))),
-            };
+            let verdict = verdict_of(&*panic);
             let course = Course::of("the run", &History::<()>::default(), verdict);
             (vec![course], Vec::new(), Vec::new())
         }
@@ -132,133 +99,76 @@ pub(crate) fn run(plan: &Plan, directory: &Path) -> io::Result<Outcome> {
     Ok(outcome)
 }
 
-/// A workload's history, kept in three forms, and what its checker says.
-fn judged<O: Clone + Serialize>(
-    name: &str,
-    directory: &Path,
-    recorder: &Recorder<O>,
-    check: impl FnOnce(&History<O>) -> Result<Verdict, Malformed>,
-) -> io::Result<Course> {
-    let history = recorder.history();
-    fs::write(directory.join(format!("{name}.edn")), edn::write(&history)?)?;
-    let verdict =
-        check(&history).unwrap_or_else(|malformed| Verdict::Unknown(malformed.to_string()));
-    let course = Course::of(name, &history, verdict);
-    if course.ended[0] == 0 {
-        let idle = Verdict::Unknown("nothing was ever answered".to_owned());
-        return Ok(Course {
-            verdict: course.verdict.clone().and(idle),
-            ..course
-        });
-    }
-    Ok(course)
-}
-
 type Played = (Vec<Course>, Vec<Fault>, Vec<(String, Waits)>);
 
 /// Errors: the directory can't be written.
 fn play(plan: &Plan, directory: &Path) -> io::Result<Played> {
-    let upgrades = plan.nemeses.iter().any(|name| name == UPGRADE);
-    let mut site = Site::build(plan.seed, directory, upgrades);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()?;
-    let (roots, began, seed) = (site.roots(), site.began(), plan.seed);
-    let wants = |name: &str| plan.workloads.iter().any(|wanted| wanted == name);
-    let mut crew = Crew::default();
-    macro_rules! begin {
-        ($name:literal, |$history:ident| $start:expr) => {
-            match wants($name) {
-                true => {
-                    let $history = Arc::new(Recorder::since(
-                        began,
-                        &directory.join(concat!($name, ".jsonl")),
-                    )?);
-                    $start;
-                    Some($history)
-                }
-                false => None,
-            }
-        };
-    }
-    let used = begin!("registers", |history| sessions::registers(
-        &site,
-        runtime.handle(),
-        seed,
-        &history,
-        &mut crew
-    ));
-    let named = begin!("names", |history| sessions::names(
-        &site,
-        runtime.handle(),
-        seed,
-        &history,
-        &mut crew
-    ));
-    let grown = begin!("stream", |history| files::stream(
-        &roots, seed, &history, &mut crew
-    ));
-    let published = begin!("publish", |history| files::publish(
-        &roots, seed, &history, &mut crew
-    ));
-    let counted = begin!("counter", |history| files::counter(
-        &roots, &history, &mut crew
-    ));
-
-    let nemeses: Vec<_> = plan
+    let mut nemeses: Vec<_> = plan
         .nemeses
         .iter()
         .filter_map(|name| Nemesis::find(name))
         .collect();
-    let mut random = StdRng::seed_from_u64(seed);
-    let end = Instant::now() + Duration::from_secs(plan.seconds);
-    while Instant::now() < end {
-        nemeses
-            .choose(&mut random)
-            .expect("a plan has a nemesis")
-            .strike(&mut site, &mut random);
+    let workloads = workload::ALL
+        .iter()
+        .filter(|it| plan.workloads.iter().any(|name| name == it.name));
+    let needs = workloads
+        .clone()
+        .map(|it| it.needs)
+        .chain(nemeses.iter().map(|it| it.needs));
+    let mut site = Site::build(plan.seed, directory, &needs.collect::<Vec<_>>());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
+    let mut crew = Crew::new(Duration::from_millis(plan.pause_ms));
+    let judges = workloads.map(|it| {
+        (it.begin)(&mut Stage {
+            name: it.name,
+            site: &site,
+            crew: &mut crew,
+            runtime: runtime.handle(),
+            directory,
+            seed: plan.seed,
+        })
+    });
+    let judges = judges.collect::<io::Result<Vec<_>>>()?;
+    std::thread::sleep(CALM);
+
+    let mut random = StdRng::seed_from_u64(plan.seed);
+    nemeses.shuffle(&mut random);
+    let until = Instant::now() + Duration::from_secs(plan.seconds);
+    for (struck, nemesis) in nemeses.iter().cycle().enumerate() {
+        if struck >= nemeses.len() && Instant::now() >= until {
+            break;
+        }
+        nemesis.strike(&mut site, &mut random);
     }
     site.comes_back(Site::heal);
     std::thread::sleep(CALM);
     let mut rest = crew.dismiss();
 
-    let (mut courses, mut waited) = (Vec::new(), Vec::new());
-    if let Some(history) = used {
-        let (all, faults) = (history.history(), site.faults());
-        for (what, looks) in [("reads", true), ("changes", false)] {
-            let counts = |op: &Register| matches!(op, Register::Read { .. }) == looks;
-            // The checker says what is wrong with a record.
-            let found = waits(&all, &faults, counts).ok().flatten();
-            waited.extend(found.map(|found| (what.to_owned(), found)));
-        }
-        courses.push(judged("registers", directory, &history, registers::check)?);
-    }
-    if let Some(history) = named {
-        courses.push(judged("names", directory, &history, names::check)?);
-    }
-    let ends = rest == Verdict::Valid;
-    if let Some(history) = grown {
-        if ends {
-            rest = rest.and(files::last_reads(&roots, &history));
-        }
-        let closes = nemeses.iter().all(|nemesis| !nemesis.unstored);
-        courses.push(judged("stream", directory, &history, |history| {
-            stream::check(history, closes)
-        })?);
-    }
-    if let Some(history) = published {
-        courses.push(judged("publish", directory, &history, publish::check)?);
-    }
-    if let Some(history) = counted {
-        if ends {
-            rest = rest.and(files::last_count(&roots, &history));
-        }
-        courses.push(judged("counter", directory, &history, counter::check)?);
-    }
-    if ends {
-        rest = rest.and(site.examine());
+    let closes = nemeses.iter().all(|nemesis| !nemesis.unstored);
+    let mut end = End {
+        is_calm: rest == Verdict::Valid,
+        closes,
+        faults: site.faults(),
+        waits: Vec::new(),
+    };
+    let mut courses = judges
+        .into_iter()
+        .map(|judge| judge(&mut end))
+        .collect::<io::Result<Vec<_>>>()?;
+    if end.is_calm {
+        rest = catch_unwind(AssertUnwindSafe(|| site.examine(!closes)))
+            .unwrap_or_else(|panic| verdict_of(&*panic));
     }
     courses.push(Course::of("what is left", &History::<()>::default(), rest));
-    Ok((courses, site.faults(), waited))
+    Ok((courses, end.faults, end.waits))
+}
+
+fn verdict_of(panic: &(dyn std::any::Any + Send)) -> Verdict {
+    match panic.downcast_ref::<Broken>() {
+        Some(Broken(what)) => Verdict::Invalid(vec![what.clone()]),
+        None => Verdict::Unknown(format!("the run is void: {}", said(panic))),
+    }
 }

@@ -1,5 +1,5 @@
 //! What a run works on and breaks: three metadata nodes, each on a host and a disk of its own, an S3 server behind a relay that can
-//! fail, and two mounts.
+//! fail, and two mounts; on demand proxies and a mirror region.
 
 use std::any::Any;
 use std::fs;
@@ -13,8 +13,11 @@ use heliofs_jepsen::Verdict;
 use heliofs_jepsen::report::Fault;
 use parking_lot::{Mutex, RwLock};
 
+use super::mirror::Mirror;
 use super::programs::Programs;
-use crate::support::{Cluster, Disk, FaultyS3, Lan, Mount, S3, scratch, wait_for};
+use crate::support::{
+    Cluster, Disk, FaultyS3, Lan, Mount, Proxy, S3, free_ports, scratch, wait_for,
+};
 
 /// The volume that everybody works in.
 pub(crate) const VOLUME: &str = "chaos";
@@ -38,15 +41,29 @@ pub(crate) type Roots = Arc<[RwLock<PathBuf>]>;
 /// What a run ends with when the cluster does not come back.
 pub(crate) struct Broken(pub(crate) String);
 
+/// What a workload or a nemesis needs beyond nodes, bucket and mounts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    Nothing,
+    /// A loop device for each node, and so root.
+    Disks,
+    Proxies,
+    Mirror,
+    /// The nodes begin with it, as those that are upgraded later: the volume is one that both builds know.
+    OtherBuild,
+}
+
 /// Dropped in this order.
 pub(crate) struct Site {
     pub(crate) mounts: Vec<Option<Mount>>,
+    pub(crate) mirror: Option<Mirror>,
+    pub(crate) proxies: Vec<Proxy>,
     pub(crate) cluster: Cluster,
     pub(crate) bucket: FaultyS3,
     pub(crate) disks: Vec<Disk>,
     pub(crate) lan: Lan,
     pub(crate) programs: Programs,
-    s3: S3,
+    pub(crate) s3: S3,
     _settings: tempfile::TempDir,
     roots: Roots,
     began: Instant,
@@ -63,11 +80,10 @@ pub(crate) fn said(panic: &(dyn Any + Send)) -> String {
 }
 
 impl Site {
-    /// Logs are left in `directory`, however a run ends. With `other` the nodes begin with the other build, as those that are upgraded
-    /// later: the volume is one that both know.
-    pub(crate) fn build(seed: u64, directory: &Path, other: bool) -> Self {
+    /// Logs are left in `directory`, however a run ends.
+    pub(crate) fn build(seed: u64, directory: &Path, needs: &[Needs]) -> Self {
         let programs = Programs::here();
-        if other {
+        if needs.contains(&Needs::OtherBuild) {
             (1..=3).for_each(|node| {
                 programs.swap(node);
             });
@@ -76,11 +92,14 @@ impl Site {
         let file = settings.path().join("meta.toml");
         fs::write(&file, SETTINGS).expect("a new directory takes a file");
         let lan = Lan::new(3);
-        let disks: Vec<_> = (0..lan.len()).map(|_| Disk::new(DISK_MIB)).collect();
+        let disks: Vec<_> = (0..lan.len())
+            .filter(|_| needs.contains(&Needs::Disks))
+            .map(|_| Disk::new(DISK_MIB))
+            .collect();
         let file = file.to_str().expect("scratch directories are text");
         let flags = [&TIMINGS[..], &["--config", file]].concat();
-        let place = |id: u64| disks[id as usize - 1].path().join("node");
-        let cluster = Cluster::placed_in_lan(&lan, |id, _| Some(place(id)), &flags);
+        let place = |id: u64| Some(disks.get(id as usize - 1)?.path().join("node"));
+        let cluster = Cluster::placed_in_lan(&lan, |id, _| place(id), &flags);
         let s3 = S3::start();
         let bucket = FaultyS3::start(&s3.url, seed);
         let (url, place) = (cluster.url(), format!("{}/{VOLUME}", bucket.url()));
@@ -92,14 +111,17 @@ impl Site {
             "s3",
             "--bucket",
             &place,
-            "--trash-days",
-            "0",
+            // A wrong count of references loses data within the run.
+            "--deletion-grace",
+            "0s",
         ];
         cluster
             .run_with(&format, |command| s3.keys(command))
             .success();
         let mut site = Self {
             mounts: vec![None, None],
+            mirror: None,
+            proxies: Vec::new(),
             cluster,
             bucket,
             disks,
@@ -112,16 +134,87 @@ impl Site {
             faults: Mutex::default(),
             directory: directory.to_owned(),
         };
+        if needs.contains(&Needs::Proxies) {
+            site.add_proxies();
+        }
         for slot in 0..site.mounts.len() {
             site.mount(slot);
         }
+        site.mirror = needs
+            .contains(&Needs::Mirror)
+            .then(|| Mirror::of(&site, seed % 2 == 1));
         site.began = Instant::now();
         site
     }
 
+    fn add_proxies(&mut self) {
+        let addresses: Vec<_> = free_ports(3)
+            .iter()
+            .map(|port| format!("127.0.0.1:{port}"))
+            .collect();
+        for words in [
+            format!(
+                "create proxy-group --code near --addresses {}",
+                addresses.join(",")
+            ),
+            format!("create volume-proxy-group --volume {VOLUME} --proxy-group near --writeback"),
+        ] {
+            self.cluster.admin(&words).success();
+        }
+        self.proxies = (0..)
+            .zip(addresses)
+            .map(|(member, address)| self.start_proxy(member, address))
+            .collect();
+    }
+
+    pub(crate) fn proxy_folder(&self, member: usize) -> PathBuf {
+        self.cluster.directory.join(format!("proxy-{member}"))
+    }
+
+    /// There is always something that it has yet to upload.
+    pub(crate) fn start_proxy(&self, member: usize, address: String) -> Proxy {
+        Proxy::start(
+            &self.cluster,
+            VOLUME,
+            address,
+            &self.proxy_folder(member),
+            &["--writeback-delay", "1s"],
+        )
+    }
+
+    /// The last entry that a node has applied; 0 if it does not say.
+    pub(crate) fn applied(&self, node: usize) -> u64 {
+        let status = self
+            .cluster
+            .run(&["raft", "status", &self.cluster.url(), "--json"])
+            .success()
+            .json();
+        let mut nodes = status["nodes"].as_array().into_iter().flatten();
+        let own = nodes.find(|it| it["node"] == self.cluster.nodes[node].id);
+        own.and_then(|it| it["applied_index"].as_u64()).unwrap_or(0)
+    }
+
+    /// Waits until a node has what the leader has now.
+    pub(crate) fn wait_for_node(&self, node: usize) {
+        let now = self.applied(self.cluster.leader());
+        wait_for("a node's catching up", Duration::from_secs(60), || {
+            (self.applied(node) >= now).then_some(())
+        });
+    }
+
     /// Mounts again what is not mounted.
     pub(crate) fn mount(&mut self, slot: usize) {
-        let mount = Mount::of(&self.cluster, VOLUME, &["--io-timeout", "20s"]);
+        // The second one has no disk cache: most of what it reads comes from the bucket.
+        let cache = ["1G", "0"][slot];
+        let flags = [
+            "--io-timeout",
+            "20s",
+            "--compact-interval",
+            "2s",
+            "--cache-size",
+            cache,
+        ];
+        let mount = Mount::of(&self.cluster, VOLUME, &flags);
         // Not the mount point itself: without the mount that is a directory like any other.
         let root = mount.join("work");
         fs::create_dir_all(&root).expect("a new mount takes a directory");
@@ -226,43 +319,91 @@ impl Site {
         }
     }
 
-    /// Unmounts, and looks at what is left: every node has the same, and every byte that files need is in the bucket.
-    pub(crate) fn examine(&mut self) -> Verdict {
-        for mount in &mut self.mounts {
-            mount.take().into_iter().for_each(Mount::unmount);
+    /// Unmounts, and looks at what is left: every node has the same, and the bucket has every byte that files need. Unless uploads were
+    /// `broken_off`, it has nothing else.
+    pub(crate) fn examine(&mut self, broken_off: bool) -> Verdict {
+        for slot in 0..self.mounts.len() {
+            if let Some(mount) = self.mounts[slot].take() {
+                self.keep_log(slot, &mount);
+                mount.unmount();
+            }
         }
+        self.comes_back(|site| {
+            wait_for("the proxies' uploads", Duration::from_secs(60), || {
+                (site.cluster.volume(VOLUME)["dirty_segments"] == 0).then_some(())
+            });
+        });
         let replicas = self
             .cluster
             .compare_replicas(VOLUME, Duration::from_secs(60));
-        let url = self.cluster.volume_url(VOLUME);
-        let fsck = self
-            .cluster
-            .run_with(&["fsck", &url, "--level", "data"], |command| {
-                self.s3.keys(command)
-            });
-        let told = format!("fsck: {} {}", fsck.out.trim(), fsck.err.trim());
         let mut cases: Vec<_> = replicas.err().into_iter().collect();
-        cases.extend((fsck.code != 0).then_some(told));
+        let url = self.cluster.volume_url(VOLUME);
+        let leaks = &self
+            .cluster
+            .run(&["gc", &url, "--delete", "--json"])
+            .success()
+            .json()["leaks"];
+        // A proxy may upload what its mount has given up and deleted.
+        if !broken_off && self.proxies.is_empty() && !leaks[0].is_null() {
+            cases.push(format!("objects have leaked: {leaks}"));
+        }
+        cases.extend(fsck(&self.cluster, "data").err());
+        if let Some(mirror) = &self.mirror {
+            cases.extend(mirror.examine(self).err());
+        }
         Verdict::of(cases)
     }
 
-    /// What nodes and mounts said.
-    fn keep_logs(&self) -> io::Result<()> {
-        for node in &self.cluster.nodes {
-            let name = format!("node-{}.log", node.id);
-            fs::copy(
-                self.cluster.directory.join(&name),
-                self.directory.join(name),
-            )?;
+    pub(crate) fn keep_log(&self, slot: usize, mount: &Mount) {
+        let name = format!("mount-{slot}-{}.log", mount.process.pid());
+        if let Err(error) = fs::write(self.directory.join(name), mount.process.log()) {
+            eprintln!("the log of mount {slot} can't be kept: {error}");
         }
-        for (slot, mount) in self.mounts.iter().enumerate() {
-            if let Some(mount) = mount {
-                let log = self.directory.join(format!("mount-{slot}.log"));
-                fs::write(log, mount.process.log())?;
+    }
+
+    /// What nodes, proxies and mounts said.
+    fn keep_logs(&self) -> io::Result<()> {
+        let mirror = self.mirror.iter().map(|it| ("mirror-", &it.cluster));
+        for (prefix, cluster) in mirror.chain([("", &self.cluster)]) {
+            for file in fs::read_dir(&cluster.directory)? {
+                let file = file?;
+                let name = format!("{prefix}{}", file.file_name().display());
+                if name.ends_with(".log") {
+                    fs::copy(file.path(), self.directory.join(name))?;
+                }
             }
+        }
+        let mounts = self
+            .mounts
+            .iter()
+            .map(Option::as_ref)
+            .chain([self.mirror.as_ref().map(|it| &it.mount)]);
+        for (slot, mount) in mounts.enumerate() {
+            mount.inspect(|mount| self.keep_log(slot, mount));
         }
         Ok(())
     }
+}
+
+/// Errors: what a command said that failed.
+pub(crate) fn succeeds(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
+    let ran = cluster.run(arguments);
+    match ran.code {
+        0 => Ok(()),
+        _ => Err(format!(
+            "{}: {:.500} {}",
+            arguments.join(" "),
+            ran.out.trim(),
+            ran.err.trim()
+        )),
+    }
+}
+
+pub(crate) fn fsck(cluster: &Cluster, level: &str) -> Result<(), String> {
+    succeeds(
+        cluster,
+        &["fsck", &cluster.volume_url(VOLUME), "--level", level],
+    )
 }
 
 impl Drop for Site {

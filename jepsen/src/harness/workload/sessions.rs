@@ -16,8 +16,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 
-use super::crew::{Crew, Lost, attempt};
-use super::site::{Site, VOLUME};
+use crate::harness::crew::{Crew, Lost, attempt};
+use crate::harness::site::{Site, VOLUME};
 
 /// Processes of each workload.
 const CLIENTS: u64 = 5;
@@ -33,6 +33,8 @@ struct Client {
     session: Option<Session>,
     random: StdRng,
     began: Instant,
+    /// For one answer.
+    patience: Duration,
     /// Made so far; with the client's number no value comes twice.
     values: u64,
 }
@@ -51,6 +53,7 @@ impl Client {
             session: None,
             random: StdRng::seed_from_u64(seed ^ number),
             began: site.began(),
+            patience: Duration::from_secs(20),
             values: number << 32,
         }
     }
@@ -74,7 +77,7 @@ impl Client {
                     volume: VOLUME.to_owned(),
                     host: "chaos".to_owned(),
                     short_lived: true,
-                    op_deadline: Duration::from_secs(20),
+                    op_deadline: self.patience,
                     ..Default::default()
                 };
                 let attached = self
@@ -90,9 +93,8 @@ impl Client {
             .map_err(|error| match error.kind() {
                 ErrorKind::Verdict => Asked::Refused(error.verdict().unwrap_or(FsError::Invalid)),
                 kind => {
-                    if kind == ErrorKind::SessionGone {
-                        self.session = None;
-                    }
+                    self.session = None;
+                    self.runtime.spawn(async move { session.detach().await });
                     let nothing =
                         !effect || kind == ErrorKind::Unavailable || kind == ErrorKind::Refused;
                     let lost = if nothing {
@@ -131,14 +133,19 @@ pub(crate) fn registers(
     history: &Arc<Recorder<Register>>,
     crew: &mut Crew,
 ) {
-    for number in 0..CLIENTS {
+    // One more only reads, and another gives up soon and begins anew: neither is held at a deposed leader by its own change.
+    for number in 0..CLIENTS + 2 {
         let mut client = Client::new(site, runtime, number, seed);
+        let kinds = if number == CLIENTS { 5 } else { 10 };
+        if number > CLIENTS {
+            client.patience = Duration::from_secs(1);
+        }
         let history = Arc::clone(history);
         crew.hire(&format!("register-{number}"), move |process| {
             let key = client.object();
             client.values += 1;
             let value = client.values;
-            let op = match client.random.random_range(0..10) {
+            let op = match client.random.random_range(0..kinds) {
                 0..5 => Register::Read { key, found: None },
                 5..7 => Register::Write { key, value },
                 7..9 => Register::Create {

@@ -1,0 +1,15 @@
+//! Real clusters, broken on purpose.
+//!
+//! - [`site`]: nodes on hosts, disks and links of their own, an S3 server, two mounts; [`mirror`]: a second region; [`nemesis`]: what breaks them
+//! - [`programs`]: builds and clocks of nodes
+//! - [`crew`]: threads that work meanwhile, and record what they do; [`workload`]: what that is
+//! - [`run`]: all of it together, with a verdict; [`matrix`]: many runs
+
+pub(crate) mod crew;
+pub(crate) mod matrix;
+pub(crate) mod mirror;
+pub(crate) mod nemesis;
+pub(crate) mod programs;
+pub(crate) mod run;
+pub(crate) mod site;
+pub(crate) mod workload;

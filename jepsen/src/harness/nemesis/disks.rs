@@ -1,0 +1,146 @@
+//! Disks of metadata nodes.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::{Nemesis, some_seconds};
+use crate::harness::site::{Needs, Site};
+
+pub(super) const ALL: &[Nemesis] = &[
+    Nemesis {
+        name: "power",
+        class: "N6",
+        what: "one node, or all, lose power: what was not synced is gone",
+        unstored: false,
+        needs: Needs::Disks,
+        strike: power,
+    },
+    Nemesis {
+        name: "slow-disk",
+        class: "N7",
+        what: "the leader's disk takes no write for some seconds",
+        unstored: false,
+        needs: Needs::Disks,
+        strike: slow_disk,
+    },
+    Nemesis {
+        name: "full-disk",
+        class: "N8",
+        what: "the leader's disk has no room",
+        unstored: false,
+        needs: Needs::Disks,
+        strike: full_disk,
+    },
+    Nemesis {
+        name: "damage",
+        class: "N9",
+        what: "a bit in a follower's records is another, or they are torn; later the node is replaced",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: damage,
+    },
+];
+
+fn power(site: &mut Site, random: &mut StdRng) {
+    let first = random.random_range(0..3);
+    let hit: Vec<usize> = if random.random_bool(0.5) {
+        vec![first]
+    } else {
+        vec![0, 1, 2]
+    };
+    let away = some_seconds(random, 0.1, 3.0);
+    site.broken(format!("nodes {hit:?} lose power"), |site| {
+        // A process that is running may be told that a write was synced which then is lost: `Disk::lose_power`.
+        for node in &hit {
+            site.cluster.nodes[*node]
+                .process
+                .as_ref()
+                .expect("it runs")
+                .freeze();
+        }
+        for node in &hit {
+            site.disks[*node].lose_power();
+            site.cluster.kill_node(*node);
+        }
+        sleep(away);
+        for node in &hit {
+            site.disks[*node].restore_power();
+            site.cluster.spawn_node(*node);
+        }
+        site.leader();
+    });
+}
+
+fn full_disk(site: &mut Site, random: &mut StdRng) {
+    let (leader, lasts) = (site.leader(), some_seconds(random, 3.0, 6.0));
+    site.broken(format!("the disk of leader {leader} is full"), |site| {
+        let filler = site.disks[leader].fill();
+        sleep(lasts);
+        std::fs::remove_file(filler).expect("a full disk can be emptied");
+        site.comes_back(Site::restart);
+    });
+}
+
+/// Another bit somewhere in the largest of a node's files, or its end cut off. Returns which file.
+fn spoil(directory: &Path, random: &mut StdRng) -> PathBuf {
+    let mut files = walk(directory);
+    // What is written for people.
+    files.retain(|(_, file)| {
+        !file
+            .file_name()
+            .is_some_and(|name| name.as_encoded_bytes().starts_with(b"LOG"))
+    });
+    let file = files.into_iter().max_by_key(|(length, _)| *length);
+    let (length, file) = file.expect("a node has files");
+    let at = random.random_range(0..length);
+    let open = File::options().read(true).write(true).open(&file);
+    let mut byte = [0];
+    let flipped = open.and_then(|open| {
+        if random.random_ratio(1, 3) {
+            return open.set_len(at);
+        }
+        open.read_exact_at(&mut byte, at)?;
+        open.write_all_at(&[byte[0] ^ 1 << random.random_range(0..8)], at)
+    });
+    flipped.expect("a file of a node that is killed can be written");
+    file
+}
+
+/// Files and their lengths.
+fn walk(directory: &Path) -> Vec<(u64, PathBuf)> {
+    let entries = fs::read_dir(directory).expect("a node's directory can be read");
+    let paths = entries.map(|entry| entry.expect("it has names").path());
+    let files = paths.flat_map(|path| match path.is_dir() {
+        true => walk(&path),
+        false => vec![(fs::metadata(&path).map_or(0, |found| found.len()), path)],
+    });
+    files.collect()
+}
+
+/// It may notice at once, later, or never: nobody may be told anything wrong meanwhile.
+fn damage(site: &mut Site, random: &mut StdRng) {
+    let node = (site.leader() + random.random_range(1..3)) % 3;
+    let (id, lasts) = (site.cluster.nodes[node].id, some_seconds(random, 2.0, 8.0));
+    site.broken(format!("node {id} has a damaged disk"), |site| {
+        site.cluster.kill_node(node);
+        let file = spoil(&site.cluster.nodes[node].data_dir, random);
+        println!("              in {}", file.display());
+        site.cluster.spawn_node(node);
+        sleep(lasts);
+        site.comes_back(|site| site.replace_node(node));
+    });
+}
+
+fn slow_disk(site: &mut Site, random: &mut StdRng) {
+    let (leader, lasts) = (site.leader(), some_seconds(random, 1.0, 5.0));
+    site.broken(format!("the disk of leader {leader} hangs"), |site| {
+        site.disks[leader].hang();
+        sleep(lasts);
+        site.disks[leader].thaw();
+    });
+}

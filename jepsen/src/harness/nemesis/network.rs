@@ -1,0 +1,164 @@
+//! Links between nodes, and from them to their clients.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::{Nemesis, some_seconds};
+use crate::harness::site::{Needs, Site};
+
+pub(super) const ALL: &[Nemesis] = &[
+    Nemesis {
+        name: "cut-leader",
+        class: "N1",
+        what: "the leader is cut off from the other nodes",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: cut_leader,
+    },
+    Nemesis {
+        name: "cut-link",
+        class: "N1",
+        what: "two nodes do not reach each other; the third reaches both",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: cut_link,
+    },
+    Nemesis {
+        name: "cut-one-way",
+        class: "N1",
+        what: "a node hears nothing from the leader, and is heard",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: cut_one_way,
+    },
+    Nemesis {
+        name: "flapping",
+        class: "N1",
+        what: "a node is cut off and back five times a second",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: flapping,
+    },
+    Nemesis {
+        name: "cut-all",
+        class: "N1",
+        what: "no node reaches another: there is no majority",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: cut_all,
+    },
+    Nemesis {
+        name: "lost-replies",
+        class: "N1",
+        what: "the leader hears its clients, and they do not hear it",
+        unstored: true,
+        needs: Needs::Nothing,
+        strike: lost_replies,
+    },
+    Nemesis {
+        name: "slow-link",
+        class: "N2",
+        what: "1 Mbit/s between a node and everybody",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: slow_link,
+    },
+    Nemesis {
+        name: "lossy-link",
+        class: "N2",
+        what: "a node loses a fifth of what it is sent",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: lossy_link,
+    },
+];
+
+/// Lets links stay as they are for a while; packets must have vanished.
+fn stays_cut(site: &mut Site, random: &mut StdRng, what: String) {
+    let lasts = some_seconds(random, 2.0, 6.0);
+    site.broken(what, |site| {
+        sleep(lasts);
+        assert!(site.lan.dropped() > 0, "the cut links carried nothing");
+        site.lan.heal();
+    });
+}
+
+fn cut_leader(site: &mut Site, random: &mut StdRng) {
+    let leader = site.leader();
+    site.lan.isolate(leader);
+    stays_cut(site, random, format!("leader {leader} is cut off"));
+}
+
+fn cut_link(site: &mut Site, random: &mut StdRng) {
+    let leader = site.leader();
+    let other = (leader + random.random_range(1..3)) % 3;
+    site.lan.cut(leader, other);
+    stays_cut(
+        site,
+        random,
+        format!("leader {leader} and node {other} do not reach each other"),
+    );
+}
+
+fn cut_one_way(site: &mut Site, random: &mut StdRng) {
+    let leader = site.leader();
+    let other = (leader + random.random_range(1..3)) % 3;
+    site.lan.deafen(other, leader);
+    stays_cut(
+        site,
+        random,
+        format!("node {other} hears nothing from leader {leader}"),
+    );
+}
+
+fn flapping(site: &mut Site, random: &mut StdRng) {
+    let (node, lasts) = (random.random_range(0..3), some_seconds(random, 3.0, 6.0));
+    site.broken(
+        format!("node {node} is cut off and back again and again"),
+        |site| {
+            let began = Instant::now();
+            let mut dropped = 0;
+            while began.elapsed() < lasts {
+                site.lan.isolate(node);
+                sleep(Duration::from_millis(100));
+                dropped += site.lan.dropped();
+                site.lan.heal();
+                sleep(Duration::from_millis(100));
+            }
+            assert!(dropped > 0, "the cut links carried nothing");
+        },
+    );
+}
+
+fn slow_link(site: &mut Site, random: &mut StdRng) {
+    let (node, lasts) = (random.random_range(0..3), some_seconds(random, 4.0, 8.0));
+    site.broken(format!("node {node} has a slow link"), |site| {
+        let slow = site.lan.slow(node);
+        sleep(lasts);
+        slow.heal();
+    });
+}
+
+fn cut_all(site: &mut Site, random: &mut StdRng) {
+    (0..2).for_each(|node| site.lan.isolate(node));
+    stays_cut(site, random, "no node reaches another".to_owned());
+}
+
+fn lost_replies(site: &mut Site, random: &mut StdRng) {
+    let leader = site.leader();
+    site.lan.mute(leader);
+    stays_cut(
+        site,
+        random,
+        format!("clients hear nothing from leader {leader}"),
+    );
+}
+
+fn lossy_link(site: &mut Site, random: &mut StdRng) {
+    let node = random.random_range(0..3);
+    site.lan.lose_some(node);
+    stays_cut(site, random, format!("node {node} loses packets"));
+}

@@ -1,0 +1,62 @@
+//! The mirror region, and its link to the source.
+
+use std::thread::sleep;
+
+use rand::Rng;
+use rand::rngs::StdRng;
+
+use super::{Nemesis, some_seconds};
+use crate::harness::mirror::Mirror;
+use crate::harness::site::{Needs, Site};
+
+pub(super) const ALL: &[Nemesis] = &[
+    Nemesis {
+        name: "cut-region",
+        class: "N14",
+        what: "the mirror does not reach the source; fsck runs there meanwhile",
+        unstored: false,
+        needs: Needs::Mirror,
+        strike: cut_region,
+    },
+    Nemesis {
+        name: "kill-mirror",
+        class: "N14",
+        what: "SIGKILL to the mirror's leader, or to all its nodes",
+        unstored: false,
+        needs: Needs::Mirror,
+        strike: kill_mirror,
+    },
+];
+
+fn mirror(site: &mut Site) -> &mut Mirror {
+    site.mirror.as_mut().expect("these nemeses need it")
+}
+
+fn cut_region(site: &mut Site, random: &mut StdRng) {
+    let lasts = some_seconds(random, 4.0, 12.0);
+    site.broken("the regions are cut apart".to_owned(), |site| {
+        site.mirror.iter().for_each(|it| it.lan.cut_from(&site.lan));
+        sleep(lasts);
+        assert!(
+            mirror(site).lan.dropped() > 0,
+            "the cut links carried nothing"
+        );
+        site.comes_back(|site| mirror(site).expect_its_objects());
+        mirror(site).lan.heal();
+    });
+}
+
+fn kill_mirror(site: &mut Site, random: &mut StdRng) {
+    let leader = site.comes_back(|site| mirror(site).cluster.leader());
+    let hit = if random.random() {
+        leader..leader + 1
+    } else {
+        0..3
+    };
+    site.broken(format!("nodes {hit:?} of the mirror are killed"), |site| {
+        hit.clone()
+            .for_each(|node| mirror(site).cluster.kill_node(node));
+        sleep(some_seconds(random, 0.1, 3.0));
+        site.comes_back(|site| hit.for_each(|node| mirror(site).cluster.start_node(node)));
+    });
+}

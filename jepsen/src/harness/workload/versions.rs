@@ -1,0 +1,260 @@
+//! Things that get one version after the other in one place, and are read in another: contents, attributes, objects, mirrored files.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use heliofs_jepsen::publish::{content, version_of};
+use heliofs_jepsen::{Op, Recorder};
+use rand::Rng;
+
+use super::Stage;
+use super::files::{LENGTHS, content_of, nothing, unknown};
+use crate::HELIOFS;
+use crate::harness::crew::{Lost, attempt};
+use crate::harness::site::VOLUME;
+use crate::support::cluster::run;
+use crate::support::{Process, free_ports, spawner, wait_for};
+
+/// Of each writer.
+const FILES: u64 = 3;
+
+/// Writers, numbered from 0, each with files of its own, and as many readers of all files.
+fn hire(
+    stage: &mut Stage<'_>,
+    history: &Arc<Recorder>,
+    count: usize,
+    write: impl Fn(usize, u64, u64) -> Result<(), Lost> + Clone + Send + 'static,
+    read: impl Fn(usize, u64) -> Result<u64, Lost> + Clone + Send + 'static,
+) {
+    for who in 0..count {
+        let (mut random, mut version) = (stage.random(), 0);
+        let (write, writes) = (write.clone(), Arc::clone(history));
+        stage
+            .crew
+            .hire(&format!("{}-writes-{who}", stage.name), move |process| {
+                version += 1;
+                let file = who as u64 * FILES + random.random_range(0..FILES);
+                attempt(&writes, process, Op::Write { file, version }, |op| {
+                    write(who, file, version).map(|()| op)
+                });
+            });
+        let (mut random, read, reads) = (stage.random(), read.clone(), Arc::clone(history));
+        stage
+            .crew
+            .hire(&format!("{}-reads-{who}", stage.name), move |process| {
+                let file = random.random_range(0..FILES * count as u64);
+                let found = |version| Op::Read { file, version };
+                attempt(&reads, process, found(None), |_| {
+                    read(who, file).map(Some).map(found)
+                });
+            });
+    }
+}
+
+/// Where a mount is now.
+fn roots(stage: &Stage<'_>) -> impl Fn(usize) -> PathBuf + Clone + Send + use<> {
+    let roots = stage.site.roots();
+    move |slot| roots[slot].read().clone()
+}
+
+/// Saves, syncs and renames.
+fn replace(root: &Path, kind: &str, file: u64, version: u64) -> io::Result<()> {
+    let new = root.join(format!("{kind}-{file}.new"));
+    let mut written = File::create(&new)?;
+    written.write_all(&content(file, version, &LENGTHS))?;
+    written.sync_all()?;
+    fs::rename(&new, root.join(format!("{kind}-{file}")))
+}
+
+fn version_in(root: &Path, kind: &str, file: u64) -> Result<u64, Lost> {
+    let bytes = content_of(root, &format!("{kind}-{file}"))?;
+    Ok(bytes.map_or(0, |bytes| version_of(file, &bytes, &LENGTHS)))
+}
+
+pub(super) fn publish(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let (here, there) = (roots(stage), roots(stage));
+    let write =
+        move |who, file, version| replace(&here(who), "publish", file, version).map_err(unknown);
+    hire(stage, history, 2, write, move |who, file| {
+        version_in(&there(who), "publish", file)
+    });
+}
+
+/// The version is the time of modification.
+pub(super) fn attributes(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let root = roots(stage);
+    let path = move |who, file| root(who).join(format!("attributes-{file}"));
+    for file in 0..2 * FILES {
+        File::create(path(0, file))
+            .and_then(|it| it.set_modified(UNIX_EPOCH))
+            .expect("nothing is broken yet");
+    }
+    let open = move |who, file| File::open(path(who, file)).map_err(nothing);
+    let to_write = open.clone();
+    let write = move |who, file, version| {
+        to_write(who, file)?
+            .set_modified(UNIX_EPOCH + Duration::from_secs(version))
+            .map_err(unknown)
+    };
+    hire(stage, history, 2, write, move |who, file| {
+        Ok(open(who, file)?
+            .metadata()
+            .map_err(nothing)?
+            .mtime()
+            .cast_unsigned())
+    });
+}
+
+/// A version as the mirror has it. Nothing holds a file that is open there: it may be replaced between open and read.
+fn at_mirror(
+    stage: &Stage<'_>,
+    kind: &'static str,
+) -> impl Fn(usize, u64) -> Result<u64, Lost> + Clone + Send + use<> {
+    let root = stage
+        .site
+        .mirror
+        .as_ref()
+        .expect("it is needed")
+        .mount
+        .join("work");
+    move |_, file| match fs::read(root.join(format!("{kind}-{file}"))) {
+        Ok(bytes) => Ok(version_of(file, &bytes, &LENGTHS)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        Err(error) if error.kind() == ErrorKind::StaleNetworkFileHandle => Err(unknown(error)),
+        Err(error) => Err(nothing(error)),
+    }
+}
+
+pub(super) fn prefix(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let root = roots(stage);
+    let write = move |who, file, version| {
+        // A history without gaps: the next version waits for this one.
+        wait_for("a write at the source", Duration::from_secs(180), || {
+            replace(&root(who), "prefix", file, version).ok()
+        });
+        Ok(())
+    };
+    hire(stage, history, 1, write, at_mirror(stage, "prefix"));
+}
+
+/// A write ends when its token was waited for at the mirror, so that its duration is the mirror's lag.
+pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let (root, source) = (roots(stage), &stage.site.cluster);
+    let mirror = stage
+        .site
+        .mirror
+        .as_ref()
+        .expect("it is needed")
+        .cluster
+        .volume_url(VOLUME);
+    let (secret, source) = (source.token_file.clone(), source.volume_url(VOLUME));
+    let ask = move |arguments: &[&str]| {
+        let ran = run(Command::new(HELIOFS)
+            .arg("mirror")
+            .args(arguments)
+            .env("HELIOFS_TOKEN_FILE", &secret));
+        (ran.code == 0)
+            .then_some(ran.out)
+            .ok_or(Lost::Unknown(ran.err))
+    };
+    let write = move |who, file, version| {
+        spawner::ready();
+        replace(&root(who), "tokens", file, version).map_err(unknown)?;
+        ask(&[
+            "wait",
+            &mirror,
+            ask(&["token", &source])?.trim(),
+            "--timeout",
+            "30s",
+        ])
+        .map(drop)
+    };
+    hire(stage, history, 1, write, at_mirror(stage, "tokens"));
+}
+
+/// A writer and a reader use a gateway, which is returned; the other two a mount.
+pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) -> Process {
+    let cluster = &stage.site.cluster;
+    let key = cluster
+        .admin(&format!("create token {VOLUME} --name objects --json"))
+        .success()
+        .json();
+    let user = format!(
+        "objects:{}",
+        key["secret_key"].as_str().expect("it is a key")
+    );
+    let (address, body) = (
+        format!("127.0.0.1:{}", free_ports(1)[0]),
+        cluster.directory.join("body"),
+    );
+    // A gateway leaves that to the operator of a volume with mirrors.
+    cluster
+        .run(&["config", &cluster.volume_url(VOLUME), "--core-level", "9"])
+        .success();
+    let gateway = Process::start(
+        "gateway",
+        &cluster.directory.join("gateway.log"),
+        Path::new(HELIOFS),
+        |command| {
+            command
+                .args([
+                    "gateway",
+                    &cluster.volume_url(VOLUME),
+                    &address,
+                    "-o",
+                    "cache-size=0",
+                ])
+                .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
+        },
+    );
+    let curl = move |file: u64, more: &[&str]| {
+        let (url, mut curl) = (
+            format!("http://{address}/work/objects-{file}"),
+            Command::new("curl"),
+        );
+        curl.args([
+            "-fsSm",
+            "50",
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "-u",
+            &user,
+            &url,
+        ]);
+        let (code, out, err) = spawner::run(
+            curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
+                .args(more),
+        );
+        (code == 0)
+            .then_some(out)
+            .ok_or_else(|| String::from_utf8_lossy(&err).into_owned())
+    };
+    let is_absent = |why: &String| why.contains("error: 404");
+    wait_for("the gateway", Duration::from_secs(60), || {
+        curl(0, &[]).err().filter(is_absent)
+    });
+    let (put, here, there) = (curl.clone(), roots(stage), roots(stage));
+    let write = move |who, file, version| match who {
+        0 => replace(&here(who), "objects", file, version).map_err(unknown),
+        _ => {
+            fs::write(&body, content(file, version, &LENGTHS)).map_err(nothing)?;
+            put(file, &["-T", &body.to_string_lossy()])
+                .map(drop)
+                .map_err(Lost::Unknown)
+        }
+    };
+    hire(stage, history, 2, write, move |who, file| match who {
+        0 => version_in(&there(who), "objects", file),
+        _ => match curl(file, &[]) {
+            Ok(bytes) => Ok(version_of(file, &bytes, &LENGTHS)),
+            Err(why) if is_absent(&why) => Ok(0),
+            Err(why) => Err(Lost::Nothing(why)),
+        },
+    });
+    gateway
+}
