@@ -270,6 +270,33 @@ umount_juicefs() {
 
 build() {
     [[ -z $GIVEN ]] || return 0
-    (cd "$REPO" && cargo build --release --locked --workspace --bin heliofs --bin heliofs-load)
+    (cd "$REPO" && cargo build --release --locked --workspace --bin heliofs --bin heliofs-load "$@")
     [[ -x $HELIOFS ]] || fail "the build left no $HELIOFS"
+}
+
+# build_in_haste [FLAG OF CARGO]…: for runs that measure nothing. Our largest crates are not optimized, which saves a third of the first
+# build; all others are those of every later build. Sets HELIOFS, to a place where nobody takes it for the release.
+build_in_haste() {
+    [[ -z $GIVEN ]] || return 0
+    local crate flags=() place=$CARGO_TARGET_DIR/unoptimized
+    for crate in heliofs heliofs-proxy meta-server fuse-client mirror-sync; do
+        flags+=(--config "profile.release.package.$crate.opt-level=0")
+    done
+    mkdir -p "$place"
+    if [[ -e $HELIOFS ]]; then mv "$HELIOFS" "$place/release"; fi
+    build "${flags[@]}" "$@"
+    rm -f "$place/heliofs"
+    mv "$HELIOFS" "$place/heliofs"
+    if [[ -e $place/release ]]; then mv "$place/release" "$HELIOFS"; fi
+    HELIOFS=$place/heliofs
+}
+
+build_for_demo() {
+    if [[ -x $HELIOFS ]]; then
+        step "building heliofs"
+        build
+    else
+        step "building heliofs, partly unoptimized (about a quarter of an hour at first; \`make build\` makes the fast one)"
+        build_in_haste
+    fi
 }
