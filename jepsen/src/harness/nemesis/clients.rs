@@ -84,14 +84,17 @@ fn kill_mount(site: &mut Site, random: &mut StdRng) {
 }
 
 fn bucket(site: &mut Site, random: &mut StdRng) {
-    for fault in Fault::ALL {
+    // Time-outs last: programs that wait for them would miss the other faults.
+    let mut faults = Fault::ALL;
+    faults.sort_by_key(|fault| matches!(fault, Fault::TimeOut));
+    for fault in faults {
         // Without a body that is asked for, a listing say, some have nothing to hit.
         let rate = random.random_range(0.1..0.6);
         site.broken(
             format!("the bucket: {fault:?}, {:.0} % of requests", rate * 100.0),
             |site| {
                 site.bucket.set(Some((fault, rate)));
-                sleep(Duration::from_secs(2));
+                sleep(Duration::from_secs(4));
                 site.bucket.set(None);
             },
         );
