@@ -1,19 +1,19 @@
 //! `jepsen`: runs heliofs clusters, breaks them on purpose, and checks what programs saw.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use clap::builder::TypedValueParser;
 use clap::{Args, Parser, Subcommand};
 use heliofs_jepsen::Verdict;
 
+use harness::launch::{self, Builds, Watched, launch};
 use harness::matrix::{matrix, tell};
 use harness::nemesis::{self, Nemesis};
-use harness::programs::Programs;
-use harness::run::{Outcome, Plan, RESULT, run};
+use harness::run::{Outcome, Plan, run};
 use harness::site::Needs;
 use harness::workload;
 
@@ -21,11 +21,8 @@ mod harness;
 #[path = "../../heliofs/tests/support/mod.rs"]
 mod support;
 
-/// Found in PATH: [`enter`] puts the program there.
+/// Found in PATH: [`launch`] puts the program there.
 pub const HELIOFS: &str = "heliofs";
-
-/// Set in a process that has its namespaces.
-const INSIDE: &str = "HELIOFS_JEPSEN_INSIDE";
 
 /// Breaks heliofs clusters on purpose and checks what programs saw.
 #[derive(Parser)]
@@ -57,12 +54,18 @@ enum Task {
         /// How many seeds, from `--seed` on.
         #[arg(long, default_value_t = 1)]
         seeds: u64,
+        /// How many runs at once; each takes about one processor.
+        #[arg(long, default_value = "1")]
+        jobs: NonZeroUsize,
     },
     /// The same plan as in an earlier run's folder, with the same seed.
     Replay {
-        /// A folder with a `result.json`.
+        /// A folder with a `plan.json`.
         folder: PathBuf,
     },
+    /// What `launch` starts in a run's namespaces.
+    #[command(hide = true)]
+    Play { folder: PathBuf },
 }
 
 #[derive(Args)]
@@ -70,7 +73,7 @@ struct Choice {
     /// What programs do; all by default.
     #[arg(long, value_delimiter = ',', default_values_t = workload::ALL.iter().map(|it| it.name.to_owned()))]
     workload: Vec<String>,
-    /// What breaks; all by default, but `upgrade`, and disks only for root. In one run they take turns.
+    /// What breaks; all by default, but `upgrade`, and disks only for root. In one run they take turns; `combined` has two at once.
     #[arg(long, value_delimiter = ',', default_values_t = by_default())]
     nemesis: Vec<String>,
     /// Which faults, when, and what programs do.
@@ -82,11 +85,16 @@ struct Choice {
     /// Milliseconds that each program rests between two pieces of work.
     #[arg(long, default_value_t = 20)]
     pause: u64,
+    /// Goes on beyond `--time` until as many faults have struck.
+    #[arg(long, default_value_t = 0)]
+    faults: usize,
+    /// Metadata nodes.
+    #[arg(long, default_value = "3", value_parser = clap::builder::PossibleValuesParser::new(["3", "5"]).try_map(|it| it.parse::<usize>()))]
+    nodes: usize,
 }
 
-/// Whether the user is, and not just in a namespace.
 fn is_root() -> bool {
-    std::env::var_os(INSIDE).map_or_else(|| nix::unistd::geteuid().is_root(), |who| who == "root")
+    nix::unistd::geteuid().is_root()
 }
 
 fn by_default() -> Vec<String> {
@@ -96,65 +104,45 @@ fn by_default() -> Vec<String> {
 }
 
 impl Choice {
-    fn plan(self) -> anyhow::Result<Plan> {
-        for name in &self.workload {
-            ensure!(
-                workload::ALL.iter().any(|known| known.name == name),
-                "there is no workload `{name}`: see `jepsen list`"
-            );
-        }
-        for name in &self.nemesis {
-            let found = Nemesis::find(name)
-                .with_context(|| format!("there is no nemesis `{name}`: see `jepsen list`"))?;
-            ensure!(
-                is_root() || found.needs != Needs::Disks,
-                "`{name}` mounts disks: run it as root"
-            );
-        }
-        Ok(Plan {
+    fn plan(self) -> Plan {
+        Plan {
             workloads: self.workload,
             nemeses: self.nemesis,
             seed: self.seed,
             seconds: self.time,
             pause_ms: self.pause,
-        })
+            faults_min: self.faults,
+            nodes: self.nodes,
+        }
     }
 }
 
-/// Goes on in namespaces of its own: whatever ends this process, even SIGKILL, takes all mounts, hosts and links with it.
-fn enter(cli: &Cli) -> anyhow::Result<()> {
-    let here = std::env::current_exe()?;
-    let program = cli
-        .heliofs
-        .clone()
-        .unwrap_or_else(|| here.with_file_name(HELIOFS));
-    fs::create_dir_all(&cli.dir)?;
-    let scratch = cli.dir.canonicalize()?.join("scratch");
-    if scratch.exists() {
-        fs::remove_dir_all(&scratch).context("removing what a run that was ended left")?;
+/// The plan, if this user can run it with these builds.
+fn possible(plan: Plan, builds: &Builds) -> anyhow::Result<Plan> {
+    for name in &plan.workloads {
+        ensure!(
+            workload::ALL.iter().any(|known| known.name == name),
+            "there is no workload `{name}`: see `jepsen list`"
+        );
     }
-    let programs = Programs::make(&scratch, &program, cli.other.as_deref())?;
-    let path = std::env::var("PATH").unwrap_or_default();
-    let script =
-        "ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/netns && exec \"$0\" \"$@\"";
-    let error = Command::new("unshare")
-        .args((!is_root()).then_some("--map-root-user"))
-        .args([
-            "--mount",
-            "--net",
-            "--propagation",
-            "private",
-            "bash",
-            "-c",
-            script,
-        ])
-        .arg(here)
-        .args(std::env::args_os().skip(1))
-        .env("PATH", format!("{}:{path}:/usr/sbin", programs.display()))
-        .env("TMPDIR", scratch)
-        .env(INSIDE, if is_root() { "root" } else { "user" })
-        .exec();
-    Err(error).context("unshare(1) can't be run")
+    for name in &plan.nemeses {
+        let found = Nemesis::find(name)
+            .with_context(|| format!("there is no nemesis `{name}`: see `jepsen list`"))?;
+        ensure!(
+            is_root() || found.needs != Needs::Disks,
+            "`{name}` mounts disks: run it as root"
+        );
+        ensure!(
+            builds.other.is_some() || found.needs != Needs::OtherBuild,
+            "`{name}` needs another build: name it with --other"
+        );
+    }
+    ensure!(
+        plan.faults_min == 0 || plan.nemeses.iter().any(|name| name != "none"),
+        "--faults needs a nemesis that breaks something"
+    );
+    launch::check_machine()?;
+    Ok(plan)
 }
 
 fn list() {
@@ -163,71 +151,72 @@ fn list() {
         name, class, what, ..
     } in workload::ALL
     {
-        println!("  {name:<12} {class:<4} {what}");
+        println!("  {name:<14} {class:<8} {what}");
     }
     println!("nemeses");
     for nemesis in nemesis::all() {
         println!(
-            "  {:<12} {:<4} {}",
+            "  {:<14} {:<8} {}",
             nemesis.name, nemesis.class, nemesis.what
         );
     }
 }
 
-/// Of a plan that is run once.
-fn one(plan: &Plan, directory: &Path) -> anyhow::Result<Vec<Outcome>> {
-    let own = directory.join(format!("run-{}", plan.seed));
-    let outcome = run(plan, &own)?;
-    tell(&outcome);
-    println!("{}", own.join("report.html").display());
-    Ok(vec![outcome])
+/// 0: valid; 1: a promise was broken; 2: nothing can be said.
+fn main() -> ExitCode {
+    match verdict(Cli::parse()) {
+        Ok(Verdict::Valid) => ExitCode::SUCCESS,
+        Ok(Verdict::Invalid(_)) => ExitCode::from(1),
+        Ok(Verdict::Unknown(_)) => ExitCode::from(2),
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::from(2)
+        }
+    }
 }
 
-fn main() -> anyhow::Result<ExitCode> {
-    let cli = Cli::parse();
-    if matches!(cli.command, Task::List) {
-        list();
-        return Ok(ExitCode::SUCCESS);
-    }
-    if std::env::var_os(INSIDE).is_none() {
-        enter(&cli)?;
-    }
-    support::spawner::ready();
+fn verdict(cli: Cli) -> anyhow::Result<Verdict> {
+    let builds = Builds {
+        usual: match cli.heliofs {
+            Some(program) => program,
+            None => std::env::current_exe()?.with_file_name(HELIOFS),
+        },
+        other: cli.other,
+    };
+    let once = |name: &str, plan: Plan| -> anyhow::Result<Vec<Outcome>> {
+        let plan = possible(plan, &builds)?;
+        let folder = cli.dir.join(format!("{name}-{}", plan.seed));
+        let outcome = launch(&plan, &builds, &folder, Watched::Yes)?;
+        print!("{}", tell(&outcome));
+        println!("{}", folder.join("report.html").display());
+        Ok(vec![outcome])
+    };
+    let plan_in = |folder: &PathBuf| -> anyhow::Result<Plan> {
+        let plan = fs::read(folder.join(launch::PLAN))
+            .with_context(|| format!("{} is not the folder of a run", folder.display()))?;
+        Ok(serde_json::from_slice(&plan)?)
+    };
     let outcomes = match cli.command {
-        Task::List => bail!("listed already"),
-        Task::Run(choice) => one(&choice.plan()?, &cli.dir)?,
-        Task::Replay { folder } => {
-            let result = fs::read(folder.join(RESULT))
-                .with_context(|| format!("{} holds no result", folder.display()))?;
-            one(&serde_json::from_slice::<Outcome>(&result)?.plan, &cli.dir)?
+        Task::List => {
+            list();
+            Vec::new()
         }
-        Task::Matrix { choice, seeds } => {
-            let plan = choice.plan()?;
-            let mut classes: BTreeMap<_, Vec<String>> = BTreeMap::new();
-            for it in plan.nemeses.iter().filter_map(|name| Nemesis::find(name)) {
-                classes
-                    .entry((it.class.len(), it.class))
-                    .or_default()
-                    .push(it.name.to_owned());
-            }
-            let each = classes.values().flat_map(|nemeses| {
-                let plan = &plan;
-                (plan.seed..plan.seed + seeds).map(move |seed| Plan {
-                    nemeses: nemeses.clone(),
-                    seed,
-                    ..plan.clone()
-                })
-            });
-            matrix(&each.collect::<Vec<_>>(), &cli.dir)?
+        Task::Run(choice) => once("run", choice.plan())?,
+        Task::Replay { folder } => once("replay", plan_in(&folder)?)?,
+        Task::Matrix {
+            choice,
+            seeds,
+            jobs,
+        } => {
+            let plan = possible(choice.plan(), &builds)?;
+            matrix(&plan, seeds, jobs, &builds, &cli.dir)?
+        }
+        Task::Play { folder } => {
+            ensure!(launch::is_inside(), "`play` is not for users: see `run`");
+            support::spawner::ready();
+            vec![run(&plan_in(&folder)?, &folder)?]
         }
     };
-    let verdict = outcomes
-        .iter()
-        .map(Outcome::verdict)
-        .fold(Verdict::Valid, Verdict::and);
-    Ok(match verdict {
-        Verdict::Valid => ExitCode::SUCCESS,
-        Verdict::Invalid(_) => ExitCode::from(1),
-        Verdict::Unknown(_) => ExitCode::from(2),
-    })
+    let verdicts = outcomes.iter().map(Outcome::verdict);
+    Ok(verdicts.fold(Verdict::Valid, Verdict::and))
 }

@@ -1,4 +1,4 @@
-//! A small directory: names that are made, moved, removed and listed by several processes at once.
+//! A small directory: names that are made, linked, moved, removed and listed by several processes at once.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,17 @@ pub enum Naming {
         /// What was answered.
         answer: Option<Answer>,
     },
+    /// One more name for a file, where there is no such name.
+    Link {
+        /// Which directory.
+        dir: u64,
+        /// The file, as its maker was told.
+        ino: u64,
+        /// The name that it gets.
+        to: u8,
+        /// What was answered.
+        answer: Option<Answer>,
+    },
     /// A new name for a file, also if something else has that.
     Move {
         /// Which directory.
@@ -64,9 +75,11 @@ pub enum Naming {
 }
 
 impl Naming {
-    fn dir(&self) -> u64 {
+    /// Which directory.
+    pub fn dir(&self) -> u64 {
         match self {
             Self::Make { dir, .. }
+            | Self::Link { dir, .. }
             | Self::Move { dir, .. }
             | Self::Remove { dir, .. }
             | Self::List { dir, .. } => *dir,
@@ -142,6 +155,20 @@ impl Model for OneDirectory {
                 }
                 judge(answer, does)
             }
+            Naming::Link {
+                ino, to, answer, ..
+            } => {
+                let file = File::Inode(*ino);
+                let does = if state.contains_key(to) {
+                    Err(Answer::Exists)
+                } else if state.values().any(|it| *it == file) {
+                    after.insert(*to, file);
+                    Ok(Some(file))
+                } else {
+                    Err(Answer::Absent)
+                };
+                judge(answer, does)
+            }
             Naming::Move {
                 name, to, answer, ..
             } => {
@@ -171,6 +198,7 @@ impl Model for OneDirectory {
         match &call.op {
             Naming::List { .. } => true,
             Naming::Make { answer, .. }
+            | Naming::Link { answer, .. }
             | Naming::Move { answer, .. }
             | Naming::Remove { answer, .. } => {
                 answered && matches!(answer, Some(Answer::Exists | Answer::Absent))
@@ -265,6 +293,35 @@ mod tests {
                 matches!(verdict(one_by_one(&bad)), Verdict::Invalid(_)),
                 "{bad:?}"
             );
+        }
+    }
+
+    #[test]
+    fn only_a_file_with_a_name_gets_another() {
+        let link = |ino, answer| Naming::Link {
+            dir: 1,
+            ino,
+            to: 2,
+            answer: Some(answer),
+        };
+        let made = make(1, Answer::Done(9));
+        let good = [
+            made.clone(),
+            link(8, Answer::Absent),
+            link(9, Answer::Done(9)),
+            link(9, Answer::Exists),
+            // Both names stay.
+            moved(1, 2, Answer::Done(9)),
+            list(&[(1, 9), (2, 9)]),
+        ];
+        assert_eq!(verdict(one_by_one(&good)), Verdict::Valid);
+        for bad in [
+            link(8, Answer::Done(8)),
+            link(9, Answer::Exists),
+            link(9, Answer::Absent),
+        ] {
+            let verdict = verdict(one_by_one(&[made.clone(), bad.clone()]));
+            assert!(matches!(verdict, Verdict::Invalid(_)), "{bad:?}");
         }
     }
 

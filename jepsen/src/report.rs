@@ -1,7 +1,7 @@
-//! A page that shows a run: how much was done each second, how long the slowest operation took, and when something was broken.
+//! A page that shows a run: how much was done each second, how long the slowest operation took, how far the mirror was behind,
+//! and when something was broken.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,9 @@ pub struct Fault {
     /// What, for people.
     pub what: String,
 }
+
+/// How far the mirror was behind: milliseconds, by second of the run.
+pub type Lag = BTreeMap<u64, u64>;
 
 /// What happened in one second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -80,7 +83,7 @@ const WIDTH: u64 = 1000;
 const HEIGHT: u64 = 120;
 
 /// The page, in HTML without anything from elsewhere.
-pub fn page(title: &str, courses: &[Course], faults: &[Fault]) -> String {
+pub fn page(title: &str, courses: &[Course], faults: &[Fault], lag: &Lag) -> String {
     let seconds = courses
         .iter()
         .filter_map(|course| course.seconds.keys().last())
@@ -100,14 +103,24 @@ pub fn page(title: &str, courses: &[Course], faults: &[Fault]) -> String {
         );
         let width = (to - from).max(1);
         let what = escaped(&fault.what);
-        put(
-            &mut shades,
-            format_args!(
-                "<rect x={from} width={width} height={HEIGHT} class=fault><title>{what}</title></rect>"
-            ),
+        shades += &format!(
+            "<rect x={from} width={width} height={HEIGHT} class=fault><title>{what}</title></rect>"
         );
     }
-    let mut rows = String::new();
+    let chart = |label: &str, values: &dyn Fn(u64) -> Option<u64>| {
+        let values = (0..span).filter_map(|second| Some((second, values(second)?)));
+        let highest = values.clone().map(|(_, value)| value).max().unwrap_or(0);
+        let points: String = values
+            .map(|(second, value)| {
+                let (x, y) = (second * WIDTH / span, value * HEIGHT / highest.max(1));
+                format!("{x},{} ", HEIGHT - y)
+            })
+            .collect();
+        format!(
+            "<p>{label}, at most {highest}<br><svg viewBox='0 0 {WIDTH} {HEIGHT}'>{shades}<polyline points='{points}'/></svg>"
+        )
+    };
+    let mut rows = format!("<p>Each chart spans {span} s; faults are shaded.");
     for course in courses {
         let [answered, failed, unknown] = course.ended;
         let verdict = match &course.verdict {
@@ -121,38 +134,20 @@ pub fn page(title: &str, courses: &[Course], faults: &[Fault]) -> String {
                 format!("<b class=invalid>invalid</b><ul>{cases}</ul>")
             }
         };
-        put(
-            &mut rows,
-            format_args!(
-                "<h2>{}</h2><p>{verdict}<p>{answered} answered, {failed} failed, {unknown} without an answer",
-                escaped(&course.name)
-            ),
-        );
-        for (label, value) in [
-            (
-                "answers a second",
-                (|second| second.answered) as fn(&Second) -> u64,
-            ),
-            ("slowest operation, ms", |second| second.slowest_ms),
-        ] {
-            let highest = course.seconds.values().map(value).max().unwrap_or(0).max(1);
-            let points: String = (0..span)
-                .map(|second| {
-                    let value = course.seconds.get(&second).map_or(0, value);
-                    format!(
-                        "{},{} ",
-                        second * WIDTH / span,
-                        HEIGHT - value * HEIGHT / highest
-                    )
-                })
-                .collect();
-            put(
-                &mut rows,
-                format_args!(
-                    "<p>{label}, at most {highest}<br><svg viewBox='0 0 {WIDTH} {HEIGHT}'>{shades}<polyline points='{points}'/></svg>"
-                ),
-            );
+        rows += &format!("<h2>{}</h2><p>{verdict}", escaped(&course.name));
+        if !course.seconds.is_empty() {
+            let at = |second| course.seconds.get(&second).copied().unwrap_or_default();
+            rows +=
+                &format!("<p>{answered} answered, {failed} failed, {unknown} without an answer");
+            rows += &chart("answers a second", &|second| Some(at(second).answered));
+            rows += &chart("slowest operation, ms", &|second| {
+                Some(at(second).slowest_ms)
+            });
         }
+    }
+    if !lag.is_empty() {
+        rows += "<h2>mirror</h2>";
+        rows += &chart("lag, ms", &|second| lag.get(&second).copied());
     }
     let broken: String = faults
         .iter()
@@ -171,10 +166,6 @@ pub fn page(title: &str, courses: &[Course], faults: &[Fault]) -> String {
          .valid{{color:#175}}.invalid{{color:#b22}}</style><h1>{title}</h1>{rows}<h2>What was broken</h2><ul>{broken}</ul>",
         title = escaped(title)
     )
-}
-
-fn put(text: &mut String, what: std::fmt::Arguments<'_>) {
-    text.write_fmt(what).expect("a string takes everything");
 }
 
 fn escaped(text: &str) -> String {
@@ -221,11 +212,12 @@ mod tests {
             to_ms: 2000,
             what: "node 2 is frozen".to_owned(),
         };
-        let page = page("a run", &[course], &[fault]);
+        let page = page("a run", &[course], &[fault], &Lag::from([(1, 750)]));
         for part in [
             "1 &lt; 2",
             "node 2 is frozen",
             "at most 2200",
+            "lag, ms, at most 750",
             "1 answered, 1 failed, 0 without an answer",
         ] {
             assert!(page.contains(part), "no `{part}` in {page}");

@@ -85,12 +85,7 @@ pub fn text(file: u64, from: u64, to: u64) -> Vec<u8> {
         .collect();
     let begin = usize::try_from(from % LINE).unwrap_or_default();
     let length = usize::try_from(to - from).unwrap_or(usize::MAX);
-    lines
-        .into_bytes()
-        .into_iter()
-        .skip(begin)
-        .take(length)
-        .collect()
+    lines.as_bytes()[begin..][..length].to_vec()
 }
 
 /// What `bytes`, read from a file's beginning, are.

@@ -1,119 +1,204 @@
-//! The command as people use it: short runs of real clusters, and one of a cluster that breaks a promise.
+//! The command as people use it: short runs of real clusters, and of clusters that break a promise.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
-use std::process::{Command, Output};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use serde_json::Value;
+use tempfile::TempDir;
+
+const JEPSEN: &str = env!("CARGO_BIN_EXE_jepsen");
 
 /// Built together with the command.
-fn heliofs() -> std::path::PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_jepsen")).with_file_name("heliofs")
+fn heliofs() -> PathBuf {
+    Path::new(JEPSEN).with_file_name("heliofs")
 }
 
-fn jepsen(directory: &Path, program: &Path, arguments: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+fn jepsen(directory: &TempDir, words: &str) -> Command {
+    let mut command = Command::new(JEPSEN);
     command
-        .arg("--dir")
-        .arg(directory)
-        .arg("--heliofs")
-        .arg(program)
-        .args(arguments);
-    command.output().unwrap()
+        .env_remove("HELIOFS")
+        .current_dir(directory)
+        .args(words.split(' '));
+    command
 }
 
-fn told(output: &Output) -> String {
-    [&output.stdout[..], &output.stderr]
-        .map(String::from_utf8_lossy)
-        .concat()
+/// All that it said; it must end with `code`.
+fn ends_with(code: i32, command: &mut Command) -> String {
+    let ran = command.output().unwrap();
+    let told = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
+    assert_eq!(ran.status.code(), Some(code), "{told}");
+    told
+}
+
+fn text(directory: &TempDir, path: &str) -> String {
+    fs::read_to_string(directory.path().join("chaos-runs").join(path)).unwrap()
 }
 
 #[test]
-fn programs_keep_what_they_were_promised_while_leaders_are_killed_and_cut_off() {
-    let directory = tempfile::tempdir().unwrap();
-    let arguments = [
-        "run",
-        "--nemesis",
-        "kill-leader,cut-leader,cut-region,proxy",
-        "--pause",
-        "100",
-        "--time",
-        "15",
-        "--seed",
-        "7",
-    ];
-    let ran = jepsen(directory.path(), &heliofs(), &arguments);
-    assert!(ran.status.success(), "{}", told(&ran));
-    let run = directory.path().join("run-7");
-    let result: Value =
-        serde_json::from_slice(&fs::read(run.join("result.json")).unwrap()).unwrap();
-    assert!(result["faults"].as_u64() > Some(0), "{result}");
+fn programs_keep_what_they_were_promised_while_things_break() {
+    let directory = TempDir::new().unwrap();
+    let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-upload,interrupts,combined --pause 100 --time 1 --seed 7";
+    ends_with(0, &mut jepsen(&directory, words));
+    let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
+    assert!(result["faults"].as_u64() >= Some(7), "{result}");
     assert_eq!(result["verdicts"].as_array().unwrap().len(), 13, "{result}");
-    assert!(
-        fs::read_to_string(run.join("report.html"))
-            .unwrap()
-            .contains("is killed")
-    );
-    assert!(
-        fs::read_to_string(run.join("registers.edn"))
-            .unwrap()
-            .starts_with("{:index 0")
-    );
+    let report = text(&directory, "run-7/report.html");
+    assert!(report.contains("is killed after a PUT") && report.contains("lag, ms"));
+    assert!(text(&directory, "run-7/registers.edn").starts_with("{:index 0"));
+    for process in ["host-0", "mirror-host-2", "mount-1"] {
+        assert!(text(&directory, &format!("run-7/metrics/{process}.prom")).contains("heliofs_"));
+    }
+    assert!(!directory.path().join("chaos-runs/run-7/data").exists());
 }
 
 #[test]
 fn a_mirror_goes_on_after_a_clock_of_its_source_was_ahead() {
-    let directory = tempfile::tempdir().unwrap();
-    let arguments =
+    let words =
         "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6 --pause 100";
-    let ran = jepsen(
-        directory.path(),
-        &heliofs(),
-        &arguments.split(' ').collect::<Vec<_>>(),
-    );
-    assert!(ran.status.success(), "{}", told(&ran));
+    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
 }
 
-/// A promise is broken without another build: what nodes sync is not synced.
+/// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
+const AS_NOBODY: &str = r#"
+set -e
+chmod 777 .
+mkdir -p bin tools && mount --bind "$BUILT" bin && mount -t tmpfs -o dev tmpfs tools
+mknod -m 666 tools/fuse c 10 229 && mount --bind tools/fuse /dev/fuse
+mkdir tools/weed && mount --bind "${HELIOFS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/heliofs}/tools/weed" tools/weed
+exec setpriv --reuid 65534 --regid 65534 --clear-groups env -i PATH=/usr/bin:/bin HOME="$PWD" HELIOFS_CACHE="$PWD" "$@"
+"#;
+
+#[test]
+fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
+    let directory = TempDir::new().unwrap();
+    let as_nobody = |code, words: &str| {
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "bash", "-c", AS_NOBODY, "-", "bin/jepsen"])
+            .args(words.split(' '))
+            .env("BUILT", Path::new(JEPSEN).parent().unwrap());
+        ends_with(code, command.current_dir(&directory))
+    };
+    assert!(as_nobody(2, "run --nemesis power").contains("run it as root"));
+    let words = "matrix --nemesis kill-leader,cut-link,proxy --workload registers,names,publish --nodes 5 --pause 100 --time 1 --jobs 3";
+    as_nobody(0, words);
+    let first = text(&directory, "N3-1/names.jsonl");
+    let told = as_nobody(0, words);
+    assert_eq!(text(&directory, "N3-1/names.jsonl"), first);
+    for class in ["N1", "N3", "N17"] {
+        let is_valid = |line: &str| line.split_whitespace().take(3).eq([class, "1", "1"]);
+        assert!(told.lines().any(is_valid), "{told}");
+    }
+}
+
+#[test]
+fn ctrl_c_leaves_no_process_behind_though_a_disk_hangs() {
+    let directory = TempDir::new().unwrap();
+    let mut run = jepsen(&directory, "run --nemesis slow-disk --workload registers");
+    let mut run = run.process_group(0).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(run.stdout.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("hangs")));
+    // The state of each thread that works in the run's folder.
+    let states = || -> String {
+        let processes = fs::read_dir("/proc").unwrap().flatten().map(|it| it.path());
+        let is_ours = |it: &PathBuf| fs::read_link(it).is_ok_and(|it| it == directory.path());
+        processes
+            .flat_map(|it| {
+                fs::read_dir(it.join("task"))
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+            })
+            .filter(|task| is_ours(&task.path().join("cwd")))
+            .filter_map(|task| fs::read_to_string(task.path().join("stat")).ok())
+            .filter_map(|stat| stat.rsplit(") ").next()?.chars().next())
+            .collect()
+    };
+    let wait_until = |holds: fn(&str) -> bool| {
+        let (deadline, mut in_a_row) = (Instant::now() + Duration::from_secs(30), 0);
+        // Longer than a sync of a disk that works.
+        while in_a_row < 3 {
+            assert!(Instant::now() < deadline, "threads: {}", states());
+            in_a_row = if holds(&states()) { in_a_row + 1 } else { 0 };
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    };
+    wait_until(|states| states.contains('D'));
+    killpg(Pid::from_raw(run.id().cast_signed()), Signal::SIGINT).unwrap();
+    assert!(!run.wait().unwrap().success());
+    wait_until(str::is_empty);
+}
+
+/// A bug is planted without another build: `script` runs in place of the program, which is `$real` there. Returns what was said.
+fn caught(script: &str, words: &str) -> String {
+    let directory = TempDir::new().unwrap();
+    let (planted, real) = (directory.path().join("planted"), heliofs());
+    let real = real.display();
+    let script = format!("#!/bin/sh\nreal='{real}'\n{script}\nexec \"$real\" \"$@\"\n");
+    fs::write(&planted, script).unwrap();
+    fs::set_permissions(&planted, fs::Permissions::from_mode(0o755)).unwrap();
+    let mut run = jepsen(&directory, words);
+    let told = ends_with(1, run.args(["--seed", "2", "--heliofs"]).arg(planted));
+    let kept = fs::read_dir(directory.path().join("chaos-runs/run-2/data")).unwrap();
+    assert!(kept.flatten().any(|it| it.path().join("token").exists()));
+    told
+}
+
 #[test]
 fn nodes_that_do_not_sync_are_caught_when_power_fails() {
-    let directory = tempfile::tempdir().unwrap();
-    let forgetful = directory.path().join("forgetful");
-    let real = heliofs().display().to_string();
-    let script =
-        format!("#!/bin/sh\n[ $1 = meta ] && exec eatmydata {real} \"$@\"\nexec {real} \"$@\"\n");
-    fs::write(&forgetful, script).unwrap();
-    fs::set_permissions(&forgetful, fs::Permissions::from_mode(0o755)).unwrap();
-    let arguments = [
-        "run",
-        "--nemesis",
-        "power",
-        "--workload",
-        "registers,names",
-        "--time",
-        "60",
-        "--seed",
-        "2",
-    ];
-    let ran = jepsen(directory.path(), &forgetful, &arguments);
-    assert_eq!(ran.status.code(), Some(1), "{}", told(&ran));
+    caught(
+        r#"[ $1 = meta ] && exec eatmydata "$real" "$@""#,
+        "run --nemesis power --workload registers,names --time 60",
+    );
 }
 
 #[test]
-fn what_it_does_not_know_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let ran = jepsen(
-        directory.path(),
-        &heliofs(),
-        &["run", "--nemesis", "earthquake"],
+fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
+    let told = caught(
+        r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
+        "run --nemesis kill-mount --workload stream --time 8",
     );
-    assert!(!ran.status.success());
-    assert!(
-        told(&ran).contains("there is no nemesis `earthquake`"),
-        "{}",
-        told(&ran)
+    assert!(told.contains("INVALID: stream"), "{told}");
+}
+
+#[test]
+fn a_lock_that_is_granted_twice_is_caught() {
+    let directory = TempDir::new().unwrap();
+    let source = "int flock(int file, int how) { return 0; }";
+    fs::write(directory.path().join("always.c"), source).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-o", "always.so", "always.c"]);
+    ends_with(0, compiler.current_dir(&directory));
+    let mut run = jepsen(
+        &directory,
+        "run --nemesis none --workload counter --time 1 --pause 0",
     );
+    let told = ends_with(1, run.env("LD_PRELOAD", directory.path().join("always.so")));
+    assert!(told.contains("one of them had no lock"), "{told}");
+}
+
+#[test]
+fn what_it_can_not_do_is_refused() {
+    let directory = TempDir::new().unwrap();
+    for (words, why) in [
+        (
+            "run --nemesis earthquake",
+            "there is no nemesis `earthquake`",
+        ),
+        ("run --nemesis upgrade", "name it with --other"),
+        ("run --heliofs missing", "there is no missing"),
+        ("replay .", "not the folder of a run"),
+    ] {
+        let told = ends_with(2, &mut jepsen(&directory, words));
+        assert!(told.contains(why), "{told}");
+    }
 }

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -32,6 +32,10 @@ pub enum Fault {
     StaleListing,
     /// 501 for conditional puts, as Backblaze B2 answers. Not by chance: a server knows them or doesn't.
     NoConditions,
+    /// 404: the bucket is gone.
+    NoSuchBucket,
+    /// 403: the keys are no longer known.
+    Forbidden,
 }
 
 impl Fault {
@@ -59,8 +63,17 @@ struct Shared {
     fault: Mutex<Option<(Fault, f64)>>,
     random: Mutex<StdRng>,
     listings: Mutex<HashMap<String, Vec<u8>>>,
+    /// The method whose next answer is held back, and who is told.
+    holds: Mutex<Option<(&'static str, mpsc::Sender<Held>)>>,
     requests: AtomicU64,
     faults: AtomicU64,
+}
+
+/// A request that has taken effect. Its answer leaves when this is dropped.
+pub struct Held {
+    /// The client's.
+    pub port: u16,
+    _release: mpsc::Sender<()>,
 }
 
 /// A request, whole.
@@ -82,6 +95,7 @@ impl FaultyS3 {
             fault: Mutex::default(),
             random: Mutex::new(StdRng::seed_from_u64(seed)),
             listings: Mutex::default(),
+            holds: Mutex::default(),
             requests: AtomicU64::new(0),
             faults: AtomicU64::new(0),
         });
@@ -110,6 +124,14 @@ impl FaultyS3 {
     /// From now on; `None`: nothing goes wrong.
     pub fn set(&self, fault: Option<(Fault, f64)>) {
         *self.shared.fault.lock().unwrap() = fault;
+    }
+
+    /// Waits for the next request with this method; `None`: none came in time.
+    pub fn hold_answer(&self, method: &'static str, deadline: Instant) -> Option<Held> {
+        let (tell, told) = mpsc::channel();
+        *self.shared.holds.lock().unwrap() = Some((method, tell));
+        told.recv_timeout(deadline.checked_duration_since(Instant::now())?)
+            .ok()
     }
 
     /// Requests, and faults injected; from here on they are counted anew.
@@ -202,7 +224,7 @@ impl Shared {
             request.target.contains("list-type="),
         );
         let concerned = match fault {
-            Fault::SlowDown | Fault::TimeOut => true,
+            Fault::SlowDown | Fault::TimeOut | Fault::NoSuchBucket | Fault::Forbidden => true,
             // Before it is read.
             Fault::Reset => false,
             Fault::ShortBody => reads,
@@ -215,6 +237,17 @@ impl Shared {
         self.faults.fetch_add(u64::from(hit), Ordering::Relaxed);
         hit.then_some(fault)
     }
+}
+
+fn refuse(mut client: TcpStream, status: &str, code: &str) -> io::Result<()> {
+    let body = format!(
+        "<?xml version=\"1.0\"?><Error><Code>{code}</Code><Message>{status}</Message></Error>"
+    );
+    let length = body.len();
+    let head = format!(
+        "HTTP/1.1 {status}\r\nContent-Type: application/xml\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+    );
+    client.write_all(format!("{head}{body}").as_bytes())
 }
 
 fn serve(shared: &Shared, mut client: TcpStream) -> io::Result<()> {
@@ -230,14 +263,9 @@ fn serve(shared: &Shared, mut client: TcpStream) -> io::Result<()> {
     shared.requests.fetch_add(1, Ordering::Relaxed);
     let fault = shared.hit(&request);
     match fault {
-        Some(Fault::SlowDown) => {
-            let body = "<?xml version=\"1.0\"?><Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>";
-            let length = body.len();
-            let head = format!(
-                "HTTP/1.1 503 Slow Down\r\nContent-Type: application/xml\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
-            );
-            return client.write_all(format!("{head}{body}").as_bytes());
-        }
+        Some(Fault::SlowDown) => return refuse(client, "503 Slow Down", "SlowDown"),
+        Some(Fault::NoSuchBucket) => return refuse(client, "404 Not Found", "NoSuchBucket"),
+        Some(Fault::Forbidden) => return refuse(client, "403 Forbidden", "InvalidAccessKeyId"),
         Some(Fault::NoConditions) => {
             let head =
                 "HTTP/1.1 501 Not Implemented\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
@@ -250,6 +278,14 @@ fn serve(shared: &Shared, mut client: TcpStream) -> io::Result<()> {
         _ => {}
     }
     let mut answer = shared.forward(&request)?;
+    let is_held = |(method, _): &mut (&str, _)| *method == request.method;
+    let holder = shared.holds.lock().unwrap().take_if(is_held);
+    if let Some((_, tell)) = holder {
+        let (port, (_release, released)) = (client.peer_addr()?.port(), mpsc::channel());
+        if tell.send(Held { port, _release }).is_ok() {
+            released.recv().expect_err("it is only dropped");
+        }
+    }
     let body_at = answer
         .windows(4)
         .position(|four| four == b"\r\n\r\n")

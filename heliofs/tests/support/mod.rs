@@ -104,10 +104,14 @@ pub fn free_ports(count: usize) -> Vec<u16> {
     held.into_iter().map(|(port, _)| port).collect()
 }
 
+/// If this environment variable is set, scratch directories stay.
+pub const KEEP_SCRATCH: &str = "HELIOFS_KEEP_SCRATCH";
+
 /// A new directory on disk, not in memory: nodes must really sync.
 pub fn scratch() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("heliofs-test-")
+        .disable_cleanup(std::env::var_os(KEEP_SCRATCH).is_some())
         .tempdir()
         .unwrap()
 }

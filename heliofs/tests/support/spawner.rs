@@ -10,8 +10,6 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use nix::unistd::Pid;
 
-use super::scratch;
-
 struct Shell {
     child: Child,
     input: ChildStdin,
@@ -114,7 +112,7 @@ pub fn exit_code(pid: Pid) -> i32 {
 
 /// Runs it to its end: exit code, standard output, standard error.
 pub fn run(command: &Command) -> (i32, Vec<u8>, Vec<u8>) {
-    let scratch = scratch();
+    let scratch = tempfile::tempdir().unwrap();
     let (out, err) = (scratch.path().join("out"), scratch.path().join("err"));
     let line = format!(
         "{} >{} 2>{} </dev/null; echo $?",

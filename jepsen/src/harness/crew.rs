@@ -1,13 +1,22 @@
 //! Threads that work while things break.
 
+use std::io;
 use std::mem::take;
+use std::os::unix::thread::JoinHandleExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep, spawn};
 use std::time::{Duration, Instant};
 
 use heliofs_jepsen::{Kind, Recorder, Verdict};
+use nix::sys::pthread::Pthread;
+use nix::sys::signal::Signal;
 use serde::Serialize;
+use tokio::runtime::Handle;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// As a program's timer or a terminal's Ctrl-C.
+pub(crate) const INTERRUPT: Signal = Signal::SIGUSR1;
 
 /// After everything is whole again an operation may take as long.
 const STUCK: Duration = Duration::from_secs(60);
@@ -86,6 +95,15 @@ impl Crew {
             }
         });
         self.threads.push((name.to_owned(), thread));
+    }
+
+    /// Its threads. From now on [`INTERRUPT`] does nothing to them but interrupt a system call.
+    pub(crate) fn workers(&self, runtime: &Handle) -> io::Result<Vec<Pthread>> {
+        let _inside = runtime.enter();
+        // The handler stays for the life of the process.
+        drop(signal(SignalKind::from_raw(INTERRUPT as i32))?);
+        let threads = self.threads.iter();
+        Ok(threads.map(|(_, thread)| thread.as_pthread_t()).collect())
     }
 
     /// Lets everybody end what they are at. Who does not is stuck, which is a broken promise.

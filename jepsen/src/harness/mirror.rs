@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::metrics::NODE_PORT;
 use super::site::{Site, VOLUME, fsck, succeeds};
 use crate::support::mirror::{catch_up, give_s3_bucket, token};
 use crate::support::{Cluster, Lan, Mount, wait_for};
@@ -28,6 +29,8 @@ impl Mirror {
             &site.cluster.url(),
             "--mirror-token-file",
             &token,
+            "--metrics",
+            &format!("0.0.0.0:{NODE_PORT}"),
         ];
         let cluster = Cluster::placed_in_lan(&lan, |_, _| None, &flags);
         catch_up(&site.cluster, &cluster, VOLUME);

@@ -2,16 +2,19 @@
 //! proves nothing.
 
 mod clients;
+mod combined;
 mod disks;
+mod failpoints;
 mod network;
 mod nodes;
 mod region;
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rand::Rng;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
 
 use super::site::{Needs, Site};
 
@@ -24,12 +27,15 @@ pub(crate) struct Nemesis {
     /// A mount, or its way to the bucket, may be lost before it has stored what was closed.
     pub(crate) unstored: bool,
     pub(crate) needs: Needs,
-    strike: fn(&mut Site, &mut StdRng),
+    strike: Strike,
 }
+
+/// Breaks something, waits, mends it.
+pub(crate) type Strike = fn(&mut Site, &mut StdRng);
 
 const NONE: &[Nemesis] = &[Nemesis {
     name: "none",
-    class: "–",
+    class: "none",
     what: "nothing",
     unstored: false,
     needs: Needs::Nothing,
@@ -42,8 +48,10 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
         network::ALL,
         nodes::ALL,
         disks::ALL,
+        failpoints::ALL,
         clients::ALL,
         region::ALL,
+        combined::ALL,
     ]
     .into_iter()
     .flatten()
@@ -54,7 +62,7 @@ impl Nemesis {
         all().find(|nemesis| nemesis.name == name)
     }
 
-    /// Breaks something, waits, mends it.
+    /// Then leaves the site alone for a moment.
     pub(crate) fn strike(&self, site: &mut Site, random: &mut StdRng) {
         (self.strike)(site, random);
         // Everybody gets to work again before the next one.
@@ -64,4 +72,22 @@ impl Nemesis {
 
 fn some_seconds(random: &mut StdRng, from: f64, to: f64) -> Duration {
     Duration::from_secs_f64(random.random_range(from..to))
+}
+
+/// Lets a fault last. Under the nemesis `combined` another one strikes meanwhile, and this one lasts until that is over.
+fn endure(site: &mut Site, random: &mut StdRng, lasts: Duration) {
+    let until = Instant::now() + lasts;
+    if let Some(strike) = site.meanwhile.take() {
+        sleep(lasts / 4);
+        strike(site, random);
+    }
+    sleep(until.saturating_duration_since(Instant::now()));
+}
+
+/// The leader, and the other nodes in any order.
+fn roles(site: &mut Site, random: &mut StdRng) -> (usize, Vec<usize>) {
+    let leader = site.leader();
+    let mut others: Vec<_> = (0..site.nodes()).filter(|it| *it != leader).collect();
+    others.shuffle(random);
+    (leader, others)
 }

@@ -1,4 +1,4 @@
-//! `heliofs` as a run finds it: nodes may be of another build, and each has a clock of its own.
+//! `heliofs` as a run finds it: nodes may be of another build, and each has a clock of its own, and failpoints.
 
 use std::fs;
 use std::io::Write;
@@ -8,21 +8,23 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
+use super::launch::Builds;
+
 /// What everybody runs who has nothing else.
 const USUAL: &str = "usual";
 
 /// Another build, if there is one.
 const OTHER: &str = "other";
 
-/// Makes a clock that can be set.
-const CLOCK: &str = include_str!("clock.c");
+/// Preloaded into nodes.
+const LIBRARY: &str = concat!(include_str!("clock.c"), include_str!("failpoint.c"));
 
 /// Beside it lie `clock-ID` and, of nodes that do not run the usual build, `node-ID`.
 const CHOOSE: &str = r#"#!/bin/sh
 here=${0%/*} program=usual
 if [ "$1" = meta ]; then
     [ ! -e "$here/node-$3" ] || program=node-$3
-    export HELIOFS_CLOCK="$here/clock-$3" LD_PRELOAD="$here/clock.so${LD_PRELOAD:+:$LD_PRELOAD}"
+    export HELIOFS_CLOCK="$here/clock-$3" HELIOFS_FAILPOINT="$here/failpoint" LD_PRELOAD="$here/nodes.so${LD_PRELOAD:+:$LD_PRELOAD}"
 fi
 exec "$here/$program" "$@"
 "#;
@@ -31,18 +33,9 @@ exec "$here/$program" "$@"
 pub(crate) struct Programs(PathBuf);
 
 impl Programs {
-    /// Those of this process, whose scratch directory they are in. Everybody runs the usual build again.
+    /// Those of this process, whose scratch directory they are in.
     pub(crate) fn here() -> Self {
-        let programs = Self::below(&std::env::temp_dir());
-        let entries = fs::read_dir(&programs.0).expect("it was made before");
-        for entry in entries {
-            let path = entry.expect("it has names").path();
-            let name = path.file_name().and_then(|name| name.to_str());
-            if name.is_some_and(|name| name.starts_with("node-") || name.starts_with("clock-")) {
-                fs::remove_file(path).expect("a file can be removed");
-            }
-        }
-        programs
+        Self::below(&std::env::temp_dir())
     }
 
     fn below(scratch: &Path) -> Self {
@@ -50,14 +43,10 @@ impl Programs {
     }
 
     /// Puts them into a new folder, and returns that.
-    pub(crate) fn make(
-        scratch: &Path,
-        usual: &Path,
-        other: Option<&Path>,
-    ) -> anyhow::Result<PathBuf> {
+    pub(crate) fn make(scratch: &Path, builds: &Builds) -> anyhow::Result<PathBuf> {
         let Self(folder) = Self::below(scratch);
         fs::create_dir_all(&folder)?;
-        let given = [(USUAL, Some(usual)), (OTHER, other)];
+        let given = [(USUAL, Some(&builds.usual)), (OTHER, builds.other.as_ref())];
         for (name, program) in given {
             if let Some(program) = program {
                 let program = program.canonicalize().with_context(|| {
@@ -71,23 +60,21 @@ impl Programs {
         fs::set_permissions(&chooses, fs::Permissions::from_mode(0o755))?;
         let mut compiler = Command::new("cc")
             .args(["-O1", "-shared", "-fPIC", "-x", "c", "-", "-o"])
-            .arg(folder.join("clock.so"))
+            .arg(folder.join("nodes.so"))
             .stdin(Stdio::piped())
             .spawn()
             .context("cc is missing: install gcc")?;
         let source = compiler.stdin.take().expect("it is a pipe");
-        { source }.write_all(CLOCK.as_bytes())?;
-        ensure!(compiler.wait()?.success(), "clock.c does not compile");
+        { source }.write_all(LIBRARY.as_bytes())?;
+        ensure!(
+            compiler.wait()?.success(),
+            "the nodes' library does not compile"
+        );
         Ok(folder)
     }
 
     /// Has a node run the other one of both builds from its next start on; whether that is not the usual one.
     pub(crate) fn swap(&self, node: u64) -> bool {
-        let other = self.0.join(OTHER);
-        assert!(
-            other.exists(),
-            "there is no other build: name it with --other"
-        );
         let own = self.0.join(format!("node-{node}"));
         if own.exists() {
             fs::remove_file(own).expect("a link can be removed");
@@ -95,6 +82,11 @@ impl Programs {
         }
         symlink(OTHER, own).expect("a folder takes a link");
         true
+    }
+
+    /// The file that all nodes look at.
+    pub(crate) fn failpoint(&self) -> PathBuf {
+        self.0.join("failpoint")
     }
 
     /// Moves a node's time of day away from the machine's.

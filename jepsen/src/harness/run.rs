@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use heliofs_jepsen::report::{Course, Fault, page};
+use heliofs_jepsen::report::{Course, Fault, Lag, page};
 use heliofs_jepsen::waits::Waits;
 use heliofs_jepsen::{History, Verdict};
 use rand::SeedableRng;
@@ -15,6 +15,7 @@ use rand::seq::SliceRandom;
 use serde::{Deserialize, Serialize};
 
 use super::crew::Crew;
+use super::metrics::Scrapers;
 use super::nemesis::Nemesis;
 use super::site::{Broken, Site, said};
 use super::workload::{self, End, Stage};
@@ -29,8 +30,9 @@ pub(crate) struct Plan {
     pub(crate) nemeses: Vec<String>,
     pub(crate) seed: u64,
     pub(crate) seconds: u64,
-    #[serde(default)]
     pub(crate) pause_ms: u64,
+    pub(crate) faults_min: usize,
+    pub(crate) nodes: usize,
 }
 
 /// How it went.
@@ -44,11 +46,26 @@ pub(crate) struct Outcome {
     pub(crate) ended: [u64; 3],
     pub(crate) faults: usize,
     /// Of those who use registers, when something broke.
-    #[serde(default)]
     pub(crate) waits: Vec<(String, Waits)>,
 }
 
 impl Outcome {
+    /// What a whole run has left in its folder.
+    pub(crate) fn load(folder: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(folder.join(RESULT)).ok()?).ok()
+    }
+
+    /// Of a run that has shown nothing.
+    pub(crate) fn void(plan: &Plan, why: String) -> Self {
+        Self {
+            plan: plan.clone(),
+            verdicts: vec![("the run".to_owned(), Verdict::Unknown(why))],
+            ended: [0; 3],
+            faults: 0,
+            waits: Vec::new(),
+        }
+    }
+
     pub(crate) fn verdict(&self) -> Verdict {
         let verdicts = self.verdicts.iter().map(|(_, verdict)| verdict.clone());
         verdicts.fold(Verdict::Valid, Verdict::and)
@@ -56,23 +73,24 @@ impl Outcome {
 }
 
 /// The file that a whole run leaves last.
-pub(crate) const RESULT: &str = "result.json";
+const RESULT: &str = "result.json";
 
-/// Runs `plan` and leaves histories, logs, `report.html` and [`RESULT`] in `directory`. What fails in the harness itself makes a run
+/// Runs `plan` and leaves histories, logs, metrics, `report.html` and [`RESULT`] in `directory`. What fails in the harness itself makes a run
 /// void, never valid.
 ///
 /// Errors: the directory can't be written.
 pub(crate) fn run(plan: &Plan, directory: &Path) -> io::Result<Outcome> {
-    fs::create_dir_all(directory)?;
-    let played = catch_unwind(AssertUnwindSafe(|| play(plan, directory)));
-    let (courses, faults, waits) = match played {
-        Ok(played) => played?,
-        Err(panic) => {
-            let verdict = verdict_of(&*panic);
-            let course = Course::of("the run", &History::<()>::default(), verdict);
-            (vec![course], Vec::new(), Vec::new())
-        }
-    };
+    let mut played = Played::default();
+    match catch_unwind(AssertUnwindSafe(|| play(plan, directory, &mut played))) {
+        Ok(ended) => ended?,
+        Err(panic) => played.add("the run", verdict_of(&*panic)),
+    }
+    let Played {
+        courses,
+        faults,
+        waits,
+        lag,
+    } = played;
     let outcome = Outcome {
         plan: plan.clone(),
         verdicts: courses
@@ -93,16 +111,31 @@ pub(crate) fn run(plan: &Plan, directory: &Path) -> io::Result<Outcome> {
     );
     fs::write(
         directory.join("report.html"),
-        page(&title, &courses, &faults),
+        page(&title, &courses, &faults, &lag),
     )?;
     fs::write(directory.join(RESULT), serde_json::to_vec_pretty(&outcome)?)?;
     Ok(outcome)
 }
 
-type Played = (Vec<Course>, Vec<Fault>, Vec<(String, Waits)>);
+/// What a run has found, also one that ends early.
+#[derive(Default)]
+struct Played {
+    courses: Vec<Course>,
+    faults: Vec<Fault>,
+    waits: Vec<(String, Waits)>,
+    lag: Lag,
+}
+
+impl Played {
+    /// A verdict without a history.
+    fn add(&mut self, name: &str, verdict: Verdict) {
+        self.courses
+            .push(Course::of(name, &History::<()>::default(), verdict));
+    }
+}
 
 /// Errors: the directory can't be written.
-fn play(plan: &Plan, directory: &Path) -> io::Result<Played> {
+fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
     let mut nemeses: Vec<_> = plan
         .nemeses
         .iter()
@@ -115,7 +148,7 @@ fn play(plan: &Plan, directory: &Path) -> io::Result<Played> {
         .clone()
         .map(|it| it.needs)
         .chain(nemeses.iter().map(|it| it.needs));
-    let mut site = Site::build(plan.seed, directory, &needs.collect::<Vec<_>>());
+    let mut site = Site::build(plan, directory, &needs.collect::<Vec<_>>());
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -132,38 +165,46 @@ fn play(plan: &Plan, directory: &Path) -> io::Result<Played> {
         })
     });
     let judges = judges.collect::<io::Result<Vec<_>>>()?;
+    site.workers = crew.workers(runtime.handle())?;
+    let scrapers = Scrapers::start(site.metrics(), site.began(), &directory.join("metrics"))?;
     std::thread::sleep(CALM);
 
     let mut random = StdRng::seed_from_u64(plan.seed);
     nemeses.shuffle(&mut random);
     let until = Instant::now() + Duration::from_secs(plan.seconds);
-    for (struck, nemesis) in nemeses.iter().cycle().enumerate() {
-        if struck >= nemeses.len() && Instant::now() >= until {
-            break;
+    let struck = catch_unwind(AssertUnwindSafe(|| {
+        for (struck, nemesis) in nemeses.iter().cycle().enumerate() {
+            let is_enough = struck >= nemeses.len() && site.faults.len() >= plan.faults_min;
+            if is_enough && Instant::now() >= until {
+                break;
+            }
+            nemesis.strike(&mut site, &mut random);
         }
-        nemesis.strike(&mut site, &mut random);
-    }
-    site.comes_back(Site::heal);
+        site.comes_back(Site::heal);
+    }));
+    played.faults.clone_from(&site.faults);
+    struck.unwrap_or_else(|panic| resume_unwind(panic));
     std::thread::sleep(CALM);
     let mut rest = crew.dismiss();
+    played.lag = scrapers.end()?;
 
     let closes = nemeses.iter().all(|nemesis| !nemesis.unstored);
     let mut end = End {
         is_calm: rest == Verdict::Valid,
         closes,
-        faults: site.faults(),
+        faults: site.faults.clone(),
         waits: Vec::new(),
     };
-    let mut courses = judges
-        .into_iter()
-        .map(|judge| judge(&mut end))
-        .collect::<io::Result<Vec<_>>>()?;
+    for judge in judges {
+        played.courses.push(judge(&mut end)?);
+    }
+    played.waits = end.waits;
     if end.is_calm {
         rest = catch_unwind(AssertUnwindSafe(|| site.examine(!closes)))
             .unwrap_or_else(|panic| verdict_of(&*panic));
     }
-    courses.push(Course::of("what is left", &History::<()>::default(), rest));
-    Ok((courses, end.faults, end.waits))
+    played.add("what is left", rest);
+    Ok(())
 }
 
 fn verdict_of(panic: &(dyn std::any::Any + Send)) -> Verdict {

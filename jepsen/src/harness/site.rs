@@ -1,9 +1,10 @@
-//! What a run works on and breaks: three metadata nodes, each on a host and a disk of its own, an S3 server behind a relay that can
+//! What a run works on and breaks: three or five metadata nodes, each on a host and a disk of its own, an S3 server behind a relay that can
 //! fail, and two mounts; on demand proxies and a mirror region.
 
 use std::any::Any;
 use std::fs;
 use std::io;
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,10 +12,14 @@ use std::time::{Duration, Instant};
 
 use heliofs_jepsen::Verdict;
 use heliofs_jepsen::report::Fault;
-use parking_lot::{Mutex, RwLock};
+use nix::sys::pthread::Pthread;
+use parking_lot::RwLock;
 
+use super::metrics::NODE_PORT;
 use super::mirror::Mirror;
+use super::nemesis::Strike;
 use super::programs::Programs;
+use super::run::Plan;
 use crate::support::{
     Cluster, Disk, FaultyS3, Lan, Mount, Proxy, S3, free_ports, scratch, wait_for,
 };
@@ -67,8 +72,18 @@ pub(crate) struct Site {
     _settings: tempfile::TempDir,
     roots: Roots,
     began: Instant,
-    faults: Mutex<Vec<Fault>>,
+    /// Those that are over.
+    pub(crate) faults: Vec<Fault>,
+    /// What is to strike while the next fault lasts.
+    pub(crate) meanwhile: Option<Strike>,
+    /// The threads that use the mounts.
+    pub(crate) workers: Vec<Pthread>,
     directory: PathBuf,
+}
+
+/// The run's network is its own, so no port is taken.
+fn mount_metrics(slot: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 9200 + slot as u16))
 }
 
 /// What a panic said.
@@ -81,23 +96,24 @@ pub(crate) fn said(panic: &(dyn Any + Send)) -> String {
 
 impl Site {
     /// Logs are left in `directory`, however a run ends.
-    pub(crate) fn build(seed: u64, directory: &Path, needs: &[Needs]) -> Self {
-        let programs = Programs::here();
+    pub(crate) fn build(plan: &Plan, directory: &Path, needs: &[Needs]) -> Self {
+        let (programs, seed) = (Programs::here(), plan.seed);
         if needs.contains(&Needs::OtherBuild) {
-            (1..=3).for_each(|node| {
+            (1..=plan.nodes as u64).for_each(|node| {
                 programs.swap(node);
             });
         }
         let settings = scratch();
         let file = settings.path().join("meta.toml");
         fs::write(&file, SETTINGS).expect("a new directory takes a file");
-        let lan = Lan::new(3);
+        let lan = Lan::new(plan.nodes);
         let disks: Vec<_> = (0..lan.len())
             .filter(|_| needs.contains(&Needs::Disks))
             .map(|_| Disk::new(DISK_MIB))
             .collect();
         let file = file.to_str().expect("scratch directories are text");
-        let flags = [&TIMINGS[..], &["--config", file]].concat();
+        let metrics = format!("0.0.0.0:{NODE_PORT}");
+        let flags = [&TIMINGS[..], &["--config", file, "--metrics", &metrics]].concat();
         let place = |id: u64| Some(disks.get(id as usize - 1)?.path().join("node"));
         let cluster = Cluster::placed_in_lan(&lan, |id, _| place(id), &flags);
         let s3 = S3::start();
@@ -131,7 +147,9 @@ impl Site {
             _settings: settings,
             roots: (0..2).map(|_| RwLock::default()).collect(),
             began: Instant::now(),
-            faults: Mutex::default(),
+            faults: Vec::new(),
+            meanwhile: None,
+            workers: Vec::new(),
             directory: directory.to_owned(),
         };
         if needs.contains(&Needs::Proxies) {
@@ -213,6 +231,8 @@ impl Site {
             "2s",
             "--cache-size",
             cache,
+            "--metrics",
+            &mount_metrics(slot).to_string(),
         ];
         let mount = Mount::of(&self.cluster, VOLUME, &flags);
         // Not the mount point itself: without the mount that is a directory like any other.
@@ -239,9 +259,10 @@ impl Site {
         println!("    {:6.1} s  {what}", self.began.elapsed().as_secs_f64());
         let from_ms = self.now();
         let result = during(self);
-        self.faults.lock().push(Fault {
+        let to_ms = self.now();
+        self.faults.push(Fault {
             from_ms,
-            to_ms: self.now(),
+            to_ms,
             what,
         });
         result
@@ -259,8 +280,30 @@ impl Site {
         self.comes_back(|site| site.cluster.leader())
     }
 
-    pub(crate) fn faults(&self) -> Vec<Fault> {
-        self.faults.lock().clone()
+    /// For those who need it.
+    pub(crate) fn mirror(&mut self) -> &mut Mirror {
+        self.mirror.as_mut().expect("it was asked for")
+    }
+
+    /// How many there are.
+    pub(crate) fn nodes(&self) -> usize {
+        self.cluster.nodes.len()
+    }
+
+    /// Who serves metrics, and where.
+    pub(crate) fn metrics(&self) -> Vec<(String, SocketAddr)> {
+        let mirror = self.mirror.iter().map(|it| ("mirror-host", &it.lan));
+        let hosts = mirror.chain([("host", &self.lan)]).flat_map(|(name, lan)| {
+            (0..lan.len()).map(move |host| {
+                let address = lan.address(host).parse().expect("it is an address");
+                (
+                    format!("{name}-{host}"),
+                    SocketAddr::new(address, NODE_PORT),
+                )
+            })
+        });
+        let mounts = (0..self.mounts.len()).map(|it| (format!("mount-{it}"), mount_metrics(it)));
+        hosts.chain(mounts).collect()
     }
 
     /// Removes a node for good and adds an empty one in its place.

@@ -1,9 +1,11 @@
 //! What programs do during a run, and which checker judges it.
 
+mod client;
+mod directories;
 mod files;
 mod locks;
-mod sessions;
 mod twins;
+mod values;
 mod versions;
 
 use std::collections::HashSet;
@@ -126,7 +128,7 @@ fn no_old_version<T>(history: &Recorder, _: T, _: &mut End) -> Result<Verdict, M
 
 fn use_registers(stage: &mut Stage<'_>) -> io::Result<Judge> {
     stage.record(
-        |it, history| sessions::registers(it.site, it.runtime, it.seed, history, it.crew),
+        |it, history| values::registers(it.site, it.runtime, it.seed, history, it.crew),
         |history, (), end| {
             let history = history.history();
             for (what, looks) in [("reads", true), ("changes", false)] {
@@ -143,7 +145,7 @@ fn use_registers(stage: &mut Stage<'_>) -> io::Result<Judge> {
 
 fn use_names(stage: &mut Stage<'_>) -> io::Result<Judge> {
     stage.record(
-        |it, history| sessions::names(it.site, it.runtime, it.seed, history, it.crew),
+        |it, history| directories::names(it.site, it.runtime, it.seed, history, it.crew),
         |history, (), _| names::check(&history.history()),
     )
 }
@@ -207,7 +209,7 @@ pub(crate) const ALL: &[Workload] = &[
     Workload {
         name: "names",
         class: "W2",
-        what: "names in small directories: likewise",
+        what: "creates, links, renames, removes and lists names: likewise",
         needs: Needs::Nothing,
         begin: use_names,
     },

@@ -1,13 +1,16 @@
 //! Mounts, and their way to the data: proxies and the bucket.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use nix::mount::{MntFlags, umount2};
+use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, some_seconds};
+use super::{Nemesis, endure, some_seconds};
+use crate::harness::crew::INTERRUPT;
 use crate::harness::site::{Needs, Site};
 use crate::support::{Fault, Mount};
 
@@ -37,12 +40,36 @@ pub(super) const ALL: &[Nemesis] = &[
         strike: no_bucket,
     },
     Nemesis {
+        name: "lost-bucket",
+        class: "N15",
+        what: "the S3 server knows no such bucket, or refuses the keys, for up to 8 s",
+        unstored: true,
+        needs: Needs::Nothing,
+        strike: lost_bucket,
+    },
+    Nemesis {
         name: "kill-mount",
         class: "N16",
         what: "SIGKILL of a mount; it comes back",
         unstored: true,
         needs: Needs::Nothing,
         strike: kill_mount,
+    },
+    Nemesis {
+        name: "abort-mount",
+        class: "N16",
+        what: "the kernel ends a mount's connection, as for `umount -f`; it comes back",
+        unstored: true,
+        needs: Needs::Nothing,
+        strike: abort_mount,
+    },
+    Nemesis {
+        name: "interrupts",
+        class: "N16",
+        what: "each program gets 200 signals a second",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: interrupts,
     },
     Nemesis {
         name: "proxy",
@@ -64,22 +91,52 @@ fn stop_mount(site: &mut Site, random: &mut StdRng) {
     site.broken(
         format!("mount {slot} stands still for {lasts:.1?}"),
         |site| {
-            let mount = site.mounts[slot].as_ref().expect("it is mounted");
-            mount.process.freeze();
-            sleep(lasts);
+            let mounted = "it is mounted";
+            site.mounts[slot].as_ref().expect(mounted).process.freeze();
+            endure(site, random, lasts);
+            let mount = site.mounts[slot].as_ref().expect(mounted);
             mount.process.signal(Signal::SIGCONT);
         },
     );
 }
 
+/// Has `end` end a mount's process, and mounts anew.
+pub(super) fn end_mount(site: &mut Site, slot: usize, end: impl FnOnce(&mut Mount)) {
+    let mut mount = site.mounts[slot].take().expect("it is mounted");
+    site.comes_back(|_| end(&mut mount));
+    site.keep_log(slot, &mount);
+    drop(mount);
+    site.comes_back(|site| site.mount(slot));
+}
+
 fn kill_mount(site: &mut Site, random: &mut StdRng) {
     let slot = some_mount(site, random);
     site.broken(format!("mount {slot} is killed"), |site| {
-        let mut mount: Mount = site.mounts[slot].take().expect("it is mounted");
-        mount.process.kill();
-        site.keep_log(slot, &mount);
-        drop(mount);
-        site.comes_back(|site| site.mount(slot));
+        end_mount(site, slot, |mount| mount.process.kill());
+    });
+}
+
+fn abort_mount(site: &mut Site, random: &mut StdRng) {
+    let slot = some_mount(site, random);
+    site.broken(format!("the connection of mount {slot} ends"), |site| {
+        let path = &site.mounts[slot].as_ref().expect("it is mounted").path;
+        umount2(path, MntFlags::MNT_FORCE | MntFlags::MNT_DETACH).expect("it is ours");
+        // It stores what it has, and ends by itself.
+        end_mount(site, slot, |mount| {
+            mount.process.wait(Duration::from_secs(90));
+        });
+    });
+}
+
+fn interrupts(site: &mut Site, random: &mut StdRng) {
+    let until = Instant::now() + some_seconds(random, 3.0, 6.0);
+    site.broken("programs are interrupted".to_owned(), |site| {
+        while Instant::now() < until {
+            for worker in &site.workers {
+                pthread_kill(*worker, INTERRUPT).expect("no thread was joined yet");
+            }
+            sleep(Duration::from_millis(5));
+        }
     });
 }
 
@@ -94,7 +151,7 @@ fn bucket(site: &mut Site, random: &mut StdRng) {
             format!("the bucket: {fault:?}, {:.0} % of requests", rate * 100.0),
             |site| {
                 site.bucket.set(Some((fault, rate)));
-                sleep(Duration::from_secs(4));
+                endure(site, random, Duration::from_secs(4));
                 site.bucket.set(None);
             },
         );
@@ -103,14 +160,24 @@ fn bucket(site: &mut Site, random: &mut StdRng) {
     assert!(faults > 0, "none of {requests} requests failed");
 }
 
-fn no_bucket(site: &mut Site, random: &mut StdRng) {
-    let lasts = some_seconds(random, 2.0, 12.0);
-    site.broken("the bucket is away".to_owned(), |site| {
-        site.bucket.set(Some((Fault::Reset, 1.0)));
-        sleep(lasts);
+/// Every request fails.
+fn outage(site: &mut Site, random: &mut StdRng, fault: Fault, seconds_max: f64) {
+    let lasts = some_seconds(random, 2.0, seconds_max);
+    site.broken(format!("the bucket: {fault:?}, all requests"), |site| {
+        site.bucket.set(Some((fault, 1.0)));
+        endure(site, random, lasts);
         site.bucket.set(None);
     });
     assert!(site.bucket.take_counts().1 > 0, "nobody asked the bucket");
+}
+
+fn no_bucket(site: &mut Site, random: &mut StdRng) {
+    outage(site, random, Fault::Reset, 12.0);
+}
+
+fn lost_bucket(site: &mut Site, random: &mut StdRng) {
+    let fault = [Fault::NoSuchBucket, Fault::Forbidden][random.random_range(0..2)];
+    outage(site, random, fault, 8.0);
 }
 
 fn proxy(site: &mut Site, random: &mut StdRng) {
@@ -120,17 +187,16 @@ fn proxy(site: &mut Site, random: &mut StdRng) {
     );
     let how = ["stopped", "killed", "wiped"][random.random_range(0..3)];
     site.broken(format!("proxy {member} is {how}"), |site| {
-        let process = &mut site.proxies[member].process;
-        process.freeze();
+        site.proxies[member].process.freeze();
         if how == "stopped" {
-            sleep(lasts);
-            return process.signal(Signal::SIGCONT);
+            endure(site, random, lasts);
+            return site.proxies[member].process.signal(Signal::SIGCONT);
         }
-        process.kill();
+        site.proxies[member].process.kill();
         if how == "wiped" {
             std::fs::remove_dir_all(site.proxy_folder(member)).expect("nobody uses it");
         }
-        sleep(lasts);
+        endure(site, random, lasts);
         let address = site.proxies[member].address.clone();
         site.proxies[member] = site.comes_back(|site| site.start_proxy(member, address));
     });

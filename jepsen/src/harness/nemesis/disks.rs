@@ -4,25 +4,36 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
+use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, some_seconds};
+use super::{Nemesis, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
+use crate::support::wait_for;
 
 pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
         name: "power",
-        class: "N6",
-        what: "one node, or all, lose power: what was not synced is gone",
+        class: "N6-7",
+        what: "one node, a majority or all lose power: what was not synced is gone",
         unstored: false,
         needs: Needs::Disks,
         strike: power,
     },
     Nemesis {
+        name: "dead-disk",
+        class: "N6-7",
+        what: "the leader's disk answers EIO and forgets what was not synced; the others must go on",
+        unstored: false,
+        needs: Needs::Disks,
+        strike: dead_disk,
+    },
+    Nemesis {
         name: "slow-disk",
-        class: "N7",
+        class: "N6-7",
         what: "the leader's disk takes no write for some seconds",
         unstored: false,
         needs: Needs::Disks,
@@ -47,12 +58,9 @@ pub(super) const ALL: &[Nemesis] = &[
 ];
 
 fn power(site: &mut Site, random: &mut StdRng) {
-    let first = random.random_range(0..3);
-    let hit: Vec<usize> = if random.random_bool(0.5) {
-        vec![first]
-    } else {
-        vec![0, 1, 2]
-    };
+    let (first, all) = (random.random_range(0..site.nodes()), site.nodes());
+    let count = [1, all / 2 + 1, all, all][random.random_range(0..4)];
+    let hit: Vec<_> = (first..first + count).map(|node| node % all).collect();
     let away = some_seconds(random, 0.1, 3.0);
     site.broken(format!("nodes {hit:?} lose power"), |site| {
         // A process that is running may be told that a write was synced which then is lost: `Disk::lose_power`.
@@ -73,6 +81,26 @@ fn power(site: &mut Site, random: &mut StdRng) {
             site.cluster.spawn_node(*node);
         }
         site.leader();
+    });
+}
+
+fn dead_disk(site: &mut Site, _: &mut StdRng) {
+    let leader = site.leader();
+    site.broken(format!("the disk of leader {leader} dies"), |site| {
+        let process = site.cluster.nodes[leader].process.as_ref();
+        let process = process.expect("it leads");
+        // See `Disk::lose_power`.
+        process.freeze();
+        site.disks[leader].lose_power();
+        process.signal(Signal::SIGCONT);
+        site.comes_back(|site| {
+            wait_for("another leader", Duration::from_secs(30), || {
+                (site.cluster.leader() != leader).then_some(())
+            });
+        });
+        site.cluster.kill_node(leader);
+        site.disks[leader].restore_power();
+        site.comes_back(Site::restart);
     });
 }
 
@@ -124,7 +152,7 @@ fn walk(directory: &Path) -> Vec<(u64, PathBuf)> {
 
 /// It may notice at once, later, or never: nobody may be told anything wrong meanwhile.
 fn damage(site: &mut Site, random: &mut StdRng) {
-    let node = (site.leader() + random.random_range(1..3)) % 3;
+    let node = roles(site, random).1[0];
     let (id, lasts) = (site.cluster.nodes[node].id, some_seconds(random, 2.0, 8.0));
     site.broken(format!("node {id} has a damaged disk"), |site| {
         site.cluster.kill_node(node);

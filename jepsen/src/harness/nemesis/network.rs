@@ -6,22 +6,30 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, some_seconds};
+use super::{Nemesis, endure, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
         name: "cut-leader",
         class: "N1",
-        what: "the leader is cut off from the other nodes",
+        what: "the leader, with a minority, is cut off from the other nodes",
         unstored: false,
         needs: Needs::Nothing,
         strike: cut_leader,
     },
     Nemesis {
+        name: "cut-followers",
+        class: "N1",
+        what: "a minority is cut off from the leader and the other nodes",
+        unstored: false,
+        needs: Needs::Nothing,
+        strike: cut_followers,
+    },
+    Nemesis {
         name: "cut-link",
         class: "N1",
-        what: "two nodes do not reach each other; the third reaches both",
+        what: "two halves do not reach each other; one node reaches both",
         unstored: false,
         needs: Needs::Nothing,
         strike: cut_link,
@@ -86,26 +94,39 @@ fn stays_cut(site: &mut Site, random: &mut StdRng, what: String) {
     });
 }
 
+/// Nothing gets from the nodes on one side to those on the other, or back.
+fn divide(site: &mut Site, random: &mut StdRng, near: &[usize], far: &[usize]) {
+    for one in near {
+        far.iter().for_each(|other| site.lan.cut(*one, *other));
+    }
+    let what = format!("nodes {near:?}, of which the first leads, are cut off from {far:?}");
+    stays_cut(site, random, what);
+}
+
+/// All nodes, the leader first, and how many of them are the largest minority.
+fn lined_up(site: &mut Site, random: &mut StdRng) -> (Vec<usize>, usize) {
+    let (leader, others) = roles(site, random);
+    ([vec![leader], others].concat(), site.nodes() / 2)
+}
+
 fn cut_leader(site: &mut Site, random: &mut StdRng) {
-    let leader = site.leader();
-    site.lan.isolate(leader);
-    stays_cut(site, random, format!("leader {leader} is cut off"));
+    let (all, minority) = lined_up(site, random);
+    divide(site, random, &all[..minority], &all[minority..]);
+}
+
+fn cut_followers(site: &mut Site, random: &mut StdRng) {
+    let (all, minority) = lined_up(site, random);
+    divide(site, random, &all[..=minority], &all[minority + 1..]);
 }
 
 fn cut_link(site: &mut Site, random: &mut StdRng) {
-    let leader = site.leader();
-    let other = (leader + random.random_range(1..3)) % 3;
-    site.lan.cut(leader, other);
-    stays_cut(
-        site,
-        random,
-        format!("leader {leader} and node {other} do not reach each other"),
-    );
+    let (all, minority) = lined_up(site, random);
+    divide(site, random, &all[..minority], &all[minority + 1..]);
 }
 
 fn cut_one_way(site: &mut Site, random: &mut StdRng) {
-    let leader = site.leader();
-    let other = (leader + random.random_range(1..3)) % 3;
+    let (leader, others) = roles(site, random);
+    let other = others[0];
     site.lan.deafen(other, leader);
     stays_cut(
         site,
@@ -115,7 +136,10 @@ fn cut_one_way(site: &mut Site, random: &mut StdRng) {
 }
 
 fn flapping(site: &mut Site, random: &mut StdRng) {
-    let (node, lasts) = (random.random_range(0..3), some_seconds(random, 3.0, 6.0));
+    let (node, lasts) = (
+        random.random_range(0..site.nodes()),
+        some_seconds(random, 3.0, 6.0),
+    );
     site.broken(
         format!("node {node} is cut off and back again and again"),
         |site| {
@@ -134,16 +158,19 @@ fn flapping(site: &mut Site, random: &mut StdRng) {
 }
 
 fn slow_link(site: &mut Site, random: &mut StdRng) {
-    let (node, lasts) = (random.random_range(0..3), some_seconds(random, 4.0, 8.0));
+    let (node, lasts) = (
+        random.random_range(0..site.nodes()),
+        some_seconds(random, 4.0, 8.0),
+    );
     site.broken(format!("node {node} has a slow link"), |site| {
         let slow = site.lan.slow(node);
-        sleep(lasts);
+        endure(site, random, lasts);
         slow.heal();
     });
 }
 
 fn cut_all(site: &mut Site, random: &mut StdRng) {
-    (0..2).for_each(|node| site.lan.isolate(node));
+    (1..site.nodes()).for_each(|node| site.lan.isolate(node));
     stays_cut(site, random, "no node reaches another".to_owned());
 }
 
@@ -158,7 +185,7 @@ fn lost_replies(site: &mut Site, random: &mut StdRng) {
 }
 
 fn lossy_link(site: &mut Site, random: &mut StdRng) {
-    let node = random.random_range(0..3);
+    let node = random.random_range(0..site.nodes());
     site.lan.lose_some(node);
     stays_cut(site, random, format!("node {node} loses packets"));
 }

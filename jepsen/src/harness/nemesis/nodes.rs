@@ -8,7 +8,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Nemesis, some_seconds};
+use super::{Nemesis, endure, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
@@ -70,7 +70,7 @@ pub(super) const ALL: &[Nemesis] = &[
     },
     Nemesis {
         name: "upgrade",
-        class: "–",
+        class: "upgrade",
         what: "a node restarts with another build (--other), or goes back",
         unstored: false,
         needs: Needs::OtherBuild,
@@ -97,9 +97,9 @@ fn kill_leader(site: &mut Site, random: &mut StdRng) {
 fn kill_all(site: &mut Site, random: &mut StdRng) {
     let away = some_seconds(random, 0.1, 3.0);
     site.broken("all nodes are killed".to_owned(), |site| {
-        (0..3).for_each(|node| site.cluster.kill_node(node));
+        (0..site.nodes()).for_each(|node| site.cluster.kill_node(node));
         sleep(away);
-        (0..3).for_each(|node| site.cluster.spawn_node(node));
+        (0..site.nodes()).for_each(|node| site.cluster.spawn_node(node));
         site.leader();
     });
 }
@@ -122,7 +122,7 @@ fn stop_leader(site: &mut Site, random: &mut StdRng) {
 
 fn clock(site: &mut Site, random: &mut StdRng) {
     // Mostly the leader's, which stamps all changes.
-    let node = (site.leader() + usize::from(random.random_ratio(1, 4))) % 3;
+    let node = (site.leader() + usize::from(random.random_ratio(1, 4))) % site.nodes();
     let node = site.cluster.nodes[node].id;
     let hours = *[-1, 1, 24].choose(random).expect("there are three");
     let lasts = some_seconds(random, 2.0, 6.0);
@@ -130,14 +130,14 @@ fn clock(site: &mut Site, random: &mut StdRng) {
         format!("the clock of node {node} is {hours} h ahead"),
         |site| {
             site.programs.set_clock(node, hours * 3600);
-            sleep(lasts);
+            endure(site, random, lasts);
             site.programs.set_clock(node, 0);
         },
     );
 }
 
 fn upgrade(site: &mut Site, random: &mut StdRng) {
-    let node = random.random_range(0..3);
+    let node = random.random_range(0..site.nodes());
     let id = site.cluster.nodes[node].id;
     let to = match site.programs.swap(id) {
         true => "the other",
@@ -152,12 +152,12 @@ fn upgrade(site: &mut Site, random: &mut StdRng) {
 }
 
 fn members(site: &mut Site, random: &mut StdRng) {
-    let node = random.random_range(0..3);
+    let node = random.random_range(0..site.nodes());
     let old = site.cluster.nodes[node].id;
     site.broken(format!("node {old} is replaced"), |site| {
         site.comes_back(|site| site.replace_node(node));
     });
-    let next = (site.leader() + 1) % 3;
+    let next = (site.leader() + 1) % site.nodes();
     let to = site.cluster.nodes[next].id;
     site.broken(format!("node {to} is asked to lead"), |site| {
         let url = site.cluster.url();
@@ -191,8 +191,8 @@ fn kill_leaders(site: &mut Site, random: &mut StdRng) {
 }
 
 fn snapshot(site: &mut Site, random: &mut StdRng) {
-    let leader = site.leader();
-    let node = (leader + random.random_range(1..3)) % 3;
+    let (leader, others) = roles(site, random);
+    let node = others[0];
     site.broken(format!("node {node} falls behind the log"), |site| {
         site.cluster.kill_node(node);
         site.cluster.wait_for_trimmed(site.applied(leader));

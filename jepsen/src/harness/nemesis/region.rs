@@ -1,12 +1,9 @@
 //! The mirror region, and its link to the source.
 
-use std::thread::sleep;
-
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, some_seconds};
-use crate::harness::mirror::Mirror;
+use super::{Nemesis, endure, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
@@ -28,26 +25,22 @@ pub(super) const ALL: &[Nemesis] = &[
     },
 ];
 
-fn mirror(site: &mut Site) -> &mut Mirror {
-    site.mirror.as_mut().expect("these nemeses need it")
-}
-
 fn cut_region(site: &mut Site, random: &mut StdRng) {
     let lasts = some_seconds(random, 4.0, 12.0);
     site.broken("the regions are cut apart".to_owned(), |site| {
         site.mirror.iter().for_each(|it| it.lan.cut_from(&site.lan));
-        sleep(lasts);
+        endure(site, random, lasts);
         assert!(
-            mirror(site).lan.dropped() > 0,
+            site.mirror().lan.dropped() > 0,
             "the cut links carried nothing"
         );
-        site.comes_back(|site| mirror(site).expect_its_objects());
-        mirror(site).lan.heal();
+        site.comes_back(|site| site.mirror().expect_its_objects());
+        site.mirror().lan.heal();
     });
 }
 
 fn kill_mirror(site: &mut Site, random: &mut StdRng) {
-    let leader = site.comes_back(|site| mirror(site).cluster.leader());
+    let leader = site.comes_back(|site| site.mirror().cluster.leader());
     let hit = if random.random() {
         leader..leader + 1
     } else {
@@ -55,8 +48,9 @@ fn kill_mirror(site: &mut Site, random: &mut StdRng) {
     };
     site.broken(format!("nodes {hit:?} of the mirror are killed"), |site| {
         hit.clone()
-            .for_each(|node| mirror(site).cluster.kill_node(node));
-        sleep(some_seconds(random, 0.1, 3.0));
-        site.comes_back(|site| hit.for_each(|node| mirror(site).cluster.start_node(node)));
+            .for_each(|node| site.mirror().cluster.kill_node(node));
+        let lasts = some_seconds(random, 0.1, 3.0);
+        endure(site, random, lasts);
+        site.comes_back(|site| hit.for_each(|node| site.mirror().cluster.start_node(node)));
     });
 }

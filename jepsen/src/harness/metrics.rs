@@ -1,0 +1,76 @@
+//! Asks nodes and mounts for their metrics each second. Keeps the last answer of each, and the mirror's lag over time.
+
+use std::fs;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread::{JoinHandle, spawn};
+use std::time::{Duration, Instant};
+
+use heliofs_jepsen::report::Lag;
+
+/// Of every node, on its own host.
+pub(crate) const NODE_PORT: u16 = 9100;
+
+const EACH: Duration = Duration::from_secs(1);
+
+/// A thread for each process, so that a frozen one delays no other. They end when this is dropped.
+pub(crate) struct Scrapers(Vec<(Sender<()>, JoinHandle<io::Result<Lag>>)>);
+
+impl Scrapers {
+    /// `targets`: names and addresses. Each gets a file in `folder`.
+    pub(crate) fn start(
+        targets: Vec<(String, SocketAddr)>,
+        began: Instant,
+        folder: &Path,
+    ) -> io::Result<Self> {
+        fs::create_dir_all(folder)?;
+        let threads = targets.into_iter().map(|(name, address)| {
+            let (file, (stop, stopped)) = (folder.join(name + ".prom"), mpsc::channel());
+            let thread = spawn(move || {
+                let mut lag = Lag::new();
+                while stopped.recv_timeout(EACH) == Err(RecvTimeoutError::Timeout) {
+                    // It may be the one that is broken just now.
+                    if let Ok(page) = scrape(address) {
+                        lag.extend(lag_ms(&page).map(|ms| (began.elapsed().as_secs(), ms)));
+                        fs::write(&file, page)?;
+                    }
+                }
+                Ok(lag)
+            });
+            (stop, thread)
+        });
+        Ok(Self(threads.collect()))
+    }
+
+    /// Errors: an answer could not be kept.
+    pub(crate) fn end(self) -> io::Result<Lag> {
+        let threads: Vec<_> = self.0.into_iter().map(|(_, thread)| thread).collect();
+        let mut lag = Lag::new();
+        for thread in threads {
+            lag.extend(thread.join().expect("scrapers don't panic")?);
+        }
+        Ok(lag)
+    }
+}
+
+fn scrape(address: SocketAddr) -> io::Result<String> {
+    let mut connection = TcpStream::connect_timeout(&address, EACH)?;
+    connection.set_read_timeout(Some(EACH))?;
+    connection.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
+    let mut answer = String::new();
+    connection.read_to_string(&mut answer)?;
+    let (_, page) = answer
+        .split_once("\r\n\r\n")
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
+    Ok(page.to_owned())
+}
+
+/// Only a mirror's leader tells it.
+fn lag_ms(page: &str) -> Option<u64> {
+    let mut lines = page.lines();
+    let line = lines.find(|line| line.starts_with("heliofs_meta_mirror_lag_seconds{"))?;
+    let seconds: f64 = line.rsplit(' ').next()?.parse().ok()?;
+    Some((seconds * 1e3) as u64)
+}

@@ -1,0 +1,45 @@
+//! Two faults at once.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+
+use super::Nemesis;
+use crate::harness::site::{Needs, Site};
+
+pub(super) const ALL: &[Nemesis] = &[Nemesis {
+    name: "combined",
+    class: "combined",
+    what: "nodes are killed, stopped or cut off while a link, a clock, a mount, the bucket, a proxy or the mirror is broken",
+    unstored: true,
+    needs: Needs::Nothing,
+    strike: combined,
+}];
+
+/// These leave a leader that the harness reaches, and call `endure`.
+const LASTING: [&str; 8] = [
+    "slow-link",
+    "clock",
+    "stop-mount",
+    "bucket",
+    "no-bucket",
+    "proxy",
+    "cut-region",
+    "kill-mirror",
+];
+
+/// These need nothing but nodes.
+const MEANWHILE: [&str; 4] = ["kill-leader", "kill-all", "stop-leader", "cut-leader"];
+
+fn combined(site: &mut Site, random: &mut StdRng) {
+    let find = |name| Nemesis::find(name).expect("it is in the list");
+    let mut lasting = LASTING.map(find).to_vec();
+    lasting.retain(|it| match it.needs {
+        Needs::Proxies => !site.proxies.is_empty(),
+        Needs::Mirror => site.mirror.is_some(),
+        _ => true,
+    });
+    site.meanwhile = MEANWHILE.map(find).choose(random).map(|it| it.strike);
+    let lasting = lasting.choose(random).expect("some need nothing");
+    (lasting.strike)(site, random);
+    assert!(site.meanwhile.is_none(), "{} struck alone", lasting.name);
+}

@@ -1,0 +1,118 @@
+//! A client of the cluster's own protocol, where every answer is promised to be linearizable: no cache is in between.
+
+use std::time::{Duration, Instant};
+
+use heliofs_proto::v1::FsError;
+use meta_client::{ClientError, Cluster, ErrorKind, MetaUrl, Session, SessionOptions, Token};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::runtime::Handle;
+
+use crate::harness::crew::Lost;
+use crate::harness::site::{Site, VOLUME};
+
+/// Processes of each workload.
+pub(super) const CLIENTS: u64 = 5;
+
+/// Objects that are in use at one time, and for how long: the more operations one sees, the longer the search for an order.
+const OBJECTS: u64 = 3;
+const TURN: Duration = Duration::from_secs(2);
+
+/// A client that may lose its session, and then begins another.
+pub(super) struct Client {
+    runtime: Handle,
+    cluster: Cluster,
+    session: Option<Session>,
+    pub(super) random: StdRng,
+    began: Instant,
+    /// For one answer.
+    pub(super) patience: Duration,
+    /// Made so far; with the client's number no value comes twice.
+    pub(super) values: u64,
+}
+
+impl Client {
+    pub(super) fn new(site: &Site, runtime: &Handle, number: u64, seed: u64) -> Self {
+        let url: MetaUrl = site
+            .cluster
+            .url()
+            .parse()
+            .expect("the cluster's address is one");
+        let token = Token::from_file(&site.cluster.token_file).expect("the cluster has a token");
+        Self {
+            runtime: runtime.clone(),
+            cluster: Cluster::from_url(&url, token),
+            session: None,
+            random: StdRng::seed_from_u64(seed ^ number),
+            began: site.began(),
+            patience: Duration::from_secs(20),
+            values: number << 32,
+        }
+    }
+
+    /// An object that others use now, too.
+    pub(super) fn object(&mut self) -> u64 {
+        let turn = self.began.elapsed().as_millis() / TURN.as_millis();
+        turn as u64 * OBJECTS + self.random.random_range(0..OBJECTS)
+    }
+
+    /// Asks; `effect`: whether the question may have changed something although nobody answers.
+    pub(super) fn ask<T>(
+        &mut self,
+        effect: bool,
+        ask: impl AsyncFnOnce(&Session) -> Result<T, ClientError>,
+    ) -> Result<T, Asked> {
+        let session = match &self.session {
+            Some(session) => session.clone(),
+            None => {
+                let options = SessionOptions {
+                    volume: VOLUME.to_owned(),
+                    host: "chaos".to_owned(),
+                    short_lived: true,
+                    op_deadline: self.patience,
+                    ..Default::default()
+                };
+                let attached = self
+                    .runtime
+                    .block_on(Session::attach(self.cluster.clone(), options));
+                let session =
+                    attached.map_err(|error| Asked::Lost(Lost::Nothing(error.to_string())))?;
+                self.session.insert(session).clone()
+            }
+        };
+        self.runtime
+            .block_on(ask(&session))
+            .map_err(|error| match error.kind() {
+                ErrorKind::Verdict => Asked::Refused(error.verdict().unwrap_or(FsError::Invalid)),
+                kind => {
+                    self.session = None;
+                    self.runtime.spawn(async move { session.detach().await });
+                    let nothing =
+                        !effect || kind == ErrorKind::Unavailable || kind == ErrorKind::Refused;
+                    let lost = if nothing {
+                        Lost::Nothing
+                    } else {
+                        Lost::Unknown
+                    };
+                    Asked::Lost(lost(error.to_string()))
+                }
+            })
+    }
+}
+
+/// Why there is no other answer.
+pub(super) enum Asked {
+    /// The file system's own refusal.
+    Refused(FsError),
+    Lost(Lost),
+}
+
+impl Asked {
+    /// A refusal that the model does not know makes the run void: nothing can be said of what it means.
+    pub(super) fn unexpected(self) -> Lost {
+        match self {
+            Self::Refused(error) => panic!("refused for no reason: {}", error.as_str_name()),
+            Self::Lost(lost) => lost,
+        }
+    }
+}
