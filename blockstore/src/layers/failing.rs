@@ -47,6 +47,8 @@ pub struct FailingStore {
     no_conditions: AtomicBool,
     /// Conditional puts overwrite what is there.
     ignores_conditions: AtomicBool,
+    /// So many of the next puts are refused for good.
+    denials: AtomicU64,
     faults: AtomicU64,
     gets: AtomicU64,
     got_bytes: AtomicU64,
@@ -62,6 +64,7 @@ impl FailingStore {
             down: AtomicBool::new(false),
             no_conditions: AtomicBool::new(false),
             ignores_conditions: AtomicBool::new(false),
+            denials: AtomicU64::new(0),
             faults: AtomicU64::new(0),
             gets: AtomicU64::new(0),
             got_bytes: AtomicU64::new(0),
@@ -76,6 +79,11 @@ impl FailingStore {
     /// Whether every request fails.
     pub fn set_down(&self, down: bool) {
         self.down.store(down, Ordering::SeqCst);
+    }
+
+    /// The next `count` puts are answered with "forbidden", which nobody tries again.
+    pub fn deny_puts(&self, count: u64) {
+        self.denials.store(count, Ordering::SeqCst);
     }
 
     /// Whether conditional puts are unknown to this store.
@@ -138,6 +146,13 @@ impl ObjectStore for FailingStore {
         mut opts: PutOptions,
     ) -> Result<PutResult> {
         self.enter()?;
+        let (order, one_less) = (Ordering::SeqCst, |left: u64| left.checked_sub(1));
+        if self.denials.fetch_update(order, order, one_less).is_ok() {
+            return Err(Error::PermissionDenied {
+                path: location.to_string(),
+                source: "403 injected".into(),
+            });
+        }
         if self.ignores_conditions.load(Ordering::SeqCst) {
             opts.mode = PutMode::Overwrite;
         }

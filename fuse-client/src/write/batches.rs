@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::pieces::{Frame, Sent, SentPiece};
+use super::pieces::{Frame, Pieces, Sent, SentPiece};
 use crate::inode::Uploaded;
 
 /// Where a batch's bytes go.
@@ -111,7 +111,16 @@ impl Batches {
         self.sealed.remove(&number);
     }
 
-    /// None can, or is to be.
+    /// The pieces of batch `first` wait for another upload. So do those of all later batches, which would otherwise be committed
+    /// before them, and leave a hole in a file that is only appended to.
+    pub fn take_back(&mut self, first: u64, pieces: &mut Pieces) {
+        for number in first..=self.last {
+            self.forget(number);
+            pieces.unsend(number);
+        }
+    }
+
+    /// None can be committed, or is to be.
     pub fn clear(&mut self) {
         self.sealed.clear();
     }

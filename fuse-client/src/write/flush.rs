@@ -310,8 +310,7 @@ impl Fs {
                     Err(error) => {
                         // What was uploaded before it is published all the same.
                         let mut state = inode.lock();
-                        state.pieces.unsend(number);
-                        state.batches.forget(number);
+                        state.take_back(number);
                         if !self.goes_on_without_the_bucket(&state) {
                             state.failure = Some(error);
                         }
@@ -540,9 +539,8 @@ impl Fs {
         let mut state = inode.lock();
         match error {
             ClientError::Verdict(FsError::SegmentFenced) => {
-                for (batch, _) in pieces {
-                    state.pieces.unsend(*batch);
-                    state.batches.forget(*batch);
+                if let Some((first, _)) = pieces.first() {
+                    state.take_back(*first);
                 }
                 Refused::Fenced
             }

@@ -363,8 +363,8 @@ impl Pieces {
             .map_or(0, |(offset, content)| offset + content.len())
     }
 
-    /// Puts `data` at `offset`, over whatever was there. Returns the length of the open piece that it went into, so that the
-    /// caller notices a full one.
+    /// Puts `data` at `offset`, over whatever was there. Returns the length of the longest open piece that it went into, so
+    /// that the caller notices a full one.
     pub fn write(&mut self, offset: u64, data: &[u8], piece_bytes_max: usize) -> usize {
         if data.is_empty() {
             return 0;
@@ -381,21 +381,27 @@ impl Pieces {
         self.cut(offset..end);
         self.bytes += data.len() as u64;
         self.memory += data.len() as u64;
-        // Appending to an open run, the most frequent write of all.
+        // Appending to an open run, the most frequent write of all. It is filled to the brim: a run that is almost full would stay
+        // here while later ones are stored, and the file would have a hole meanwhile.
+        let (mut rest, mut filled) = (data, 0);
         if let Some((start, Content::Open(bytes))) = self.map.range_mut(..offset).next_back()
             && start + bytes.len() as u64 == offset
-            && bytes.len() + data.len() <= piece_bytes_max
+            && bytes.len() < piece_bytes_max
         {
-            if bytes.capacity() < bytes.len() + data.len() {
+            filled = piece_bytes_max.min(bytes.len() + data.len());
+            if bytes.capacity() < filled {
                 let doubled = (bytes.capacity() * 2).min(piece_bytes_max);
-                bytes.reserve_exact(doubled.max(bytes.len() + data.len()) - bytes.len());
+                bytes.reserve_exact(doubled.max(filled) - bytes.len());
             }
-            bytes.extend_from_slice(data);
-            return bytes.len();
+            let fits;
+            (fits, rest) = data.split_at(filled - bytes.len());
+            bytes.extend_from_slice(fits);
         }
-        let length = data.len();
-        self.map.insert(offset, Content::Open(data.to_vec()));
-        length
+        if !rest.is_empty() {
+            let start = end - rest.len() as u64;
+            self.map.insert(start, Content::Open(rest.to_vec()));
+        }
+        filled.max(rest.len())
     }
 
     /// Drops what lies in `range`.
@@ -581,8 +587,8 @@ impl Pieces {
     }
 
     /// Freezes every piece that belongs to no upload and hands the bytes out as batches of frames: contiguous bytes are one
-    /// frame, a frame has at most `batch_bytes_max` bytes, and so has a batch. With `full_only`, only open runs of at least
-    /// that size are taken.
+    /// frame, a frame has at most `batch_bytes_max` bytes, and so has a batch. With `full_only`, open runs below that size
+    /// are left.
     pub fn freeze(
         &mut self,
         batch_bytes_max: u64,
@@ -594,12 +600,10 @@ impl Pieces {
         let mut room = 0;
         let mut splits = Vec::new();
         for (&start, content) in &mut self.map {
-            if full_only
-                && !matches!(content, Content::Open(bytes) if bytes.len() as u64 >= batch_bytes_max)
-            {
-                continue;
-            }
             let held = match content {
+                Content::Open(open) if full_only && (open.len() as u64) < batch_bytes_max => {
+                    continue;
+                }
                 Content::Open(open) => Held::from(Bytes::from(std::mem::take(open))),
                 Content::Frozen { held, sent: None } => held.clone(),
                 Content::Frozen { .. } => continue,

@@ -20,6 +20,13 @@ const COMMIT_BATCHES: usize = 8;
 /// What leads a frame.
 static ZEROS: [u8; FILE_PAGE_BYTES as usize] = [0; FILE_PAGE_BYTES as usize];
 
+impl InodeState {
+    /// Batches from this one on are to be uploaded anew.
+    pub(super) fn take_back(&mut self, batch: u64) {
+        self.batches.take_back(batch, &mut self.pieces);
+    }
+}
+
 impl Fs {
     /// Freezes what is not on its way yet (`full_only`: only full runs). What fills a segment is uploaded at once, the rest waits
     /// for [`Fs::pack`].

@@ -21,6 +21,8 @@ pub(crate) enum Fault {
     MountDies(bool),
     BucketFlaky,
     BucketDown(Range<u64>),
+    /// One upload fails for good, while those beside it succeed.
+    UploadDenied,
 }
 
 /// No mount is passed over for an outage as short as this.
@@ -34,7 +36,7 @@ impl Fault {
             1..5 if harsh => 3_000..13_000,
             _ => BRIEF,
         };
-        match rand::random_range(0..if harsh { 10 } else { 8 }) {
+        match rand::random_range(0..if harsh { 11 } else { 8 }) {
             0 => Self::LeaderDies,
             1 => Self::LeaderCutOff,
             2 => Self::ConnectionsReset,
@@ -43,6 +45,7 @@ impl Fault {
             5 => Self::BucketFlaky,
             6 => Self::BucketDown(lasts),
             7 | 8 => Self::Cut(false, false, lasts),
+            9 => Self::UploadDenied,
             _ => Self::MountDies(rand::random()),
         }
     }
@@ -93,6 +96,11 @@ impl Fault {
                 });
                 pause(BRIEF).await;
                 mount.bucket.set_rates(Rates::default());
+            }
+            Self::UploadDenied => {
+                mount.bucket.deny_puts(1);
+                pause(BRIEF).await;
+                mount.bucket.deny_puts(0);
             }
             Self::BucketDown(lasts) => {
                 mount.bucket.set_down(true);

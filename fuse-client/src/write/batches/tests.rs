@@ -94,8 +94,7 @@ impl Model {
     fn fail_oldest(&mut self) {
         let first = self.batches.sealed.first_key_value();
         if let Some((&number, _)) = first {
-            self.pieces.unsend(number);
-            self.batches.forget(number);
+            self.batches.take_back(number, &mut self.pieces);
             self.sealed.clear();
         }
     }
@@ -163,6 +162,23 @@ proptest! {
         prop_assert_eq!(model.pieces.bytes(), 0);
         prop_assert!(model.batches.sealed.is_empty());
         prop_assert_eq!(model.committed, model.expected);
+    }
+
+    #[test]
+    fn what_is_committed_of_a_file_that_grows_has_no_hole(
+        steps in proptest::collection::vec(step(), 1..80)
+    ) {
+        let mut model = Model::default();
+        for step in steps {
+            match step {
+                Step::Write(_, data) => model.write(model.expected.len() as u64, &data),
+                Step::Truncate(_) => {}
+                Step::Seal(full_only) => model.seal(full_only),
+                Step::Commit(but) => model.commit(model.batches.last().saturating_sub(but)),
+                Step::Fail => model.fail_oldest(),
+            }
+            prop_assert!(model.expected.starts_with(&model.committed));
+        }
     }
 }
 
