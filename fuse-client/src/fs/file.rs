@@ -268,22 +268,37 @@ impl Fs {
             made => made?,
         };
         let ino = entry.attr.ino;
-        if !created {
-            // The kernel believed that there was no such name and has checked no permissions for it. Only root passes without
-            // a check; for others it looks the name up again and opens by the usual way.
-            drop(adoption);
-            let opened = if caller.uid == 0 {
-                let again = Some(Again::now());
-                self.open_by(ino, how, caller, again).await
-            } else {
-                self.send_back(caller.pid, Some(how.write));
-                Err(Errno::STALE)
-            };
-            // `open` counted an open of its own.
-            self.session().release(Ino(ino));
-            return Ok((self.get_attr(ino).await?, opened?));
+        if created && let Some(opened) = self.open_made(&entry, quota_room) {
+            return Ok((entry, opened));
         }
+        drop(adoption);
+        // The kernel believed that there was no such name and has checked no permissions for it. Only its maker and root pass
+        // without a check; for others it looks the name up again and opens by the usual way.
+        let opened = if created || caller.uid == 0 {
+            let truncate = how.truncate && !created;
+            let how = OpenHow { truncate, ..how };
+            self.open_by(ino, how, caller, Some(Again::now())).await
+        } else {
+            self.send_back(caller.pid, Some(how.write));
+            Err(Errno::STALE)
+        };
+        // `open` counted an open of its own.
+        self.session().release(Ino(ino));
+        Ok((self.get_attr(ino).await?, opened?))
+    }
+
+    /// Opens a file that this mount has just made, as an empty one. `None`: others may have written to it, since the answer was
+    /// long on its way or is the repetition of a lost one.
+    fn open_made(&self, entry: &Entry, quota_room: Option<u64>) -> Option<Opened> {
+        let (ino, cache) = (entry.attr.ino, &self.coherence.cache);
+        // First: from here on invalidations reach it.
         let inode = self.coherence.inodes.acquire(ino);
+        let is_fresh =
+            entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, None);
+        if !is_fresh && !self.coherence.ahead.lock().is_pending(ino) {
+            self.coherence.inodes.abandon(&inode);
+            return None;
+        }
         {
             let mut state = inode.lock();
             state.saw(&entry.attr, entry.at, false);
@@ -298,13 +313,12 @@ impl Fs {
                 });
             }
         }
-        self.coherence.cache.keep_pages(ino, entry.attr.data_seq);
-        let opened = Opened {
+        cache.keep_pages(ino, entry.attr.data_seq);
+        Some(Opened {
             handle: self.new_handle(inode),
             // A new inode has no pages.
             keep_pages: true,
-        };
-        Ok((entry, opened))
+        })
     }
 
     /// close(2) of one of the file's descriptors. Returns at once under the file's write lease: the data is stored within the

@@ -34,3 +34,16 @@ fn schedules_with_faults_break_no_promise() {
     let (is_valid, said) = simulate(&["--seeds", "500", "--jobs", "1"]);
     assert!(is_valid, "{said}");
 }
+
+/// A create whose answer was lost is answered again, after another mount has written to the file.
+#[test]
+fn a_file_that_was_made_a_while_ago_is_not_taken_for_empty() {
+    let (is_valid, said) = simulate(&["--trace", "--seed", "2901"]);
+    assert!(is_valid, "{said}");
+    let creates = said.matches(r#"of 2: None Some(Create(Create { parent: 4100, name: b"0""#);
+    assert_eq!(
+        creates.count(),
+        2,
+        "this seed has another schedule now: {said}"
+    );
+}
