@@ -33,6 +33,8 @@ const HEDGE_BYTES_PER_SECOND: u64 = 4 << 20;
 const HEDGE_EVERY: u64 = 10;
 /// A listing that breaks off is begun anew so often, all in all.
 const LISTS_MAX: u32 = 4;
+/// An object that differs each time is read so often before it counts as another's.
+const SETTLE_READS_MAX: u32 = 8;
 
 /// The objects below `<prefix>/<volume name>/` of a bucket.
 ///
@@ -393,13 +395,21 @@ impl Bucket {
         checksum: u32,
         exists: StoreError,
     ) -> Result<(), StoreError> {
-        let found = self.get(name).await?;
-        if found.len() as u64 != length || crc32fast::hash(&found) != checksum {
-            self.metrics.failures.inc();
-            return Err(exists);
+        let mut before = None;
+        for _ in 0..SETTLE_READS_MAX {
+            let found = self.get(name).await?;
+            let found = (found.len() as u64, crc32fast::hash(&found));
+            if found == (length, checksum) {
+                // The earlier attempt may have failed between link and fsync.
+                return self.sync_file(name).await;
+            }
+            // Bytes that were damaged on their way don't come twice.
+            if before.replace(found) == Some(found) {
+                break;
+            }
         }
-        // The earlier attempt may have failed between link and fsync.
-        self.sync_file(name).await
+        self.metrics.failures.inc();
+        Err(exists)
     }
 
     /// `file` only: makes an object durable that another attempt has linked.

@@ -335,3 +335,18 @@ async fn a_prefix_is_not_taken_over_where_conditional_puts_are_unknown() {
         open().claim_marker("a").await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn a_segment_that_is_stored_already_is_known_though_reads_of_it_are_damaged() {
+    let rates = Rates {
+        flipped_bit: 0.3,
+        ..Rates::default()
+    };
+    let rig = Rig::new(1, rates);
+    let store = rig.store(bare());
+    for _ in 0..20 {
+        let (segment, _) = segment(1, &[Bytes::from_static(b"the same each time")]);
+        store.put(segment).await.unwrap();
+    }
+    assert!(rig.failing.faults() > 0);
+}
