@@ -18,6 +18,9 @@ use rand::seq::SliceRandom;
 
 use super::site::{Needs, Site};
 
+/// How a fault is told under which the bucket answers every request with a final no.
+pub(crate) const REFUSES: &str = "the bucket refuses";
+
 /// One way to break a site.
 pub(crate) struct Nemesis {
     pub(crate) name: &'static str,

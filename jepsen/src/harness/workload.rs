@@ -29,7 +29,11 @@ use tokio::runtime::Handle;
 
 use self::twins::Twins;
 use super::crew::Crew;
+use super::nemesis::REFUSES;
 use super::site::{Needs, Site};
+
+/// From the bucket's last refusal to the program that is told of it.
+const REFUSAL_ARRIVES_MS: u64 = 1_000;
 
 /// One kind of programs.
 pub(crate) struct Workload {
@@ -182,8 +186,17 @@ fn unlink(stage: &mut Stage<'_>) -> io::Result<Judge> {
 }
 
 fn follow(stage: &mut Stage<'_>) -> io::Result<Judge> {
-    stage.record(versions::prefix, |history, (), _| {
-        let violation = prefix::check(&history.history()).err();
+    stage.record(versions::prefix, |history, (), end| {
+        let mut history = history.history();
+        // A mirror's reader is promised an answer whatever breaks, unless the bucket refuses it.
+        for event in history.events.iter_mut().filter(|it| it.kind == Kind::Fail) {
+            let refusals = end.faults.iter().filter(|it| it.what.starts_with(REFUSES));
+            let mut times = refusals.map(|it| it.from_ms..it.to_ms + REFUSAL_ARRIVES_MS);
+            if times.any(|time| time.contains(&event.at_ms)) {
+                event.kind = Kind::Info;
+            }
+        }
+        let violation = prefix::check(&history).err();
         Ok(Verdict::of(
             violation.iter().map(ToString::to_string).collect(),
         ))

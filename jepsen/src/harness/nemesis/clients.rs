@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, endure, some_seconds};
+use super::{Nemesis, REFUSES, endure, some_seconds};
 use crate::harness::crew::INTERRUPT;
 use crate::harness::site::{Needs, Site};
 use crate::support::{Fault, Mount};
@@ -163,7 +163,11 @@ fn bucket(site: &mut Site, random: &mut StdRng) {
 /// Every request fails.
 fn outage(site: &mut Site, random: &mut StdRng, fault: Fault, seconds_max: f64) {
     let lasts = some_seconds(random, 2.0, seconds_max);
-    site.broken(format!("the bucket: {fault:?}, all requests"), |site| {
+    let what = match fault {
+        Fault::Reset => "the bucket is away".to_owned(),
+        _ => format!("{REFUSES}: {fault:?}"),
+    };
+    site.broken(what, |site| {
         site.bucket.set(Some((fault, 1.0)));
         endure(site, random, lasts);
         site.bucket.set(None);
