@@ -1,10 +1,13 @@
 //! How a mount or a worker reaches the buckets of a volume, when not as the cluster says.
 
+use std::collections::HashSet;
 use std::ffi::OsString;
+use std::sync::Arc;
 
 use blockstore::object::s3::S3Place;
 use clap::Args;
 use heliofs_proto::v1::StorageConfig;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
@@ -35,6 +38,10 @@ pub(crate) struct BucketAccess {
     #[arg(skip)]
     #[serde(skip)]
     second_is_saved: bool,
+    /// The buckets, by their uuids, for which the given keys turned out to be the cluster's. They change with those.
+    #[arg(skip)]
+    #[serde(skip)]
+    following: Arc<Mutex<HashSet<String>>>,
 }
 
 /// A pair of keys as given, else of HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY with `which` behind; `None`: neither is there.
@@ -47,6 +54,14 @@ pub(crate) fn find_keys(
 ) -> Outcome<Option<(String, String)>> {
     let access = given_or(access, &format!("HELIOFS_ACCESS_KEY{which}"));
     let secret = given_or(secret, &format!("HELIOFS_SECRET_KEY{which}"));
+    pair(access, secret, which)
+}
+
+fn pair(
+    access: Option<String>,
+    secret: Option<String>,
+    which: &str,
+) -> Outcome<Option<(String, String)>> {
     match (access, secret) {
         (Some(access), Some(secret)) => Ok(Some((access, secret))),
         (None, None) => Ok(None),
@@ -95,10 +110,14 @@ impl Way {
         })
     }
 
-    fn apply(self, storage: StorageConfig) -> StorageConfig {
-        let (access_key, secret_key) = self
-            .keys
-            .unwrap_or((storage.access_key, storage.secret_key));
+    fn apply(self, storage: StorageConfig, following: &mut HashSet<String>) -> StorageConfig {
+        let said = (storage.access_key, storage.secret_key);
+        // Often they are still in the environment from `format`.
+        if self.keys.as_ref() == Some(&said) {
+            following.insert(storage.uuid.clone());
+        }
+        let own = self.keys.filter(|_| !following.contains(&storage.uuid));
+        let (access_key, secret_key) = own.unwrap_or(said);
         StorageConfig {
             bucket: self.bucket.unwrap_or(storage.bucket),
             access_key,
@@ -118,17 +137,19 @@ impl BucketAccess {
         second: Option<StorageConfig>,
     ) -> Outcome<(StorageConfig, Option<StorageConfig>)> {
         let first = Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?;
+        let following = &mut self.following.lock();
+        let first = first.apply(storage, following);
         let Some(second) = second else {
             return match self.names_second() && !self.second_is_saved {
                 true => Err(Failure::usage(
                     "--bucket2 and its keys are for mirrors with a bucket of their own, and this volume has one bucket",
                 )
                 .hint("`heliofs mirror bucket` gives a mirror a bucket of its own")),
-                false => Ok((first.apply(storage), None)),
+                false => Ok((first, None)),
             };
         };
         let other = Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?;
-        Ok((first.apply(storage), Some(other.apply(second))))
+        Ok((first, Some(other.apply(second, following))))
     }
 
     /// Whether anything is said here of a source region's bucket.
@@ -146,33 +167,35 @@ impl BucketAccess {
             bucket2: self.bucket2.or(other.bucket2),
             access_key2: self.access_key2.or(other.access_key2),
             secret_key2: self.secret_key2.or(other.secret_key2),
+            following: self.following,
         }
     }
 
-    /// With keys of the environment, to be saved; of a second bucket's only where the volume `is_mirror`: `heliofs sync` has variables of
-    /// the same names for another bucket.
+    /// What is to be saved: what is given, else what the environment says, else what was saved `before`. The environment's second
+    /// bucket counts only where the volume `is_mirror`: `heliofs sync` has variables of the same names for another bucket.
     ///
     /// Errors: half a pair of keys.
-    pub(crate) fn with_environment(self, is_mirror: bool) -> Outcome<Self> {
-        let first = Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?;
-        let second = match is_mirror || self.names_second() {
-            true => Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?,
-            false => Way {
-                bucket: None,
-                keys: None,
-            },
+    pub(crate) fn to_save(&self, before: Self, is_mirror: bool) -> Outcome<Self> {
+        let has_second = is_mirror || self.names_second();
+        let second = |given, variable| given_or(given, variable).filter(|_| has_second);
+        let said = Self {
+            bucket: given_or(&self.bucket, "HELIOFS_BUCKET"),
+            access_key: given_or(&self.access_key, "HELIOFS_ACCESS_KEY"),
+            secret_key: given_or(&self.secret_key, "HELIOFS_SECRET_KEY"),
+            bucket2: second(&self.bucket2, "HELIOFS_BUCKET2"),
+            access_key2: second(&self.access_key2, "HELIOFS_ACCESS_KEY2"),
+            secret_key2: second(&self.secret_key2, "HELIOFS_SECRET_KEY2"),
+            ..Self::default()
         };
-        let (access_key, secret_key) = first.keys.unzip();
-        let (access_key2, secret_key2) = second.keys.unzip();
-        Ok(Self {
-            bucket: first.bucket,
-            access_key,
-            secret_key,
-            bucket2: second.bucket,
-            access_key2,
-            secret_key2,
-            second_is_saved: false,
-        })
+        let all = said.or(before);
+        pair(all.access_key.clone(), all.secret_key.clone(), "")?;
+        pair(all.access_key2.clone(), all.secret_key2.clone(), "2")?;
+        Ok(all)
+    }
+
+    /// The access key that is used instead of the cluster's.
+    pub(crate) fn access_key(&self) -> Option<&str> {
+        self.access_key.as_deref()
     }
 
     /// As variables of the environment, for the background process: its arguments are for all to read.
@@ -218,5 +241,26 @@ mod tests {
             ..BucketAccess::default()
         };
         assert!(half.apply(storage("one"), None).is_err());
+    }
+
+    #[test]
+    fn given_keys_that_are_the_cluster_s_change_with_them_and_others_stay() {
+        let key_for = |access: &BucketAccess, uuid: &str, said: &str| {
+            let storage = StorageConfig {
+                uuid: uuid.to_owned(),
+                access_key: said.to_owned(),
+                secret_key: "s".to_owned(),
+                ..StorageConfig::default()
+            };
+            access.apply(storage, None).unwrap().0.access_key
+        };
+        let access = BucketAccess {
+            access_key: Some("old".to_owned()),
+            secret_key: Some("s".to_owned()),
+            ..BucketAccess::default()
+        };
+        assert_eq!(key_for(&access.clone(), "one", "old"), "old");
+        assert_eq!(key_for(&access, "one", "new"), "new");
+        assert_eq!(key_for(&access, "another bucket", "new"), "old");
     }
 }

@@ -1,6 +1,7 @@
 //! Errors as a user meets them: what went wrong, what to do next, and an exit code.
 
 use std::any::Any;
+use std::path::Path;
 use std::process::ExitCode;
 use std::{fmt, io};
 
@@ -171,7 +172,7 @@ impl From<ClusterError> for Failure {
                 "no leader at {peers} within {:.0} s ({detail})",
                 waited.as_secs_f64()
             ))
-            .hint("a majority of the nodes must run: see `heliofs raft status`; a new cluster is formed with `heliofs raft init`"),
+            .hint("a majority of the nodes must run: `heliofs raft status` shows which do, and what to do"),
             ClusterError::Unknown { peer, call, detail } => Self::new(format!(
                 "{peer} did not answer {call}, which may have taken effect ({detail})"
             ))
@@ -187,6 +188,11 @@ impl From<ClusterError> for Failure {
                 .hint("`heliofs admin list token META-URL`, with an admin token, shows what each is good for"),
             ClusterError::NotFound(message) => {
                 Self::new(message).hint("`heliofs status META-URL` lists what there is")
+            }
+            // As tonic says that the answer was plain HTTP.
+            ClusterError::Invalid(message) if message.starts_with("grpc-status header missing") => {
+                Self::new("a web server answered at this address, and no metadata node")
+                    .hint("a META-URL has the port of the nodes' --listen, 7870 by default")
             }
             ClusterError::Invalid(message) => Self::new(message)
                 .hint("`heliofs status META-URL` shows what there is now"),
@@ -215,6 +221,34 @@ impl Failure {
         Self::new(format!("{shown}: no such file or directory")).hint(
             "a path lies in a mount, or begins at the volume's root after helio://HOST/VOLUME",
         )
+    }
+
+    /// Others can read what should be a secret's file.
+    pub(crate) fn exposed(message: impl fmt::Display, path: &Path) -> Self {
+        let shown = path.display();
+        match path.is_dir() {
+            true => Self::new(format!("{shown} is a directory")).hint("name the secret's file"),
+            false => Self::new(message).hint(format!("chmod 600 {shown}")),
+        }
+    }
+
+    /// The settings in `text` were refused: perhaps for what word processors and web pages make of quotes and spaces.
+    #[must_use]
+    pub(crate) fn of_settings(self, text: &str) -> Self {
+        let odd = (1..).zip(text.lines()).find_map(|(number, line)| {
+            let settings = line.split('#').next()?;
+            let letter = settings.chars().find(|it| "“”„‘’\u{a0}".contains(*it))?;
+            Some((number, letter))
+        });
+        match odd {
+            Some((number, '\u{a0}')) => self.hint(format!(
+                "line {number} has a no-break space: type a plain one"
+            )),
+            Some((number, quote)) => self.hint(format!(
+                "line {number} has the typographic quote {quote}: type a plain one"
+            )),
+            None => self,
+        }
     }
 
     /// The volume is no mirror of another cluster's.
@@ -252,7 +286,7 @@ impl From<ClientError> for Failure {
 }
 
 /// Where a bucket's keys are found.
-const KEYS: &str = "keys come from --access-key with HELIOFS_SECRET_KEY or --secret-key-file; `heliofs config` shows a volume's";
+const KEYS: &str = "keys come from --access-key with HELIOFS_SECRET_KEY or --secret-key-file, or were saved by `heliofs auth`; `heliofs config` shows a volume's";
 
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
@@ -294,10 +328,7 @@ impl From<StoreError> for Failure {
 impl From<TokenError> for Failure {
     fn from(error: TokenError) -> Self {
         match &error {
-            TokenError::Exposed { path, .. } => {
-                let hint = format!("chmod 600 {}", path.display());
-                Self::new(error).hint(hint)
-            }
+            TokenError::Exposed { path, .. } => Self::exposed(&error, path),
             TokenError::Read { .. } | TokenError::Unusable => Self::new(error).hint(
                 "pass the token that the nodes were started with: --token-file FILE or HELIOFS_TOKEN",
             ),
@@ -308,7 +339,7 @@ impl From<TokenError> for Failure {
 impl From<TlsError> for Failure {
     fn from(error: TlsError) -> Self {
         let hint = match &error {
-            TlsError::Exposed { path, .. } => format!("chmod 600 {}", path.display()),
+            TlsError::Exposed { path, .. } => return Self::exposed(&error, path),
             TlsError::Read { .. } => "`heliofs cert` makes such files".to_owned(),
             TlsError::Unfit { .. } => {
                 "a certificate goes with the key that it was made for: `heliofs cert` makes both"

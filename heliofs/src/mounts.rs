@@ -171,6 +171,19 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
 
 /// The mount that `path` is in, and the path inside of it ("" is the root). Links in all but the last component are followed.
 pub(crate) fn containing(path: &Path) -> Outcome<(MountNote, PathBuf)> {
+    find(path, "name the volume instead: helio://HOST/VOLUME PATH")
+}
+
+/// The mount that `path` is in, for commands that are about a mount and not its volume.
+pub(crate) fn named(path: &Path) -> Outcome<MountNote> {
+    Ok(find(
+        path,
+        "name a mount point: `findmnt -t fuse.heliofs` lists them",
+    )?
+    .0)
+}
+
+fn find(path: &Path, hint: &str) -> Outcome<(MountNote, PathBuf)> {
     let absolute = resolve(path).while_(format_args!("find {}", path.display()))?;
     let best = all()?
         .into_iter()
@@ -185,7 +198,7 @@ pub(crate) fn containing(path: &Path) -> Outcome<(MountNote, PathBuf)> {
             "{} is not in a mount of heliofs on this machine",
             path.display()
         ))
-        .hint("name the volume instead: helio://HOST/VOLUME PATH")
+        .hint(hint)
     })
 }
 

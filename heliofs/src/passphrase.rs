@@ -117,10 +117,8 @@ pub(crate) fn read_private(path: &Path, what: &str) -> Outcome<Zeroizing<String>
         .permissions()
         .mode();
     if mode & 0o077 != 0 {
-        return Err(
-            Failure::new(format!("{} can be read by others", path.display()))
-                .hint(format!("chmod 600 {}", path.display())),
-        );
+        let message = format!("{} can be read by others", path.display());
+        return Err(Failure::exposed(message, path));
     }
     Ok(Zeroizing::new(text::read(path).while_(doing())?))
 }

@@ -92,6 +92,15 @@ pub(crate) async fn follow(
                     bucket = now.0.bucket,
                     "the bucket has another address or other keys"
                 );
+                if let Some(own) = reached
+                    .first()
+                    .filter(|it| it.access_key != now.0.access_key)
+                {
+                    tracing::warn!(
+                        access_key = own.access_key,
+                        "this process keeps the keys that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
+                    );
+                }
                 *known.lock() = reached;
                 said = now;
             }

@@ -216,3 +216,29 @@ fn keys_of_another_bucket_in_the_environment_do_not_keep_a_name_from_being_mount
     home.mounted(&[VOLUME], &[]).success();
     home.unmount();
 }
+
+#[test]
+fn a_name_that_is_saved_again_takes_the_keys_of_the_environment() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let home = Home {
+        directory: scratch(),
+    };
+    let (url, token) = (cluster.url(), cluster.token_file.to_str().unwrap());
+    let save = |environment: &[(&str, &str)]| {
+        let mut command = home.command(&["auth", VOLUME, "--meta", &url, "--token-file", token]);
+        run(command.envs(environment.iter().copied())).success();
+        let file = format!(".config/heliofs/auth/{VOLUME}.json");
+        let saved = fs::read(home.directory.path().join(file)).unwrap();
+        let saved: serde_json::Value = serde_json::from_slice(&saved).unwrap();
+        ["access_key", "secret_key"].map(|it| saved["buckets"][it].as_str().unwrap().to_owned())
+    };
+    for keys in [["first", "one"], ["second", "two"]] {
+        let environment = [
+            ("HELIOFS_ACCESS_KEY", keys[0]),
+            ("HELIOFS_SECRET_KEY", keys[1]),
+        ];
+        assert_eq!(save(&environment), keys);
+    }
+    assert_eq!(save(&[]), ["second", "two"]);
+}

@@ -53,6 +53,64 @@ fn a_node_that_does_not_run_is_named_when_it_is_to_lead() {
 }
 
 #[test]
+fn slips_are_named_and_their_hints_can_be_followed() {
+    let metrics = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--metrics", &metrics]);
+    let (url, folder) = (cluster.url(), cluster.directory.join("open"));
+    fs::create_dir(&folder).unwrap();
+    let settings = private(&folder.join("node.toml"), "id = 1\nlisten = “a:1”\n");
+    let regions = private(&folder.join("edge.yaml"), "providers:\n- code: “near”\n");
+    let (folder, closed) = (folder.display(), free_ports(1)[0]);
+    let format = format!("format {url} photos --storage s3 --access-key a --secret-key s --bucket");
+    for (words, code, why) in [
+        (
+            format!("status {url} --token-file {folder}"),
+            1,
+            "is a directory",
+        ),
+        (format!("status helio://{metrics}"), 1, "no metadata node"),
+        (format!("stats {folder}"), 1, "name a mount point"),
+        (
+            format!("meta --config {settings}"),
+            2,
+            "line 2 has the typographic quote",
+        ),
+        (
+            format!("admin apply {url} -f {regions}"),
+            1,
+            "line 2 has the typographic quote",
+        ),
+        (
+            format!("{format} http://127.0.0.1:{closed}/photos"),
+            1,
+            "refused",
+        ),
+        (
+            format!("{format} http://{}/photos", cluster.nodes[0].address()),
+            1,
+            "bucket",
+        ),
+    ] {
+        let ran = cluster.run(&words.split(' ').collect::<Vec<_>>());
+        let said = ran.failure(code, why).err;
+        assert!(
+            !said.contains("chmod") && !said.contains("Error("),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn without_a_majority_the_nodes_status_says_what_to_do() {
+    let mut cluster = Cluster::start();
+    let status = |cluster: &Cluster| cluster.run(&["raft", "status", &cluster.url()]).err;
+    cluster.kill_node(1);
+    assert_eq!(status(&cluster), "");
+    cluster.kill_node(2);
+    assert!(status(&cluster).contains("only 1 of 3 nodes answer"));
+}
+
+#[test]
 fn a_mount_that_hangs_is_unmounted_by_force_in_one_call() {
     let cluster = one_node();
     cluster.format_file("hangs", &[]);

@@ -262,8 +262,12 @@ fn systemd_mounts_at_boot_what_was_added_to_fstab() {
     let image = Image::new();
     fs::create_dir(image.at("/etc")).unwrap();
     let others = "# by hand\r\nproc\t/proc proc defaults 0 0";
-    fs::write(image.at("/etc/fstab"), others).unwrap();
     let volume = "helio://10.0.0.1,10.0.0.2/photos";
+    fs::write(image.at("/etc/fstab"), b"\xFF\xFE#\0\n\0").unwrap();
+    image
+        .init(&format!("fstab {volume} /photos --write"), &[])
+        .failure(1, "UTF-8");
+    fs::write(image.at("/etc/fstab"), others).unwrap();
     let printed = image
         .init(&format!("fstab {volume} /photos"), &[])
         .success()

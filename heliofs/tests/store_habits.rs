@@ -168,7 +168,10 @@ fn a_mount_takes_up_new_keys_and_another_bucket() {
     let cluster = one_node();
     let s3 = OddS3::start(&[]);
     format(&cluster, "photos", &s3.url("b")).success();
-    let mount = cluster.mount("photos");
+    // As in the shell that has formatted it.
+    let given = ["--access-key", "first", "--secret-key", "secret"];
+    let mount = Mount::of(&cluster, "photos", &given);
+    let without = cluster.mount("photos");
     let store = |name: &str| {
         let path = mount.join(name);
         fs::write(&path, vec![7; 100_000]).unwrap();
@@ -189,6 +192,9 @@ fn a_mount_takes_up_new_keys_and_another_bucket() {
     config(&["--access-key", "second"], "").success();
     let stored = || store("after").ok();
     wait_for("the new key's use", Duration::from_secs(90), stored);
+    let read = || fs::read(without.join("after")).ok();
+    wait_for("the other mount's", Duration::from_secs(90), read);
+    without.unmount();
 
     // The objects come along, also those that are written meanwhile.
     config(&["--bucket", &s3.url("c")], "").success();

@@ -304,7 +304,12 @@ pub(super) async fn sdk(
             "heliofs",
         ))
         .force_path_style(!place.host_style)
-        .retry_config(SdkRetry::standard().with_max_attempts(5))
+        // All attempts fit into the shortest deadline: one that runs out hides why they failed.
+        .retry_config(
+            SdkRetry::standard()
+                .with_max_attempts(5)
+                .with_max_backoff(Duration::from_millis(1500)),
+        )
         .timeout_config(
             TimeoutConfig::builder()
                 .connect_timeout(CONNECT_TIMEOUT)

@@ -241,13 +241,11 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let access = options.access.or_file(kept).or_ca(kept_ca);
     let tokens = access.tokens(urls.len())?;
     let reached = access.options()?;
-    let buckets = match before {
-        Some(before) => options.buckets.or(before.buckets),
-        None => options.buckets,
-    };
+    let before = before.map(|it| it.buckets).unwrap_or_default();
+    let is_mirror = is_mirror(&urls, &tokens, reached).await;
     let saved = Saved {
         meta: show_list(&urls),
-        buckets: buckets.with_environment(is_mirror(&urls, &tokens, reached).await)?,
+        buckets: options.buckets.to_save(before, is_mirror)?,
         token_file: PathBuf::new(),
         tls_ca: access.tls_ca.is_some().then(|| format!("{name}.ca").into()),
         nodes_file: PathBuf::new(),
@@ -268,6 +266,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     write(&file, &text, PRIVATE)?;
     if json {
         return output::print_json(&json!({ "name": name, "meta": saved.meta, "file": file }));
+    }
+    if let Some(key) = saved.buckets.access_key() {
+        eprintln!("the access key {key} is saved, too: save the name again when that changes");
     }
     output::line(format_args!(
         "saved in {}: heliofs mount {name} DIRECTORY",

@@ -81,7 +81,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
 
 /// Follows a mount.
 fn watch(options: &Options, json: bool) -> Outcome {
-    let (note, _) = mounts::containing(&options.path)?;
+    let note = mounts::named(&options.path)?;
     let file = open(&note.mount_point)?;
     let (tally, filter) = (
         Arc::new(Mutex::new(Tally::default())),

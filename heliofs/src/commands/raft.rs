@@ -351,6 +351,13 @@ pub(crate) fn print_nodes(answers: &[NodeAnswer]) -> Outcome {
             "no leader"
         })?;
     }
+    let running = answers.iter().filter(|(_, answer)| answer.is_ok()).count();
+    if running * 2 <= answers.len() {
+        eprintln!(
+            "only {running} of {} nodes answer: start the others; if their disks are lost for good, see `heliofs raft recover --help`",
+            answers.len()
+        );
+    }
     Ok(())
 }
 

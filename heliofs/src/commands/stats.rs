@@ -39,7 +39,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
         return Err(Failure::usage("the interval is too short")
             .hint(format!("at least {}ms", INTERVAL_MIN.as_millis())));
     }
-    let (note, _) = mounts::containing(&options.path)?;
+    let note = mounts::named(&options.path)?;
     let mut before = Counts::of(&note)?;
     let mut lines = 0;
     while options.count.is_none_or(|count| lines < count) {

@@ -474,7 +474,8 @@ impl Change {
 impl Apply {
     pub(super) async fn run(self, json: bool) -> Outcome {
         let source = Source(&self.file);
-        let file = source.read()?;
+        let text = source.read()?;
+        let file = source.parse(&text).map_err(|it| it.of_settings(&text))?;
         let cluster = self.place.cluster()?;
         let there = There::ask(&cluster).await?;
         let mut check = Check {
@@ -483,7 +484,7 @@ impl Apply {
             wanted: Vec::new(),
             names: BTreeSet::new(),
         };
-        check.all(file)?;
+        check.all(file).map_err(|it| it.of_settings(&text))?;
         let changes = check.wanted.into_iter().filter_map(|(kind, wanted)| {
             let before = there.find(kind, &wanted.name).cloned();
             let same = before

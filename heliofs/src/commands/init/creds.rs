@@ -157,7 +157,7 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
     place.replace(&path, &text, PRIVATE, owner, &mut report)?;
     report
         .done
-        .push(format!("the token is that of {}", given.from));
+        .push(format!("the token was taken from {}", given.from));
     if let Some(service) = options.role.service() {
         let name = options.name.as_deref().unwrap_or(service.name);
         let mut variables = vec![("HELIOFS_TOKEN_FILE", path)];

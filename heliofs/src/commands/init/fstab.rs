@@ -146,6 +146,12 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
         return Ok(report);
     }
     let before = place.read(FSTAB)?.unwrap_or_default();
+    if before.contains(&0) {
+        return Err(
+            Failure::new("fstab is not plain text, and mount(8) can't read it")
+                .hint("save it again as UTF-8"),
+        );
+    }
     let merged = merge(&before, &line).map_err(|other| {
         Failure::new(format!("fstab mounts something else there: {other}"))
             .hint("choose another directory, or remove that line")

@@ -106,8 +106,9 @@ impl FileSettings {
     pub(super) fn read(path: &Path) -> Outcome<Self> {
         let text = meta_client::text::read(path)
             .while_(format_args!("read the settings in {}", path.display()))?;
-        toml::from_str(&text)
-            .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
+        toml::from_str(&text).map_err(|error| {
+            Failure::usage(format!("{}: {error}", path.display())).of_settings(&text)
+        })
     }
 
     /// Sets what the file names, but for what `resolve` has merged with flags already.

@@ -100,14 +100,14 @@ pub(super) struct VolumeProxyGroup {
 pub(super) struct Source<'a>(pub(super) &'a Path);
 
 impl Source<'_> {
-    pub(super) fn read(&self) -> Outcome<Said> {
+    pub(super) fn read(&self) -> Outcome<String> {
         let text = meta_client::text::read(input(self.0));
         let text = text.while_(format_args!("read {}", self.0.display()));
         let export = "`heliofs admin export` writes a file as it should be";
-        self.parse(&text.map_err(|failure| failure.hint(export))?)
+        text.map_err(|failure| failure.hint(export))
     }
 
-    fn parse(&self, text: &str) -> Outcome<Said> {
+    pub(super) fn parse(&self, text: &str) -> Outcome<Said> {
         if text.trim().is_empty() {
             return Err(Failure::new(format!("{} is empty", self.0.display()))
                 .hint("`heliofs admin export` writes such a file"));
