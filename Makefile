@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos simulate wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -50,12 +50,19 @@ faults: ## Each fault of an S3 server for a minute, under fsx and a checked load
 churn: ## Stored bytes beside live bytes under random changes; OPERATIONS and LIVE_MIB set the size
 	@.ci/churn
 
-chaos: ## Each way to break a cluster with three seeds, a minute each, then both sides of a mirror; goes on where it stopped
+chaos: ## Each way to break a cluster with three seeds, a minute each, then both sides of a mirror; goes on where it stopped; JOBS=2: two runs at once
 	@.ci/setup test
 	cargo build --release --workspace --bins
-	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3
+	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3 --pause 100 --jobs $(or $(JOBS),1)
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/five matrix --time 60 --nodes 5 --pause 100 --jobs $(or $(JOBS),1) \
+		--nemesis cut-leader,cut-followers,cut-link,power,members,combined
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
 		cargo test --release --workspace --test processes mirror_chaos:: -- --nocapture
+
+kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
+	@.ci/setup test
+	cargo build --release --workspace --bins
+	$(CARGO_TARGET_DIR)/release/jepsen run --nemesis kill-leaders --workload registers,names,counter,publish --faults 1000 --pause 50
 
 simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 for more schedules
 	@.ci/setup build

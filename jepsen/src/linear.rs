@@ -153,20 +153,26 @@ fn explain<M: Model>(model: &M, calls: &[Call<M::Op>], failed: usize) -> String 
         // What ended later may have taken effect by then.
         call.end = call.end.filter(|end| Some(*end) <= last);
     }
+    // Looks first: the search gets shorter without them, and longer with each answer that is forgotten.
     for at in (0..kept.len()).rev() {
-        let call = kept[at].clone();
-        if model.only_looks(&call) {
-            kept.remove(at);
-        } else if call.outcome() == Outcome::Answered {
-            kept[at].end = None;
-        } else {
+        if model.only_looks(&kept[at]) {
+            let look = kept.remove(at);
+            if !matches!(search(model, &kept), Found::None(_)) {
+                kept.insert(at, look);
+            }
+        }
+    }
+    for at in (0..kept.len()).rev() {
+        if model.only_looks(&kept[at]) || kept[at].outcome() != Outcome::Answered {
             continue;
         }
-        if !matches!(search(model, &kept), Found::None(_)) {
-            if kept.get(at).is_some_and(|now| now.begin == call.begin) {
-                kept[at] = call;
-            } else {
-                kept.insert(at, call);
+        let end = kept[at].end.take();
+        match search(model, &kept) {
+            Found::None(_) => {}
+            Found::Order => kept[at].end = end,
+            Found::TooMany(_) => {
+                kept[at].end = end;
+                break;
             }
         }
     }

@@ -24,7 +24,7 @@ pub(crate) const REFUSES: &str = "the bucket refuses";
 /// One way to break a site.
 pub(crate) struct Nemesis {
     pub(crate) name: &'static str,
-    /// Its class in `docs/design/chaos.md`.
+    /// A column of the matrix; those of one class run together.
     pub(crate) class: &'static str,
     pub(crate) what: &'static str,
     /// A mount, or its way to the bucket, may be lost before it has stored what was closed.

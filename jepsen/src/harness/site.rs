@@ -5,7 +5,7 @@ use std::any::Any;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
-use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -72,7 +72,6 @@ pub(crate) struct Site {
     _settings: tempfile::TempDir,
     roots: Roots,
     began: Instant,
-    /// Those that are over.
     pub(crate) faults: Vec<Fault>,
     /// What is to strike while the next fault lasts.
     pub(crate) meanwhile: Option<Strike>,
@@ -257,14 +256,15 @@ impl Site {
     /// Breaks something for as long as `during` lasts, and remembers when.
     pub(crate) fn broken<T>(&mut self, what: String, during: impl FnOnce(&mut Self) -> T) -> T {
         println!("    {:6.1} s  {what}", self.began.elapsed().as_secs_f64());
-        let from_ms = self.now();
-        let result = during(self);
-        let to_ms = self.now();
+        // At once: the run may end with it.
+        let (from_ms, at) = (self.now(), self.faults.len());
         self.faults.push(Fault {
             from_ms,
-            to_ms,
+            to_ms: from_ms,
             what,
         });
+        let result = during(self);
+        self.faults[at].to_ms = self.now();
         result
     }
 
@@ -272,7 +272,7 @@ impl Site {
     /// whatever else fails in the harness makes the run void.
     pub(crate) fn comes_back<T>(&mut self, wait: impl FnOnce(&mut Self) -> T) -> T {
         catch_unwind(AssertUnwindSafe(|| wait(self)))
-            .unwrap_or_else(|panic| panic_any(Broken(said(&*panic))))
+            .unwrap_or_else(|panic| resume_unwind(Box::new(Broken(said(&*panic)))))
     }
 
     /// Which node leads, by index.

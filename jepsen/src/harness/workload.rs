@@ -38,7 +38,7 @@ const REFUSAL_ARRIVES_MS: u64 = 1_000;
 /// One kind of programs.
 pub(crate) struct Workload {
     pub(crate) name: &'static str,
-    /// Its class in `docs/design/chaos.md`.
+    /// A row of the matrix.
     pub(crate) class: &'static str,
     pub(crate) what: &'static str,
     pub(crate) needs: Needs,

@@ -1,8 +1,12 @@
 //! A client of the cluster's own protocol, where every answer is promised to be linearizable: no cache is in between.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::v1::FsError;
+use bytes::Bytes;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::{self, FileKind, FsError};
 use meta_client::{ClientError, Cluster, ErrorKind, MetaUrl, Session, SessionOptions, Token};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -25,6 +29,7 @@ pub(super) struct Client {
     session: Option<Session>,
     pub(super) random: StdRng,
     began: Instant,
+    directories: HashMap<String, Ino>,
     /// For one answer.
     pub(super) patience: Duration,
     /// Made so far; with the client's number no value comes twice.
@@ -45,6 +50,7 @@ impl Client {
             session: None,
             random: StdRng::seed_from_u64(seed ^ number),
             began: site.began(),
+            directories: HashMap::new(),
             patience: Duration::from_secs(20),
             values: number << 32,
         }
@@ -54,6 +60,32 @@ impl Client {
     pub(super) fn object(&mut self) -> u64 {
         let turn = self.began.elapsed().as_millis() / TURN.as_millis();
         turn as u64 * OBJECTS + self.random.random_range(0..OBJECTS)
+    }
+
+    /// A directory in the root, made by whoever comes first; `None`: nobody answers now.
+    pub(super) fn directory(&mut self, name: String) -> Option<Ino> {
+        if let Some(known) = self.directories.get(&name) {
+            return Some(*known);
+        }
+        let bytes = Bytes::from(name.clone());
+        let make = Op::Create(v1::Create {
+            parent: Ino::ROOT.0,
+            name: bytes.clone(),
+            kind: FileKind::Directory.into(),
+            mode: 0o755,
+            exclusive: true,
+            ..Default::default()
+        });
+        // Whether it was made now or before is all the same.
+        self.ask(true, async |session| {
+            session.mutate(v1::Caller::default(), make).await
+        })
+        .ok();
+        let found = self.ask(false, async |session| {
+            session.lookup(Ino::ROOT, bytes).await
+        });
+        let (attr, _) = found.ok()?;
+        Some(*self.directories.entry(name).or_insert(Ino(attr.ino)))
     }
 
     /// Asks; `effect`: whether the question may have changed something although nobody answers.

@@ -30,16 +30,12 @@ pub(crate) fn names(
     for number in 0..CLIENTS {
         let mut client = Client::new(site, runtime, number, !seed);
         let history = Arc::clone(history);
-        let (mut directories, mut made) = (BTreeMap::new(), BTreeMap::new());
+        let mut made = BTreeMap::new();
         crew.hire(&format!("names-{number}"), move |process| {
             let dir = client.object();
-            let ino = match directories.get(&dir) {
-                Some(ino) => *ino,
-                // The next attempt may find a leader.
-                None => match directory(&mut client, dir) {
-                    Some(ino) => *directories.entry(dir).or_insert(ino),
-                    None => return,
-                },
+            // The next attempt may find a leader.
+            let Some(ino) = client.directory(format!("names-{dir}")) else {
+                return;
             };
             let op = any(&mut client.random, dir, made.get(&dir).copied());
             attempt(&history, process, op, |op| {
@@ -82,27 +78,6 @@ fn made_by(op: &Naming) -> Option<u64> {
         } => Some(*ino),
         _ => None,
     }
-}
-
-/// The directory with this number, made by whoever comes first.
-fn directory(client: &mut Client, number: u64) -> Option<Ino> {
-    let name = Bytes::from(format!("names-{number}"));
-    let make = Op::Create(v1::Create {
-        parent: Ino::ROOT.0,
-        name: name.clone(),
-        kind: FileKind::Directory.into(),
-        mode: 0o755,
-        exclusive: true,
-        ..Default::default()
-    });
-    // Whether it was made now or before is all the same.
-    client
-        .ask(true, async |session| {
-            session.mutate(v1::Caller::default(), make).await
-        })
-        .ok();
-    let found = client.ask(false, async |session| session.lookup(Ino::ROOT, name).await);
-    found.ok().map(|(attr, _)| Ino(attr.ino))
 }
 
 fn use_names(client: &mut Client, parent: Ino, op: Naming) -> Result<Naming, Lost> {

@@ -16,7 +16,10 @@ use super::client::{Asked, CLIENTS, Client};
 use crate::harness::crew::{Crew, Lost, attempt};
 use crate::harness::site::Site;
 
-/// Registers that are read, written, made and removed: extended attributes of the root.
+/// An inode takes 400 extended attributes.
+const KEYS_PER_DIRECTORY: u64 = 300;
+
+/// Registers that are read, written, made and removed: extended attributes of directories.
 pub(crate) fn registers(
     site: &Site,
     runtime: &Handle,
@@ -34,6 +37,11 @@ pub(crate) fn registers(
         let history = Arc::clone(history);
         crew.hire(&format!("register-{number}"), move |process| {
             let key = client.object();
+            // The next attempt may find a leader.
+            let Some(ino) = client.directory(format!("registers-{}", key / KEYS_PER_DIRECTORY))
+            else {
+                return;
+            };
             client.values += 1;
             let value = client.values;
             let op = match client.random.random_range(0..kinds) {
@@ -46,15 +54,16 @@ pub(crate) fn registers(
                 },
                 _ => Register::Remove { key, done: None },
             };
-            attempt(&history, process, op, |op| use_register(&mut client, op));
+            attempt(&history, process, op, |op| {
+                use_register(&mut client, ino, op)
+            });
         });
     }
 }
 
-fn use_register(client: &mut Client, op: Register) -> Result<Register, Lost> {
+fn use_register(client: &mut Client, ino: Ino, op: Register) -> Result<Register, Lost> {
     let name = |key: u64| Bytes::from(format!("user.{key}"));
     let caller = v1::Caller::default;
-    let root = Ino::ROOT;
     let done = |answer: Result<v1::Reply, Asked>, refusal| match answer {
         Ok(_) => Ok(true),
         Err(Asked::Refused(error)) if error == refusal => Ok(false),
@@ -62,7 +71,7 @@ fn use_register(client: &mut Client, op: Register) -> Result<Register, Lost> {
     };
     let set = |key, value: u64, create_only| {
         Op::SetXattr(v1::SetXattr {
-            ino: root.0,
+            ino: ino.0,
             name: name(key),
             value: Bytes::copy_from_slice(&value.to_be_bytes()),
             create_only,
@@ -72,7 +81,7 @@ fn use_register(client: &mut Client, op: Register) -> Result<Register, Lost> {
     Ok(match op {
         Register::Read { key, .. } => {
             let read = client.ask(false, async |session| {
-                session.try_get_xattr(root, name(key)).await
+                session.try_get_xattr(ino, name(key)).await
             });
             let (bytes, _) = read.map_err(Asked::unexpected)?;
             let value = bytes.map(|bytes| {
@@ -102,7 +111,7 @@ fn use_register(client: &mut Client, op: Register) -> Result<Register, Lost> {
         }
         Register::Remove { key, .. } => {
             let remove = Op::RemoveXattr(v1::RemoveXattr {
-                ino: root.0,
+                ino: ino.0,
                 name: name(key),
             });
             let removed = client.ask(true, async |session| session.mutate(caller(), remove).await);
