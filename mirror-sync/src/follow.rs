@@ -4,9 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use futures::StreamExt;
-use futures::future::BoxFuture;
-use futures::stream::FuturesOrdered;
+use futures::future::{BoxFuture, OptionFuture};
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
 use meta_client::changelog::Traffic;
@@ -21,9 +19,6 @@ use crate::overruns::Overruns;
 use crate::plan::{Plan, UpgradeMe};
 use crate::report::{self, SlotNews};
 use crate::target::{Answered, Target, TargetError};
-
-/// Proposals under way at once: one is written while the one before is applied.
-const PROPOSALS_MAX: usize = 3;
 
 /// Frames that wait; beyond them the source is not read, and its stream's windows fill.
 const FRAMES_MAX: usize = 8;
@@ -375,10 +370,10 @@ impl Follower {
             .found()
             .and_then(|found| found.mirror)
             .map_or(0, |m| m.load);
-        let mut under_way: FuturesOrdered<BoxFuture<'static, Proposed>> = FuturesOrdered::new();
+        let mut under_way = None;
         let outcome = self.pump(volume, load, &mut news, &mut under_way).await;
         // What is proposed must be settled before anything else is: the next turn begins where the log does.
-        while under_way.next().await.is_some() {}
+        OptionFuture::from(under_way).await;
         outcome
     }
 
@@ -387,7 +382,7 @@ impl Follower {
         volume: VolumeId,
         load: u64,
         news: &mut watch::Receiver<SlotNews>,
-        under_way: &mut FuturesOrdered<BoxFuture<'static, Proposed>>,
+        under_way: &mut Option<BoxFuture<'static, Proposed>>,
     ) -> Result<std::convert::Infallible, Failed> {
         let (after, time) = self.head(volume)?;
         self.lag.applied(after, time);
@@ -422,7 +417,7 @@ impl Follower {
                 waiting.clear();
                 plan = Plan::new(volume);
             }
-            if !paused && reader.is_none() && under_way.is_empty() {
+            if !paused && reader.is_none() && under_way.is_none() {
                 let after = self.head(volume)?.0;
                 before = Traffic {
                     received: self.says.stream_bytes,
@@ -440,12 +435,14 @@ impl Follower {
             }
             // Everything that waits here was committed at the source before whoever holds asks it how far it is.
             let limit = self.target.replay_limit(volume);
-            while under_way.len() < PROPOSALS_MAX
+            // One at a time: a leader that misses its majority for a moment refuses one proposal and takes the next, and a gap stops
+            // the mirror.
+            if under_way.is_none()
                 && let Some(replay) = plan.pop(limit)
             {
                 self.says.proposals += 1;
                 let target = self.target.clone();
-                under_way.push_back(Box::pin(async move {
+                *under_way = Some(Box::pin(async move {
                     let entries = replay.entries.len();
                     let answer = target.propose(Item::Replay(replay)).await;
                     Proposed { entries, answer }
@@ -453,13 +450,14 @@ impl Follower {
             }
             if let Some(UpgradeMe(why)) = &beyond
                 && plan.is_empty()
-                && under_way.is_empty()
+                && under_way.is_none()
             {
                 return Err(Failed::Upgrade(why.clone()));
             }
             let room = beyond.is_none() && !plan.is_full();
             tokio::select! {
-                Some(proposed) = under_way.next(), if !under_way.is_empty() => {
+                Some(proposed) = OptionFuture::from(under_way.as_mut()) => {
+                    *under_way = None;
                     self.settle(volume, proposed)?;
                 }
                 frame = next(&mut reader), if room => {
