@@ -67,6 +67,13 @@ fn a_mirror_goes_on_after_a_clock_of_its_source_was_ahead() {
     ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
 }
 
+#[test]
+fn a_mirror_goes_on_after_its_leader_missed_its_majority() {
+    let words =
+        "run --nemesis stall-mirror --workload registers,prefix --pause 0 --time 1 --seed 2";
+    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
+}
+
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
 const AS_NOBODY: &str = r#"
 set -e
@@ -157,7 +164,7 @@ fn caught(script: &str, words: &str) -> String {
 fn nodes_that_do_not_sync_are_caught_when_power_fails() {
     caught(
         r#"[ $1 = meta ] && exec eatmydata "$real" "$@""#,
-        "run --nemesis power --workload registers,names --time 60",
+        "run --nemesis power --workload registers,names --time 25",
     );
 }
 

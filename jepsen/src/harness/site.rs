@@ -365,10 +365,17 @@ impl Site {
     /// Unmounts, and looks at what is left: every node has the same, and the bucket has every byte that files need. Unless uploads were
     /// `broken_off`, it has nothing else.
     pub(crate) fn examine(&mut self, broken_off: bool) -> Verdict {
+        let mut cases = Vec::new();
         for slot in 0..self.mounts.len() {
-            if let Some(mount) = self.mounts[slot].take() {
+            if let Some(mut mount) = self.mounts[slot].take() {
+                let point = mount.path.to_string_lossy();
+                let unmounted = succeeds(&self.cluster, &["umount", "--timeout", "240s", &point]);
+                // What was never synced may be lost then; the checkers know whether more was.
+                let is_allowed =
+                    |why: &String| broken_off && why.contains("not stored as they were left");
+                cases.extend(unmounted.err().filter(|why| !is_allowed(why)));
                 self.keep_log(slot, &mount);
-                mount.unmount();
+                self.comes_back(|_| mount.process.wait(Duration::from_secs(60)));
             }
         }
         self.comes_back(|site| {
@@ -379,7 +386,7 @@ impl Site {
         let replicas = self
             .cluster
             .compare_replicas(VOLUME, Duration::from_secs(60));
-        let mut cases: Vec<_> = replicas.err().into_iter().collect();
+        cases.extend(replicas.err());
         let url = self.cluster.volume_url(VOLUME);
         let leaks = &self
             .cluster

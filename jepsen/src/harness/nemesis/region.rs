@@ -1,5 +1,8 @@
 //! The mirror region, and its link to the source.
 
+use std::thread::sleep;
+
+use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
@@ -22,6 +25,14 @@ pub(super) const ALL: &[Nemesis] = &[
         unstored: false,
         needs: Needs::Mirror,
         strike: kill_mirror,
+    },
+    Nemesis {
+        name: "stall-mirror",
+        class: "N14",
+        what: "the followers of the mirror's leader stand still for about its lease, eight times",
+        unstored: false,
+        needs: Needs::Mirror,
+        strike: stall_mirror,
     },
 ];
 
@@ -52,5 +63,20 @@ fn kill_mirror(site: &mut Site, random: &mut StdRng) {
         let lasts = some_seconds(random, 0.1, 3.0);
         endure(site, random, lasts);
         site.comes_back(|site| hit.for_each(|node| site.mirror().cluster.start_node(node)));
+    });
+}
+
+fn stall_mirror(site: &mut Site, random: &mut StdRng) {
+    site.broken("the mirror's followers stall".to_owned(), |site| {
+        for _ in 0..8 {
+            let leader = site.comes_back(|site| site.mirror().cluster.leader());
+            let nodes = site.mirror().cluster.nodes.iter().enumerate();
+            let followers = nodes.filter(|(node, _)| *node != leader);
+            let followers = followers.filter_map(|(_, node)| node.process.as_ref());
+            for (signal, from, to) in [(Signal::SIGSTOP, 0.7, 1.2), (Signal::SIGCONT, 0.2, 0.4)] {
+                followers.clone().for_each(|it| it.signal(signal));
+                sleep(some_seconds(random, from, to));
+            }
+        }
     });
 }
