@@ -4,7 +4,8 @@
 //! Every answer carries the volume's position that it reflects, so that newer knowledge is never replaced by older, whatever
 //! the order in which replies and invalidations arrive: a thing that was invalidated at a position stays unknown until an
 //! answer at that position or a later one. When the server may have forgotten what it told us, [`MetaCache::forget_all`]
-//! empties everything and starts a new generation; answers to questions of an older generation are not kept.
+//! empties everything and starts a new generation; answers to questions of an older generation are not kept. They still outdate what
+//! is older: a change that was sent again to a new leader is told to its own mount by nothing but its reply.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -166,6 +167,10 @@ impl MetaCache {
     pub fn put_attr(&self, generation: Generation, attr: &v1::Attr, at: Position) {
         let mut shard = self.shard(attr.ino).lock();
         if !self.is_current(generation) {
+            let known = shard.nodes.peek(&attr.ino).and_then(|node| node.attr);
+            if known.is_none_or(|known| known.at < at) {
+                invalidate_attr(&mut shard, attr.ino, at);
+            }
             return;
         }
         let node = match self.node(&mut shard, attr.ino, at) {
@@ -258,7 +263,8 @@ impl MetaCache {
     ) {
         let mut shard = self.shard(parent).lock();
         if !self.is_current(generation) {
-            return;
+            drop(shard);
+            return self.name_changed(parent, name, at);
         }
         self.put_name_locked(&mut shard, parent, name, ino, at);
         drop(shard);

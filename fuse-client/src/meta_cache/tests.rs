@@ -199,3 +199,30 @@ fn too_many_names_drop_the_oldest_directories() {
     assert!(cache.dentries.load(Ordering::Relaxed) <= 100);
     assert!(matches!(cache.lookup(1, b"n0"), Found::Unknown { .. }));
 }
+
+/// The change was asked for before the stream broke; the new leader answered a look first.
+#[test]
+fn a_change_of_an_older_generation_outdates_what_was_seen_before_it() {
+    let cache = cache();
+    let asked = cache.generation();
+    cache.forget_all();
+    let now = cache.generation();
+    cache.put_attr(now, &attr(5, 69), at(10));
+    cache.put_name(now, 1, &name("removed"), 6, at(10));
+    cache.put_attr(now, &attr(6, 0), at(10));
+
+    cache.put_attr(asked, &attr(5, 70), at(11));
+    cache.put_name(asked, 1, &name("removed"), 0, at(12));
+    assert_eq!(cache.attr(5), None);
+    assert_eq!(
+        cache.lookup(1, b"removed"),
+        Found::Unknown { prefetch: None }
+    );
+    // Nor is a look kept that is slower than the change's answer.
+    cache.put_attr(now, &attr(5, 69), at(10));
+    assert_eq!(cache.attr(5), None);
+
+    cache.put_attr(now, &attr(5, 71), at(13));
+    cache.put_attr(asked, &attr(5, 70), at(11));
+    assert_eq!(cache.attr(5), Some((attr(5, 71), at(13))));
+}
