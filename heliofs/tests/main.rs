@@ -55,6 +55,7 @@ mod mirror_fence;
 mod mirror_follow;
 mod mirror_forced;
 mod mirror_keys;
+mod mirror_link;
 mod mirror_overwriting;
 mod mirror_promote;
 mod mirror_rejoin;

@@ -501,24 +501,27 @@ async fn pull(
     name: &str,
     pulled: &mut u64,
 ) -> Result<Result<Bytes, String>, StoreError> {
-    let mut reason = String::new();
+    let (mut reason, mut is_damaged_anew) = (String::new(), false);
     for attempt in 0..ABSENT_MAX {
         if attempt > 0 {
             tokio::time::sleep(ABSENT_PAUSE).await;
         }
+        is_damaged_anew = false;
         match buckets.second.get_about(name, task.length).await {
             Ok(object) => {
                 *pulled += object.len() as u64;
                 if is_whole(task, &object) {
                     return Ok(Ok(object));
                 }
-                reason = format!(
+                let damage = format!(
                     "the source's object is {} bytes with checksum {:08x}, and not {} with {:08x}",
                     object.len(),
                     crc32fast::hash(&object),
                     task.length,
                     task.checksum
                 );
+                is_damaged_anew = damage != reason;
+                reason = damage;
             }
             Err(error) if error.kind() == Kind::NotFound => {
                 "the source's bucket does not have it".clone_into(&mut reason);
@@ -529,6 +532,14 @@ async fn pull(
             }
             Err(error) => return Err(error),
         }
+    }
+    // An object that has rotted is the same each time: this one is damaged on its way.
+    if is_damaged_anew {
+        return Err(StoreError::Retry {
+            operation: "get",
+            key: name.to_owned(),
+            detail: reason,
+        });
     }
     // Of another bucket, or of one that was emptied, or that gives nothing, nothing can be said.
     buckets.second.check_marker(&buckets.second_uuid).await?;
