@@ -7,24 +7,20 @@ use std::io::Write;
 use std::time::Duration;
 
 use support::mirror::{catch_up, give_bucket, mirror_of, mirror_status, wait_complete};
-use support::odd_s3::OddS3;
-use support::{Cluster, Fault, FaultyS3, Mount, noise, wait_for};
+use support::{Cluster, Fault, FaultyS3, Mount, S3, noise, wait_for};
 
 #[test]
 fn an_object_that_arrives_damaged_again_and_again_is_not_given_up() {
-    let (s3, source) = (OddS3::start(&[]), Cluster::with_dirs(1, |_, _| None, &[]));
-    let link = FaultyS3::start(s3.url("").trim_end_matches('/'), 1);
-    let (url, bucket) = (source.url(), s3.url("b"));
-    let format =
-        format!("format {url} photos --storage s3 --bucket {bucket} --access-key a --secret-key s");
-    source.run(&format.split(' ').collect::<Vec<_>>()).success();
-    let mirror = mirror_of(&source, &url, 1, &[]);
+    let (s3, source) = (S3::start(), Cluster::with_dirs(1, |_, _| None, &[]));
+    let link = FaultyS3::start(&s3.url, 1);
+    source.format_s3("photos", &s3, &[]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
     catch_up(&source, &mirror, "photos");
     give_bucket(&mirror, "photos", &mirror.directory.join("own"), &[]).success();
     let copier = Mount::of(
         &mirror,
         "photos",
-        &["--bucket2", &format!("{}/b", link.url())],
+        &["--bucket2", &format!("{}/photos", link.url())],
     );
     let written = source.mount("photos");
     link.set(Some((Fault::WrongBytes, 0.8)));
