@@ -163,7 +163,7 @@ fn caught(script: &str, words: &str) -> String {
 #[test]
 fn nodes_that_do_not_sync_are_caught_when_power_fails() {
     caught(
-        r#"[ $1 = meta ] && exec eatmydata "$real" "$@""#,
+        r#"[ $1 = meta ] && exec env -u LD_PRELOAD eatmydata "$real" "$@""#,
         "run --nemesis power --workload registers,names --time 25",
     );
 }

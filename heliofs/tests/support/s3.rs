@@ -1,5 +1,7 @@
 //! SeaweedFS: an S3 server with signatures that we did not write.
 
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::process::Command;
 use std::time::Duration;
 
@@ -12,6 +14,27 @@ pub struct S3 {
     pub url: String,
     pub process: Process,
     _scratch: tempfile::TempDir,
+}
+
+/// weed names sockets in /tmp by their ports, and leaves them there. They may be another user's, or in use in another network namespace.
+fn has_free_sockets(port: u16) -> bool {
+    let roles = [
+        "master-grpc",
+        "volume-grpc",
+        "filer",
+        "filer-grpc",
+        "s3",
+        "s3-grpc",
+    ];
+    roles.iter().all(|role| {
+        let socket = format!("/tmp/seaweedfs-{role}-{port}.sock");
+        match UnixStream::connect(&socket) {
+            Ok(_) => false,
+            Err(error) => {
+                error.kind() == ErrorKind::NotFound || std::fs::remove_file(&socket).is_ok()
+            }
+        }
+    })
 }
 
 impl S3 {
@@ -36,7 +59,15 @@ impl S3 {
             "actions": ["Read", "List"],
         }]});
         std::fs::write(&config, identity.to_string()).unwrap();
-        let ports = free_ports(8);
+        let mut ports = Vec::new();
+        wait_for("free ports", Duration::from_secs(60), || {
+            for port in free_ports(8) {
+                if !ports.contains(&port) && has_free_sockets(port) {
+                    ports.push(port);
+                }
+            }
+            (ports.len() >= 8).then_some(())
+        });
         let log = scratch.path().join("weed.log");
         let mut process = Process::start("weed", &log, &program, |command| {
             command
