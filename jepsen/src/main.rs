@@ -16,10 +16,13 @@ use harness::nemesis::{self, Nemesis};
 use harness::run::{Outcome, Plan, run};
 use harness::site::Needs;
 use harness::workload;
+use process_tests::support;
 
 mod harness;
-#[path = "../../heliofs/tests/support/mod.rs"]
-mod support;
+#[path = "../../heliofs/tests"]
+mod process_tests {
+    pub(crate) mod support;
+}
 
 /// Found in PATH: [`launch`] puts the program there.
 pub const HELIOFS: &str = "heliofs";
