@@ -1,10 +1,13 @@
-//! What can be typed: flags that all commands share, and the commands.
+//! What can be typed, and which command runs for it.
 
 use std::path::PathBuf;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use crate::commands;
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, Role};
+use crate::show::failure::{Outcome, While};
 
 /// A POSIX file system on object storage, with metadata in a Raft cluster.
 #[derive(Parser)]
@@ -18,26 +21,6 @@ pub(crate) struct Cli {
     pub(crate) verbose: u8,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// How a cluster is reached.
-#[derive(Args, Clone, Default, Debug)]
-pub(crate) struct Access {
-    /// The cluster's token, before any other; better --token-file or HELIOFS_TOKEN, since everybody on this machine can read the process list.
-    // By the variable a mount tells the process in the background.
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        env = "HELIOFS_BACKGROUND_TOKEN",
-        hide_env = true
-    )]
-    pub(crate) token: Option<String>,
-    /// File with the cluster token (for several clusters: or one a line), readable by its owner only. Else: HELIOFS_TOKEN, ~/.config/heliofs/token, /etc/heliofs/token.
-    #[arg(long, value_name = "FILE", env = "HELIOFS_TOKEN_FILE")]
-    pub(crate) token_file: Option<PathBuf>,
-    /// File with the CAs of all clusters that are named, in PEM: connects with TLS only, and checks who answers.
-    #[arg(long, value_name = "FILE", env = "HELIOFS_TLS_CA")]
-    pub(crate) tls_ca: Option<PathBuf>,
 }
 
 /// The commands.
@@ -134,4 +117,78 @@ pub(crate) enum Command {
     /// Started by mounts.
     #[command(hide = true)]
     MountGuard { mount_point: PathBuf, parent: i32 },
+}
+
+/// Runs what was typed.
+pub(crate) fn run(cli: Cli) -> Outcome {
+    let Cli {
+        json,
+        verbose,
+        command,
+    } = cli;
+    match command {
+        // These set up logging and threads by themselves.
+        Command::Up(options) => return commands::up::run(&options, json, verbose),
+        Command::Meta(options) => return commands::meta::run(options, json, verbose),
+        Command::Mount(options) => return commands::mount::run(options, json, verbose),
+        Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
+        Command::Gateway(options) => return commands::gateway::run(options, json, verbose),
+        Command::MountGuard {
+            mount_point,
+            parent,
+        } => {
+            return fuse_client::mount::guard::stand(&mount_point, parent)
+                .while_("guard the mount");
+        }
+        _ => log::start(Role::Command, verbose, None)?,
+    }
+    match command {
+        Command::Admin(command) => wait(commands::admin::run(command, json)),
+        Command::Auth(options) => wait(commands::auth::run(options, json)),
+        Command::Cert(command) => commands::cert::run(command, json),
+        Command::Raft(command) => wait(commands::raft::run(command, json)),
+        Command::Format(options) => wait(commands::format::run(options, json)),
+        Command::Umount(options) => commands::umount::run(&options, json),
+        Command::Status(options) => wait(commands::status::run(options, json)),
+        Command::Stats(options) => commands::stats::run(&options, json),
+        Command::Profile(options) => commands::profile::run(&options, json),
+        Command::Init(command) => commands::init::run(&command, json),
+        Command::Info(options) => wait(commands::info::run(options, json)),
+        Command::Lsof(options) => wait(commands::lsof::run(options, json)),
+        Command::Config(options) => wait(commands::config::run(options, json)),
+        Command::Dump(options) => wait(commands::dump::run(options, json)),
+        Command::Load(options) => wait(commands::load::run(options, json)),
+        Command::Fsck(options) => wait(commands::fsck::run(options, json)),
+        Command::Gc(options) => wait(commands::gc::run(options, json)),
+        Command::Compact(options) => wait(commands::compact::run(options, json)),
+        Command::Destroy(options) => wait(commands::destroy::run(options, json)),
+        Command::Clone(options) => wait(commands::clone::run(options, json)),
+        Command::Warmup(options) => commands::warmup::run(&options, json),
+        Command::Sync(options) => {
+            runtime(service_threads())?.block_on(commands::sync::run(options, json))
+        }
+        Command::Objbench(options) => wait(commands::objbench::run(options, json)),
+        Command::Quota(command) => wait(commands::quota::run(command, json)),
+        Command::Snapshot(command) => wait(commands::snapshot::run(command, json)),
+        Command::Staging(command) => wait(commands::staging::run(command, json)),
+        Command::Summary(options) => wait(commands::summary::run(options, json)),
+        Command::Bench(options) => commands::bench::run(&options, json),
+        Command::Restore(options) => wait(commands::restore::run(options, json)),
+        Command::Rmr(options) => wait(commands::rmr::run(options, json)),
+        Command::Changelog(options) => wait(commands::changelog::run(options, json)),
+        Command::Mirror(command) => wait(commands::mirror::run(command, json)),
+        Command::Version => commands::version::run(json),
+        Command::Manual(options) => commands::manual::run(&options),
+        Command::Up(_)
+        | Command::Meta(_)
+        | Command::Mount(_)
+        | Command::Proxy(_)
+        | Command::Gateway(_)
+        | Command::MountGuard { .. } => unreachable!("handled above"),
+    }
+}
+
+/// Runs a short command to its end. Two threads: it waits for the network and little else.
+fn wait(command: impl Future<Output = Outcome>) -> Outcome {
+    runtime(2)?.block_on(command)
 }

@@ -1,42 +1,21 @@
 //! The heliofs command: one binary for metadata nodes, mounts and operators.
 //!
-//! - [`cli`]: flags that all commands share, and the list of commands; [`commands`]: one file per command
-//! - [`failure`]: errors with a hint and an exit code
-//! - [`passphrase`]: of encrypted volumes; [`connect`]: META-URL and token to a cluster; [`mounts`]: which mounts run on this machine
-//! - [`known_nodes`]: where nodes are whose addresses were saved
-//! - [`control`]: what commands ask of a running mount
-//! - [`buckets`]: how buckets are reached from here; [`readdress`]: when that changes
-//! - [`mirror_target`]: a metadata node as a mirror
-//! - [`background`]: `-d`; [`fstab`]: `mount.heliofs`; [`signals`]; [`service_manager`]; [`serve_metrics`]; [`log`]; [`allocator`]
-//! - [`units`], [`output`], [`progress`]: sizes, times and tables as people write and read them
+//! - [`cli`]: what can be typed, and which command runs; [`commands`]: one file per command, imported by [`cli`] only
+//! - [`target`]: how to reach a volume, a node, a bucket or a path; [`volume`]: what several commands do with a volume
+//! - [`service`]: background, signals, logs, metrics, fstab; a node or a mount in this process
+//! - [`show`]: tables, units, progress, failures
+//! - [`directories`]: where a user's files lie by default; [`whole_file`]: how small ones are written
 
-mod allocator;
-mod background;
-mod buckets;
 mod cli;
 mod commands;
-mod connect;
-mod control;
-mod copying;
-mod deployment;
-mod dump_file;
-mod failure;
-mod fencing;
-mod fstab;
-mod known_nodes;
-mod log;
-mod mirror_target;
-mod mounts;
-mod output;
-mod passphrase;
-mod progress;
-mod readdress;
-mod seal_key;
-mod serve_metrics;
-mod service_manager;
-mod signals;
-mod units;
-mod unstored;
+mod directories;
+#[cfg(test)]
+mod layout;
+mod service;
+mod show;
+mod target;
+mod volume;
+mod whole_file;
 
 use std::process::ExitCode;
 
@@ -44,7 +23,9 @@ use clap::Parser;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::Cli;
-use crate::failure::Failure;
+use crate::service::{background, fstab};
+use crate::show::failure::Failure;
+use crate::target::known_nodes;
 
 /// A node has a file open per table of its state, a mount one per upload and cached file: more than the 1,024 that most shells allow.
 fn raise_open_files() {
@@ -76,7 +57,7 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let json = cli.json;
-    let done = commands::run(cli);
+    let done = cli::run(cli);
     known_nodes::save();
     match done {
         Ok(()) => ExitCode::SUCCESS,

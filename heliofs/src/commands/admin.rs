@@ -4,7 +4,7 @@ mod apply;
 mod enclosure;
 mod groups;
 mod meta_stores;
-pub(crate) mod stores;
+mod stores;
 mod token;
 
 use std::path::Path;
@@ -13,10 +13,11 @@ use clap::{Args, Subcommand, ValueEnum};
 use heliofs_proto::v1::{AdminObject, PlacedVolume, PutObjectResponse, admin_object::Is};
 use meta_client::Cluster;
 
-use super::raft::Place;
-use super::{config, format};
-use crate::failure::{Failure, Outcome};
-use crate::{deployment, output};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::deployment;
+use crate::target::nodes::Place;
+use crate::volume::{configure, create};
 
 /// What to do.
 #[derive(Subcommand)]
@@ -58,7 +59,7 @@ pub(crate) enum Create {
     /// A further Raft group, in which `heliofs format --meta-store` makes volumes. Its nodes have the token of this one's.
     MetaStore(meta_stores::Create),
     /// A volume, as `heliofs format` does.
-    Volume(Box<format::Options>),
+    Volume(Box<create::Options>),
     /// A group of proxies (`heliofs proxy`).
     ProxyGroup(groups::ProxyGroup),
     /// Has a volume's mounts read from a group when it is their nearest.
@@ -79,7 +80,7 @@ pub(crate) enum Update {
     /// Where the nodes of a meta store are.
     MetaStore(meta_stores::Update),
     /// A volume, as `heliofs config` does.
-    Volume(Box<config::Options>),
+    Volume(Box<configure::Options>),
 }
 
 /// Kinds of things.
@@ -203,10 +204,10 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Update(Update::BlockStore(store)) => store.update(json).await,
         Command::Update(Update::ProxyGroup(group)) => group.update(json).await,
         Command::Create(Create::MetaStore(store)) => store.create(json).await,
-        Command::Create(Create::Volume(options)) => format::run(*options, json).await,
+        Command::Create(Create::Volume(options)) => create::run(*options, json).await,
         Command::Update(Update::VolumeProxyGroup(of)) => of.update(json).await,
         Command::Update(Update::MetaStore(store)) => store.update(json).await,
-        Command::Update(Update::Volume(options)) => config::run(*options, json).await,
+        Command::Update(Update::Volume(options)) => configure::run(*options, json).await,
         Command::Apply(apply) => apply.run(json).await,
         Command::Export(place) => apply::export(&place.cluster()?, json).await,
         Command::List {

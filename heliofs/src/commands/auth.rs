@@ -1,29 +1,24 @@
 //! `heliofs auth`: saves how a volume is reached from this machine, so that its name is all that other commands need.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{PermissionsExt, fchown};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
 use meta_client::url::{parse_list, show_list};
 use meta_client::{Cluster, ClusterOptions, MetaUrl, Token};
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::buckets::BucketAccess;
-use crate::cli::Access;
-use crate::connect::config_directory;
-use crate::failure::{Failure, Outcome, While};
-use crate::output;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
+use crate::target::buckets::BucketAccess;
+use crate::target::connect::{self, Access};
+use crate::target::saved::{Saved, directory, find, is_name};
+use crate::whole_file::{PRIVATE, write};
 
 /// A name can be saved before its cluster runs.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);
-
-/// Permission bits of files that only their owner may read.
-pub(crate) const PRIVATE: u32 = 0o600;
 
 /// What to save.
 #[derive(Args)]
@@ -40,100 +35,6 @@ pub(crate) struct Options {
     /// Forgets what was saved.
     #[arg(long, requires = "name")]
     delete: bool,
-}
-
-/// What is saved of a volume. The token and the CA lie beside it, in files of their own.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Saved {
-    /// META-URL with the volume.
-    pub(crate) meta: String,
-    /// How its buckets are reached.
-    #[serde(default)]
-    pub(crate) buckets: BucketAccess,
-    /// Where the token is.
-    #[serde(skip)]
-    pub(crate) token_file: PathBuf,
-    /// Where the CA is, if the cluster is reached with TLS; in the file without the directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) tls_ca: Option<PathBuf>,
-    /// Where the clusters' nodes are now.
-    #[serde(skip)]
-    pub(crate) nodes_file: PathBuf,
-}
-
-fn directory() -> Outcome<PathBuf> {
-    let config = config_directory().ok_or_else(|| {
-        Failure::new("this user has no home directory")
-            .hint("names of volumes are saved there; XDG_CONFIG_HOME names another place")
-    })?;
-    Ok(config.join("auth"))
-}
-
-fn is_name(name: &str) -> bool {
-    !name.is_empty()
-        && name
-            .bytes()
-            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
-}
-
-/// What was saved under a name; `None`: nothing was, or it is no name.
-pub(crate) fn find(name: &str) -> Outcome<Option<Saved>> {
-    if !is_name(name) {
-        return Ok(None);
-    }
-    let Ok(directory) = directory() else {
-        return Ok(None);
-    };
-    let file = directory.join(format!("{name}.json"));
-    let text = match fs::read(&file) {
-        Ok(text) => text,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).while_(format_args!("read {}", file.display())),
-    };
-    let saved: Saved = serde_json::from_slice(&text).map_err(|error| {
-        Failure::new(format!("{} can't be read: {error}", file.display()))
-            .hint("save it again with `heliofs auth`")
-    })?;
-    Ok(Some(Saved {
-        token_file: directory.join(format!("{name}.token")),
-        tls_ca: saved.tls_ca.map(|file| directory.join(file)),
-        nodes_file: directory.join(format!("{name}.nodes")),
-        ..saved
-    }))
-}
-
-/// Whether a word stands for a volume and not for a path: a META-URL, or a saved name that no file here has.
-pub(crate) fn names_volume(word: &str) -> Outcome<bool> {
-    Ok(word.starts_with("helio://") || (!Path::new(word).exists() && find(word)?.is_some()))
-}
-
-/// With the permission bits `mode`, and whole or not at all.
-pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Outcome {
-    write_for(path, bytes, mode, None)
-}
-
-/// As [`write`]. `owner`: the file's user and group, from its first moment.
-pub(crate) fn write_for(
-    path: &Path,
-    bytes: &[u8],
-    mode: u32,
-    owner: Option<(u32, u32)>,
-) -> Outcome {
-    let doing = || format!("write {}", path.display());
-    let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
-    let mut file = tempfile::Builder::new()
-        .permissions(fs::Permissions::from_mode(mode))
-        .tempfile_in(folder.unwrap_or(Path::new(".")))
-        .while_(doing())?;
-    if let Some((user, group)) = owner {
-        fchown(&file, Some(user), Some(group)).while_(doing())?;
-    }
-    file.write_all(bytes).while_(doing())?;
-    file.as_file().sync_all().while_(doing())?;
-    file.persist(path)
-        .map_err(|error| error.error)
-        .while_(doing())?;
-    Ok(())
 }
 
 fn list(json: bool) -> Outcome {
@@ -251,7 +152,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         nodes_file: PathBuf::new(),
     };
     fs::create_dir_all(&directory).while_(format_args!("create {}", directory.display()))?;
-    let secrets: Vec<String> = tokens.iter().map(super::format::secret_of).collect();
+    let secrets: Vec<String> = tokens.iter().map(connect::secret_of).collect();
     let secrets = secrets.join("\n");
     write(
         &directory.join(format!("{name}.token")),

@@ -11,9 +11,9 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use rand::RngCore;
 use serde_json::json;
 
-use crate::failure::{Failure, Outcome, While};
-use crate::units::{self, show_size};
-use crate::{output, progress};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::units::{self, show_size};
+use crate::show::{output, progress};
 
 /// Where, and how much.
 #[derive(Args)]

@@ -13,9 +13,9 @@ use rcgen::{
 };
 use serde_json::{Value, json};
 
-use crate::commands::auth::{PRIVATE, write};
-use crate::failure::{Failure, Outcome, While};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::whole_file::{PRIVATE, write};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

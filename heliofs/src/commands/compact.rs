@@ -10,12 +10,13 @@ use fuse_client::write::segment_ids::SegmentIds;
 use heliofs_proto::v1::SegmentState;
 use serde_json::json;
 
-use super::{config, segments};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::passphrase::PassphraseSource;
-use crate::units::{self, show_size};
-use crate::{output, progress};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::{self, show_size};
+use crate::show::{output, progress};
+use crate::target::connect::Access;
+use crate::target::lookup;
+use crate::target::passphrase::PassphraseSource;
+use crate::volume::segments;
 
 /// Segments whose extents are looked for in one pass over the metadata.
 const BATCH: usize = 512;
@@ -44,10 +45,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
-    let volume = config::find(&target.cluster, &target.volume).await?;
-    config::not_a_mirror(&volume)?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
+    lookup::not_a_mirror(&volume)?;
     let storage = volume.storage.clone().unwrap_or_default();
-    segments::bucket(&storage, config::prefix(&volume)).await?;
+    segments::bucket(&storage, lookup::prefix(&volume)).await?;
     let store_options = StoreOptions {
         deadline: Duration::from_secs(30),
         cache_uploads: false,
@@ -60,7 +61,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let session = target.session(false).await?;
     let store = SegmentStore::open(
         &storage,
-        config::prefix(&volume),
+        lookup::prefix(&volume),
         session.volume_id(),
         store_options,
     );

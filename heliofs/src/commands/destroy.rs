@@ -9,11 +9,10 @@ use heliofs_proto::v1;
 use meta_client::{Cluster, ClusterError, MetaUrl};
 use serde_json::json;
 
-use super::{config, raft};
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome, While};
-use crate::{deployment, output, units};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::connect::{Access, Target};
+use crate::target::{deployment, lookup, nodes};
 
 /// Which volume, and how sure.
 #[derive(Args)]
@@ -57,10 +56,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
-    let volume = config::find(&target.cluster, &target.volume).await?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
     let storage = volume.storage.clone().unwrap_or_default();
-    let answers = raft::ask_all(&target.cluster).await?;
-    let leader = raft::leader(&answers).ok_or_else(|| {
+    let answers = nodes::ask_all(&target.cluster).await?;
+    let leader = nodes::leader(&answers).ok_or_else(|| {
         Failure::new("no leader: it alone knows who has mounted the volume")
             .hint("see `heliofs raft status`; try again when there is one")
     })?;
@@ -113,7 +112,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             volume.name
         ));
     }
-    let bucket = Bucket::open(&storage, config::prefix(&volume), &StoreOptions::default());
+    let bucket = Bucket::open(&storage, lookup::prefix(&volume), &StoreOptions::default());
     let mut kept_for = match &bucket {
         Ok(bucket) => others(bucket, &volume, &storage).await,
         Err(error) => Err(error.clone()),
@@ -161,7 +160,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         ))
         .hint(format!(
             "delete what lies below `{}/` in the bucket",
-            config::prefix(&volume)
+            lookup::prefix(&volume)
         ))
     })?;
     if json {

@@ -10,20 +10,13 @@ use meta_core::records::{HeadRecord, Record};
 use prost::Message;
 use serde_json::json;
 
-use super::config;
-use super::meta::keep_private;
-use super::version;
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::dump_file::{Header, Line, Storage, VERSION, Writer};
-use crate::failure::{Failure, Outcome, While};
-use crate::{output, progress, units, unstored};
-
-/// What a slot says that is to keep objects and no log: it has all changes that there will ever be.
-pub(super) const HAS_ALL_LOG: v1::Position = v1::Position {
-    epoch: 65_535,
-    seq: u64::MAX,
-};
+use crate::service::node::keep_private;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{build, output, progress, units};
+use crate::target::connect::{Access, Target};
+use crate::target::lookup;
+use crate::volume::dump_file::{HAS_ALL_LOG, Header, Line, Storage, VERSION, Writer};
+use crate::volume::unstored;
 
 /// Which volume, and where to.
 #[derive(Args)]
@@ -172,10 +165,10 @@ async fn write(options: &Options, target: &Target, json: bool) -> Outcome<Writte
     let mut writer = Writer::create(path).while_(&writing)?;
     let header = Header {
         heliofs_dump: VERSION,
-        build: version::BUILD.to_owned(),
+        build: build::BUILD.to_owned(),
         name: volume.name.clone(),
         id: volume.id,
-        prefix: config::prefix(&volume).to_owned(),
+        prefix: lookup::prefix(&volume).to_owned(),
         position: (position.epoch.0, position.seq),
         nodes: nodes.into_iter().map(|node| node.address).collect(),
         storage: storage(volume.storage.unwrap_or_default(), options.keep_secret_key),

@@ -20,16 +20,16 @@ use heliofs_proxy::dirty;
 use meta_client::{Region, Session};
 use serde_json::json;
 
-use super::info::{self, Place, places};
-use super::{auth, config, segments};
-use crate::buckets::find_keys;
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::passphrase::PassphraseSource;
-use crate::signals::Stop;
-use crate::units::{self, show_size};
-use crate::{output, progress};
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::{self, show_size};
+use crate::show::{output, progress};
+use crate::target::buckets::find_keys;
+use crate::target::connect::{Access, Target};
+use crate::target::passphrase::PassphraseSource;
+use crate::target::paths::{self, Place, places};
+use crate::target::{lookup, saved};
+use crate::volume::{extents, segments};
 
 /// Files named per damaged segment.
 const FILES_SHOWN: usize = 20;
@@ -179,7 +179,7 @@ struct Report {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let mut verdict = Verdict::default();
-    let whole = options.paths.len() == 1 && auth::names_volume(&options.paths[0])?;
+    let whole = options.paths.len() == 1 && saved::names_volume(&options.paths[0])?;
     if whole {
         let target = options.access.target(&options.paths[0], None)?;
         verdict = check(&options, &target, &[], json).await?;
@@ -281,12 +281,12 @@ async fn check(
     places: &[Place],
     json: bool,
 ) -> Outcome<Verdict> {
-    let volume = config::find(&target.cluster, &target.volume).await?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
     let storage = volume.storage.clone().unwrap_or_default();
     if options.repair {
-        config::not_a_mirror(&volume)?;
+        lookup::not_a_mirror(&volume)?;
     }
-    let prefix = config::prefix(&volume);
+    let prefix = lookup::prefix(&volume);
     let second = second(options, &storage, prefix)?;
     if second.is_some() {
         claim_emptied(&storage, prefix).await?;
@@ -393,7 +393,7 @@ impl Check<'_> {
         let mut found = BTreeSet::new();
         let mut open: Vec<(u64, FileKind)> = Vec::new();
         for place in places {
-            let attr = info::walk(self.session, &place.inside).await?;
+            let attr = paths::walk(self.session, &place.inside).await?;
             let attr = attr.ok_or_else(|| Failure::no_file(&place.shown))?;
             open.push((attr.ino, attr.kind()));
         }
@@ -412,7 +412,7 @@ impl Check<'_> {
                 }
                 FileKind::File => {
                     // A file that was removed meanwhile is no damage.
-                    if let Ok(extents) = info::all_extents(self.session, Ino(ino)).await {
+                    if let Ok(extents) = extents::all_extents(self.session, Ino(ino)).await {
                         found.extend(extents.iter().map(|extent| extent.segment));
                     }
                 }

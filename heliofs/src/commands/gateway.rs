@@ -24,17 +24,17 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use self::keys::OfTokens;
-pub(crate) use self::keys::{is_key, secret};
-use super::mount::Serving;
-use super::{auth, runtime, service_threads};
-use crate::buckets::BucketAccess;
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome, While};
-use crate::log::{self, LogFile, Role};
-use crate::serve_metrics::Door;
-use crate::signals::Stop;
-use crate::{output, service_manager, units};
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, LogFile, Role};
+use crate::service::mount::options::Serving;
+use crate::service::serve_metrics::Door;
+use crate::service::service_manager;
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::buckets::BucketAccess;
+use crate::target::connect::{Access, Target};
+use crate::target::saved;
 
 /// How long answers under way may take when it is told to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
@@ -123,7 +123,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let mut serving = Serving::by_options(options.options, &mut access)?;
     serving.buckets = options.buckets;
     serving.read_only |= options.read_only;
-    if let Some(saved) = auth::find(&options.url)? {
+    if let Some(saved) = saved::find(&options.url)? {
         serving.buckets = serving.buckets.or(saved.buckets);
     }
     let target = access.target(&options.url, None)?;

@@ -10,11 +10,12 @@ use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::SegmentState;
 use serde_json::json;
 
-use super::{config, segments};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::units::show_size;
-use crate::{output, progress};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::show_size;
+use crate::show::{output, progress};
+use crate::target::connect::Access;
+use crate::target::lookup;
+use crate::volume::segments;
 
 /// Deletions in flight.
 const DELETES: usize = 16;
@@ -56,13 +57,13 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
-    let volume = config::find(&target.cluster, &target.volume).await?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
     if volume.second.is_none() {
         // A mirror's own bucket is its own to clean up.
-        config::not_a_mirror(&volume)?;
+        lookup::not_a_mirror(&volume)?;
     }
     let storage = volume.storage.clone().unwrap_or_default();
-    let bucket = segments::bucket(&storage, config::prefix(&volume)).await?;
+    let bucket = segments::bucket(&storage, lookup::prefix(&volume)).await?;
     let session = target.session(true).await?;
     let epoch = volume.position.map_or(0, |position| position.epoch);
     let outcome = collect(&bucket, &storage, epoch, &session, options.delete, json).await;

@@ -1,25 +1,21 @@
 //! `heliofs info`: what the metadata knows of a file.
 
-use std::path::{Path, PathBuf};
-
-use bytes::Bytes;
 use clap::Args;
 use heliofs_proto::ids::{Ino, SegmentId};
 use heliofs_proto::v1::{Attr, Extent, FileKind};
 use meta_client::Session;
 use serde_json::json;
 
-use super::lsof::{self, Holder};
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::units::{show_size, show_time};
-use crate::{mounts, output};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{show_size, show_time};
+use crate::target::connect::{Access, Target};
+use crate::target::paths::{Place, places, walk};
+use crate::volume::extents::all_extents;
+use crate::volume::holders::{self, Holder};
 
 /// Extents shown to people; JSON has all.
 const EXTENTS_SHOWN: usize = 20;
-/// Extents per request.
-const EXTENTS_PAGE: u32 = 1000;
 
 /// What to look at.
 #[derive(Args)]
@@ -32,60 +28,6 @@ pub(crate) struct Options {
     /// Counts what is below directories.
     #[arg(short, long)]
     recursive: bool,
-}
-
-/// A path inside a volume.
-pub(crate) struct Place {
-    /// As it was typed.
-    pub(crate) shown: String,
-    /// From the volume's root, "" being the root.
-    pub(crate) inside: PathBuf,
-}
-
-/// Sorts paths by the volume they are in: `helio://…/VOLUME PATH…`, or paths in mounts.
-pub(crate) fn places(access: &Access, paths: &[String]) -> Outcome<Vec<(Target, Vec<Place>)>> {
-    if let Some((url, rest)) = paths.split_first()
-        && url.starts_with("helio://")
-    {
-        if rest.is_empty() {
-            return Err(
-                Failure::usage("no path is named").hint(format!("{url} PATH; / is the root"))
-            );
-        }
-        let target = access.target(url, None)?;
-        let places = rest.iter().map(|path| Place {
-            shown: path.clone(),
-            inside: PathBuf::from(path.trim_matches('/')),
-        });
-        return Ok(vec![(target, places.collect())]);
-    }
-    let mut found: Vec<(String, Target, Vec<Place>)> = Vec::new();
-    for path in paths {
-        let (note, inside) = mounts::containing(Path::new(path))?;
-        let place = Place {
-            shown: path.clone(),
-            inside,
-        };
-        if let Some((_, _, places)) = found.iter_mut().find(|(url, ..)| *url == note.url) {
-            places.push(place);
-            continue;
-        }
-        let access = access.or_mount(&note);
-        let target = access.target(&note.url, None)?;
-        found.push((note.url, target, vec![place]));
-    }
-    Ok(found
-        .into_iter()
-        .map(|(_, target, places)| (target, places))
-        .collect())
-}
-
-/// The inode at a path inside the volume.
-pub(crate) async fn walk(session: &Session, inside: &Path) -> Outcome<Option<Attr>> {
-    let path = Bytes::copy_from_slice(inside.as_os_str().as_encoded_bytes());
-    let components = inside.components().count();
-    let (attrs, _) = session.walk(path).await?;
-    Ok(attrs.into_iter().nth(components))
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -125,7 +67,7 @@ async fn look(
         };
         let mut value = as_json(&place.shown, &target.volume, &attr, &extents);
         let holders = match attr.kind() {
-            FileKind::File => lsof::of_file(target, Ino(attr.ino)).await,
+            FileKind::File => holders::of_file(target, Ino(attr.ino)).await,
             _ => None,
         };
         if let Some(holders) = &holders {
@@ -157,21 +99,6 @@ async fn look(
         values.push(value);
     }
     Ok(values)
-}
-
-pub(crate) async fn all_extents(session: &Session, ino: Ino) -> Outcome<Vec<Extent>> {
-    let mut extents = Vec::new();
-    let mut offset = 0;
-    loop {
-        let (page, _) = session
-            .get_extents(ino, offset, u64::MAX - offset, EXTENTS_PAGE)
-            .await?;
-        extents.extend(page.extents);
-        if page.complete_to == u64::MAX || page.complete_to <= offset {
-            return Ok(extents);
-        }
-        offset = page.complete_to;
-    }
 }
 
 /// `<volume>/<2 hex>/<segment id>`, or where else the bytes are.

@@ -14,8 +14,8 @@ use clap::Subcommand;
 use nix::sys::stat::{Mode, umask};
 use serde_json::json;
 
-use crate::failure::Outcome;
-use crate::output;
+use crate::show::failure::Outcome;
+use crate::show::output;
 
 /// What to set up.
 #[derive(Subcommand)]

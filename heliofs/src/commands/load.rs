@@ -15,12 +15,11 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::format::Keys;
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::dump_file::{Header, Reader, Storage};
-use crate::failure::{Failure, Outcome, While};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::connect::{Access, Target};
+use crate::target::storage::Keys;
+use crate::volume::dump_file::{Header, Reader, Storage};
 
 /// Bytes of one frame, which is an entry of the log: some milliseconds of work for the nodes.
 const FRAME_BYTES: usize = 256 << 10;
@@ -226,7 +225,7 @@ fn send(
             Ok(line) => line,
             Err(end) => break end,
         };
-        inodes += u64::from(matches!(line, crate::dump_file::Line::Inode(_)));
+        inodes += u64::from(matches!(line, crate::volume::dump_file::Line::Inode(_)));
         for record in line.records(volume)? {
             sums.add(&record.key, &record.value);
             count += 1;

@@ -1,22 +1,21 @@
 //! `heliofs lsof`: who has which files open or locked, on all machines.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::PathBuf;
 
 use clap::Args;
 use futures::StreamExt;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::v1::{FileKind, ListOpensResponse, Lock, LockKind, OpenFile, SessionStatus};
+use heliofs_proto::v1::FileKind;
 use meta_client::Session;
 use serde_json::json;
 
-use super::auth;
-use super::info::{Place, places, walk};
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::output;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::connect::{Access, Target};
+use crate::target::paths::{Place, places, walk};
+use crate::target::saved;
+use crate::volume::holders::Holder;
 
 /// Inodes whose paths are asked for at once.
 const ASKED: usize = 32;
@@ -31,119 +30,9 @@ pub(crate) struct Options {
     paths: Vec<String>,
 }
 
-/// What one mount has of a file.
-pub(crate) struct Holder {
-    session: SessionStatus,
-    open: bool,
-    locks: Vec<Lock>,
-}
-
-impl Holder {
-    fn all(answer: ListOpensResponse) -> impl Iterator<Item = (u64, Self)> {
-        let sessions = answer.sessions.into_iter();
-        let sessions: BTreeMap<u64, SessionStatus> =
-            sessions.map(|session| (session.session, session)).collect();
-        answer.files.into_iter().map(move |file| {
-            let OpenFile {
-                ino,
-                session,
-                open,
-                locks,
-            } = file;
-            let unknown = || SessionStatus {
-                session,
-                ..SessionStatus::default()
-            };
-            let holder = Self {
-                session: sessions.get(&session).cloned().unwrap_or_else(unknown),
-                open,
-                locks,
-            };
-            (ino, holder)
-        })
-    }
-
-    pub(crate) fn as_json(&self) -> serde_json::Value {
-        let locks = self.locks.iter().map(|lock| {
-            json!({
-                "kind": if lock.flock { "flock" } else { "fcntl" },
-                "mode": mode(lock),
-                "start": lock.start,
-                "end": (lock.end != u64::MAX).then_some(lock.end),
-                "pid": lock.pid,
-                "waits": lock.wait,
-            })
-        });
-        json!({
-            "session": format!("{:016x}", self.session.session),
-            "host": self.session.host,
-            "mount_point": self.session.mount_point,
-            "pid": self.session.pid,
-            "open": self.open,
-            "locks": locks.collect::<Vec<_>>(),
-        })
-    }
-
-    fn place(&self) -> &str {
-        match self.session.mount_point.as_str() {
-            "" => "(command)",
-            place => place,
-        }
-    }
-
-    /// In words: first that it is open, then each lock.
-    fn uses(&self) -> Vec<String> {
-        let open = self.open.then(|| "open".to_owned());
-        open.into_iter()
-            .chain(self.locks.iter().map(show))
-            .collect()
-    }
-}
-
-impl fmt::Display for Holder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (host, uses) = (&self.session.host, self.uses().join(", "));
-        write!(f, "used at {host}:{}: {uses}", self.place())
-    }
-}
-
-fn mode(lock: &Lock) -> &'static str {
-    match lock.kind() {
-        LockKind::Write => "write",
-        LockKind::Read => "read",
-        LockKind::Unlock => "none",
-    }
-}
-
-fn show(lock: &Lock) -> String {
-    let waits = if lock.wait { "waits for " } else { "" };
-    let kind = if lock.flock { "flock" } else { "fcntl lock" };
-    let range = match (lock.start, lock.end) {
-        (0, u64::MAX) => String::new(),
-        (start, u64::MAX) => format!(" from {start}"),
-        (start, end) => format!(" {start}-{end}"),
-    };
-    format!(
-        "{waits}{} {kind}{range} of process {}",
-        mode(lock),
-        lock.pid
-    )
-}
-
-/// Who has one file; `None`: the cluster does not tell.
-pub(super) async fn of_file(target: &Target, ino: Ino) -> Option<Vec<Holder>> {
-    match target.cluster.list_opens(&target.volume, Some(ino)).await {
-        Ok(answer) => Some(Holder::all(answer).map(|(_, holder)| holder).collect()),
-        Err(error) => {
-            tracing::debug!(%error, "who has the file open is not known");
-            None
-        }
-    }
-}
-
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let places = match options.paths.as_slice() {
-        [url] if auth::names_volume(url)? => {
+        [url] if saved::names_volume(url)? => {
             let root = Place {
                 shown: String::new(),
                 inside: PathBuf::new(),

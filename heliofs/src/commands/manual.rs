@@ -6,7 +6,7 @@ use clap::{Args, Command, CommandFactory};
 use clap_complete::Shell;
 
 use crate::cli::Cli;
-use crate::failure::{Outcome, While};
+use crate::show::failure::{Outcome, While};
 
 /// Where to.
 #[derive(Args)]

@@ -3,33 +3,29 @@
 mod mirror;
 mod settings;
 mod several;
-pub(super) mod tls;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use meta_client::{Dial, Token};
-use meta_server::store::OpenError;
-use meta_server::{Node, NodeConfig, StartError};
-use mirror_sync::fence::Keeper;
-use nix::sys::stat::{Mode, umask};
+use meta_server::{Node, NodeConfig};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use self::settings::FileSettings;
-use super::{runtime, service_threads};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome, While};
-use crate::log::{self, Role};
-use crate::mirror_target::NodeTarget;
-use crate::seal_key::{self, SealKey};
-use crate::serve_metrics::{self, Exposed};
-use crate::signals::Stop;
-use crate::{output, service_manager, units};
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, Role};
+use crate::service::node::seal_key::SealKey;
+use crate::service::node::{form, hint, keep_private, start};
+use crate::service::serve_metrics::{self, Exposed};
+use crate::service::signals::Stop;
+use crate::service::{service_manager, tls};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::connect::{self, Access};
 
 /// The node's settings; flags override the file.
 #[derive(Args, Clone)]
@@ -122,7 +118,7 @@ impl Options {
             .take()
             .or_else(|| file.data_dir.clone())
             .ok_or_else(|| missing("--data-dir"))?;
-        let mut config = NodeConfig::new(id.into(), data_dir, super::format::secret_of(&token));
+        let mut config = NodeConfig::new(id.into(), data_dir, connect::secret_of(&token));
         config.listen = self
             .listen
             .or(file.listen)
@@ -157,11 +153,6 @@ impl Options {
             metrics,
         })
     }
-}
-
-/// What this process writes is for its owner only: a node's state holds names, small files and keys of buckets.
-pub(super) fn keep_private() {
-    umask(Mode::S_IRWXG | Mode::S_IRWXO);
 }
 
 pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
@@ -268,66 +259,6 @@ async fn follow_token(node: &Node, mut token: Token) -> Infallible {
             Err(_) => {}
         }
     }
-}
-
-/// What to do about a node that stopped.
-fn hint(why: &str) -> &'static str {
-    match why {
-        why if meta_server::room::is_full(why) => {
-            "make room on the disk of --data-dir and start the node again: nothing is lost"
-        }
-        why if why.contains(&OpenError::Sealed.to_string()) => seal_key::MISSING,
-        why if why.contains("upgrade this node") => {
-            "nothing is wrong with its disk: start it again with the release that the others run"
-        }
-        _ => {
-            "if its disk is damaged, replace it: `heliofs raft remove` this id and `add` a new one"
-        }
-    }
-}
-
-/// Starts a node; what is wrong with its disk is said with what to do.
-pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
-    let directory = config.data_dir.clone();
-    let listen = config.listen;
-    let started = Node::start(config).await.map_err(|error| {
-        let failure = Failure::new(format!(
-            "cannot start the node in {} at {listen}: {error}",
-            directory.display()
-        ));
-        match error {
-            StartError::Listen { source, .. } => failure.of_system(source.kind()),
-            StartError::Open(OpenError::Sealed) => failure.hint(seal_key::MISSING),
-            StartError::Open(OpenError::InUse(_)) => {
-                failure.hint("is the node running already? stop that process first")
-            }
-            error if meta_server::room::is_full(&error.to_string()) => {
-                failure.hint(hint(&error.to_string()))
-            }
-            _ => failure,
-        }
-    });
-    if let Ok(node) = &started {
-        // Volumes that have a fence store are written only while it keeps their markers.
-        let context = node.context();
-        let keeper = Keeper::new(Arc::new(NodeTarget(Arc::clone(context))));
-        context.tasks.spawn(keeper.run(context.cancel.clone()));
-    }
-    started
-}
-
-/// Forms a cluster of the node unless it belongs to one.
-pub(crate) async fn form(node: &Node) -> Outcome {
-    if node.belongs_to_cluster() {
-        return Ok(());
-    }
-    let cluster = node.raft().init().await;
-    let cluster = cluster.while_("form a cluster of this node")?;
-    tracing::info!(
-        cluster = format!("{:08x}", cluster.0),
-        "formed a cluster of this node"
-    );
-    Ok(())
 }
 
 #[cfg(test)]

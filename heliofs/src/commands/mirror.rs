@@ -20,8 +20,8 @@ mod worker;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::Access;
-use crate::failure::Outcome;
+use crate::show::failure::Outcome;
+use crate::target::connect::Access;
 
 /// A volume of some cluster.
 #[derive(Args)]

@@ -1,32 +1,27 @@
 //! `heliofs mount`: serves a volume at a directory until it is unmounted.
 
-mod begin;
-mod epochs;
-mod home;
-mod near;
-mod options;
-
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use fuse_client::Mounted;
 use futures::future::join_all;
 use meta_client::url::show_list;
 use meta_client::{ClusterError, MetaUrl};
 use serde_json::json;
 
-pub(crate) use self::options::{Serving, check_mount_point, home as home_directory};
-use super::{auth, runtime, service_threads};
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::control::Control;
-use crate::failure::{Failure, Outcome, While};
-use crate::log::{self, Role};
-use crate::mounts::MountNote;
-use crate::signals::Stop;
-use crate::{background, known_nodes, output, service_manager};
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, Role};
+use crate::service::mount::finish;
+use crate::service::mount::options::{self, Serving, check_mount_point};
+use crate::service::signals::Stop;
+use crate::service::{background, service_manager};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
+use crate::target::connect::{Access, Target};
+use crate::target::control::Control;
+use crate::target::mounts::MountNote;
+use crate::target::saved;
 
 /// What to mount where, and how.
 #[derive(Args, Clone, Debug)]
@@ -70,7 +65,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         None => (None, second),
     };
     // The background process finds it for itself, so that no secret is in its arguments.
-    let typed = match auth::find(&url)? {
+    let typed = match saved::find(&url)? {
         Some(saved) if name.is_none() => {
             options.serving.buckets = options.serving.buckets.or(saved.buckets);
             let given = options.access.token.is_some();
@@ -230,26 +225,3 @@ async fn wait_for_leaders(clusters: &[Target], within: Duration) {
 
 /// Between two looks for a leader.
 const LEADER_POLL: Duration = Duration::from_secs(1);
-
-/// How long a mount that is told to stop may take to store what it holds. Service managers kill after 90 s.
-const STOP_WITHIN: Duration = Duration::from_secs(60);
-
-/// Serves until the mount was unmounted and everything is stored, or a signal ends it.
-pub(crate) async fn finish(mounted: &Mounted, control: &Control, stop: &mut Stop) -> Outcome {
-    let ended = async {
-        tokio::select! {
-            ended = mounted.wait() => ended,
-            signal = stop.wait() => {
-                tracing::info!(signal, "unmounting");
-                mounted.end_within(STOP_WITHIN).await
-            }
-        }
-    };
-    tokio::select! {
-        ended = ended => ended.map_err(|error| {
-            Failure::new(error).hint("the mount's log names all files, and says why they could not be stored")
-        }),
-        never = control.answer(mounted) => match never {},
-        never = known_nodes::keep_saving() => match never {},
-    }
-}

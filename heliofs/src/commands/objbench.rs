@@ -10,10 +10,10 @@ use heliofs_proto::v1::StorageConfig;
 use object_store::PutPayload;
 use serde_json::json;
 
-use super::format::{Keys, Storage};
-use crate::failure::{Failure, Outcome};
-use crate::units::{self, show_size};
-use crate::{output, progress};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::{self, show_size};
+use crate::show::{output, progress};
+use crate::target::storage::{Keys, Storage};
 
 /// Where, and how much.
 #[derive(Args)]

@@ -14,9 +14,10 @@ use clap::Args;
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::failure::{Failure, Outcome, While};
-use crate::units::parse_duration;
-use crate::{mounts, output};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
+use crate::show::units::parse_duration;
+use crate::target::mounts;
 use line::Line;
 
 /// In the root of every mount.

@@ -20,19 +20,20 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::keeper::OfCluster;
-use super::meta::tls;
-use super::mount::home_directory;
-use super::{auth, config, runtime, segments, service_threads};
-use crate::buckets::BucketAccess;
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome, While};
-use crate::log::{self, Role};
-use crate::readdress::{self, Buckets};
-use crate::serve_metrics::Door;
-use crate::signals::Stop;
-use crate::units::{self, show_size};
-use crate::{output, service_manager};
+use crate::directories;
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, Role};
+use crate::service::serve_metrics::Door;
+use crate::service::signals::Stop;
+use crate::service::{service_manager, tls};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
+use crate::show::units::{self, show_size};
+use crate::target::buckets::BucketAccess;
+use crate::target::connect::{Access, Target};
+use crate::target::readdress::{self, Buckets};
+use crate::target::{lookup, saved};
+use crate::volume::segments;
 
 /// Mounts ask the bucket themselves before a fetch takes so long.
 const FETCH_WITHIN: Duration = Duration::from_secs(10);
@@ -246,7 +247,7 @@ fn open(
 fn default_folder() -> PathBuf {
     match nix::unistd::geteuid().is_root() {
         true => PathBuf::from("/var/cache/heliofs-proxy"),
-        false => home_directory("XDG_CACHE_HOME", ".cache").join("heliofs/proxy"),
+        false => directories::home("XDG_CACHE_HOME", ".cache").join("heliofs/proxy"),
     }
 }
 
@@ -265,11 +266,11 @@ struct Served {
 impl Served {
     async fn open(options: &Options, url: &str, registry: &Registry) -> Outcome<Self> {
         let target = options.access.target(url, None)?;
-        let access = match auth::find(url)? {
+        let access = match saved::find(url)? {
             Some(saved) => options.buckets.clone().or(saved.buckets),
             None => options.buckets.clone(),
         };
-        let found = config::find(&target.cluster, &target.volume).await?;
+        let found = lookup::find(&target.cluster, &target.volume).await?;
         let buckets = reach(&access, &found).await?;
         let gate = Gate::new(Arc::new(OfCluster {
             cluster: target.cluster.clone(),
@@ -289,7 +290,7 @@ impl Served {
 
     /// Whether the volume has moved to other buckets, which are open now.
     async fn look(&mut self, uploaders: &Uploaders) -> Outcome<bool> {
-        let found = config::find(&self.target.cluster, &self.target.volume).await?;
+        let found = lookup::find(&self.target.cluster, &self.target.volume).await?;
         let said = (
             found.storage.clone().unwrap_or_default(),
             found.second.clone(),
@@ -324,7 +325,7 @@ impl Served {
 async fn reach(access: &BucketAccess, found: &v1::Volume) -> Outcome<Buckets> {
     let storage = found.storage.clone().unwrap_or_default();
     let buckets = access.apply(storage, found.second.clone())?;
-    segments::bucket(&buckets.0, config::prefix(found)).await?;
+    segments::bucket(&buckets.0, lookup::prefix(found)).await?;
     Ok(buckets)
 }
 
@@ -340,7 +341,7 @@ fn open_volume(
         registry: Some(registry.clone()),
         ..StoreOptions::default()
     };
-    let prefix = config::prefix(found);
+    let prefix = lookup::prefix(found);
     let second = second.as_ref().map(|second| {
         let bucket = Bucket::open_second(second, prefix, &options)?;
         Ok::<_, Failure>((bucket, second.uuid.clone()))

@@ -12,13 +12,12 @@ use meta_client::{ClientError, Session};
 use meta_core::limits::QUOTA_DEPTH_MAX;
 use serde_json::{Value, json};
 
-use super::auth;
-use super::info::{self, places};
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::units::{self, show_limit, show_size};
-use crate::{mounts, output};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{self, show_limit, show_size};
+use crate::target::connect::{Access, Target};
+use crate::target::paths::{self, places};
+use crate::target::{mounts, saved};
 
 /// Quotas per question.
 const PAGE: u32 = 1000;
@@ -140,7 +139,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
 
 /// The volume that a path in a mount lies in, or that a URL names.
 fn volume(access: &Access, place: &str) -> Outcome<Target> {
-    if auth::names_volume(place)? {
+    if saved::names_volume(place)? {
         return access.target(place, None);
     }
     let (note, _) = mounts::containing(Path::new(place))?;
@@ -151,7 +150,7 @@ fn volume(access: &Access, place: &str) -> Outcome<Target> {
 /// The volume, and the directory inside it if one is meant.
 fn target(payer: &Payer) -> Outcome<(Target, String)> {
     let owner = payer.uid.is_some() || payer.gid.is_some() || payer.removed.is_some();
-    let url = auth::names_volume(&payer.place[0])?;
+    let url = saved::names_volume(&payer.place[0])?;
     let named = match (&payer.path, payer.place.get(1)) {
         (Some(path), None) => Some(path),
         (None, named) => named,
@@ -199,7 +198,7 @@ async fn named(session: &Session, payer: &Payer, inside: &str) -> Outcome<Named>
     }
     let inside = inside.trim_matches('/');
     let shown = format!("/{inside}");
-    let attr = info::walk(session, Path::new(inside))
+    let attr = paths::walk(session, Path::new(inside))
         .await?
         .ok_or_else(|| Failure::no_file(&shown))?;
     if attr.kind() != FileKind::Directory {

@@ -2,18 +2,19 @@
 
 mod recover;
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use heliofs_proto::ids::{NodeId, Position};
-use heliofs_proto::v1::StatusResponse;
 use indicatif::ProgressBar;
 use meta_client::Cluster;
 use meta_client::url::parse_peer;
 use serde_json::json;
 
-use crate::cli::Access;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::{output, progress, units};
+use crate::show::cluster::{nodes_json, print_nodes};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::{output, progress, units};
+use crate::target::connect::{Access, Target};
+use crate::target::lookup;
+use crate::target::nodes::{Place, ask_all};
 
 /// What to do with the cluster's nodes.
 #[derive(Subcommand)]
@@ -70,22 +71,6 @@ pub(crate) enum Command {
         /// The volume.
         name: Option<String>,
     },
-}
-
-/// Which cluster.
-#[derive(Args)]
-pub(crate) struct Place {
-    #[command(flatten)]
-    access: Access,
-    /// helio://HOST[:PORT][,HOST[:PORT]…]
-    #[arg(value_name = "META-URL")]
-    url: String,
-}
-
-impl Place {
-    pub(super) fn cluster(&self) -> Outcome<Cluster> {
-        Ok(self.access.connect(&self.url)?.cluster)
-    }
 }
 
 pub(crate) async fn run(command: Command, json: bool) -> Outcome {
@@ -200,171 +185,19 @@ async fn compact(cluster: &Cluster, json: bool) -> Outcome {
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// A node as it answered, or why it did not.
-pub(crate) type NodeAnswer = (String, Result<StatusResponse, meta_client::ClusterError>);
-
-/// The node that leads: of those that say so, the one of the highest term (an older one has not noticed yet).
-pub(crate) fn leader(answers: &[NodeAnswer]) -> Option<&StatusResponse> {
-    answers
-        .iter()
-        .filter_map(|(_, answer)| answer.as_ref().ok())
-        .filter(|status| status.role == "leader")
-        .max_by_key(|status| status.term)
-}
-
-/// Asks every node. An error when none answers.
-pub(crate) async fn ask_all(cluster: &Cluster) -> Outcome<Vec<NodeAnswer>> {
-    let mut answers = cluster.status_all().await;
-    if let Some((_, Err(error))) = answers.iter().find(|(_, answer)| answer.is_err())
-        && answers.iter().all(|(_, answer)| answer.is_err())
-    {
-        return Err(error.clone().into());
-    }
-    // A node is listed under the address that the cluster knows, once.
-    answers.sort_by_key(|(address, answer)| {
-        (
-            answer.as_ref().map_or(u64::MAX, |status| status.node),
-            address.clone(),
-        )
-    });
-    answers.dedup_by(|(_, a), (_, b)| match (a, b) {
-        (Ok(a), Ok(b)) => a.node == b.node,
-        _ => false,
-    });
-    Ok(answers)
-}
-
 async fn status(cluster: &Cluster, json: bool) -> Outcome {
     let answers = ask_all(cluster).await?;
     if json {
-        output::print_json(&as_json(&answers))
+        output::print_json(&nodes_json(&answers))
     } else {
         print_nodes(&answers)
     }
 }
 
-/// For `--json`, of `raft status` and of `status`.
-pub(crate) fn as_json(answers: &[NodeAnswer]) -> serde_json::Value {
-    let leader = leader(answers);
-    let nodes: Vec<_> = answers
-        .iter()
-        .map(|(address, answer)| match answer {
-            Ok(status) => {
-                let seen =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.node == status.node));
-                json!({
-                    "node": status.node,
-                    "address": address,
-                    "role": status.role,
-                    "voter": seen.map(|seen| seen.voter),
-                    "term": status.term,
-                    "last_log_index": status.last_log_index,
-                    "committed_index": status.committed_index,
-                    "applied_index": status.applied_index,
-                    "flushed_index": status.flushed_index,
-                    "snapshot_index": status.snapshot_index,
-                    "purged_index": status.purged_index,
-                    "matched_index": seen.map(|seen| seen.matched_index),
-                    "heard_ms_ago": seen.and_then(|seen| seen.heard_ms_ago),
-                    "store_uuid": units::hex(&status.store_uuid),
-                    "build": status.build,
-                    "short_of_room": status.short_of_room,
-                    "fatal": (!status.fatal.is_empty()).then_some(&status.fatal),
-                })
-            }
-            Err(error) => json!({ "address": address, "error": error.to_string() }),
-        })
-        .collect();
-    json!({
-        "cluster_id": answers.iter().filter_map(|(_, a)| a.as_ref().ok()).map(|s| s.cluster_id).find(|id| *id != 0),
-        "leader": leader.map(|leader| leader.node),
-        "leader_address": leader.map(|leader| &leader.leader_address),
-        "term": leader.map(|leader| leader.term),
-        "nodes": nodes,
-    })
-}
-
-/// The table of nodes.
-pub(crate) fn print_nodes(answers: &[NodeAnswer]) -> Outcome {
-    let leader = leader(answers);
-    let mut table = output::table([
-        "node", "address", "role", "term", "log", "applied", "snapshot", "behind", "heard",
-    ]);
-    for (address, answer) in answers {
-        match answer {
-            Ok(status) => {
-                let seen =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.node == status.node));
-                let role = match (&status.fatal, seen) {
-                    (fatal, _) if !fatal.is_empty() => format!("stopped: {fatal}"),
-                    _ if status.short_of_room => format!("{}, disk nearly full", status.role),
-                    (_, Some(seen)) if !seen.voter => "learner".to_owned(),
-                    _ => status.role.clone(),
-                };
-                let behind = leader.map_or("-".to_owned(), |leader| {
-                    leader
-                        .committed_index
-                        .saturating_sub(status.applied_index)
-                        .to_string()
-                });
-                let heard = match seen.and_then(|seen| seen.heard_ms_ago) {
-                    // The leader does not write to itself.
-                    Some(millis) if status.role != "leader" => {
-                        format!("{} ago", units::show_millis(millis))
-                    }
-                    _ => "-".to_owned(),
-                };
-                table.add_row([
-                    status.node.to_string(),
-                    address.clone(),
-                    role,
-                    status.term.to_string(),
-                    status.last_log_index.to_string(),
-                    status.applied_index.to_string(),
-                    status.snapshot_index.to_string(),
-                    behind,
-                    heard,
-                ]);
-            }
-            Err(error) => {
-                let known =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.address == *address));
-                let id = known.map_or("?".to_owned(), |node| node.node.to_string());
-                let why = match error {
-                    meta_client::ClusterError::NoNode { detail, .. } => detail.clone(),
-                    other => other.to_string(),
-                };
-                table.add_row([id, address.clone(), format!("unreachable: {why}")]);
-            }
-        }
-    }
-    output::print_table(&table)?;
-    if leader.is_none() {
-        let unformed = answers.iter().any(|(_, answer)| {
-            answer
-                .as_ref()
-                .is_ok_and(|status| status.role == "unformed")
-        });
-        output::line(if unformed {
-            "no cluster yet: `heliofs raft init` forms one, `heliofs raft add` adds nodes"
-        } else {
-            "no leader"
-        })?;
-    }
-    let running = answers.iter().filter(|(_, answer)| answer.is_ok()).count();
-    if running * 2 <= answers.len() {
-        eprintln!(
-            "only {running} of {} nodes answer: start the others; if their disks are lost for good, see `heliofs raft recover --help`",
-            answers.len()
-        );
-    }
-    Ok(())
-}
-
 /// Nodes are asked one after the other, so that their positions differ while somebody writes; digests can be compared only at
 /// equal positions. Each node also compares with the leader's beats by itself: `diverged` is what it found.
 async fn digest(target: &Target, json: bool) -> Outcome {
-    let volume = super::config::find(&target.cluster, &target.volume).await?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
     let answers = ask_all(&target.cluster).await?;
     let mut rows = Vec::new();
     for (address, answer) in &answers {

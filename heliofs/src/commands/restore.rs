@@ -15,10 +15,11 @@ use serde_json::{Value, json};
 use self::back::{Plan, Stays};
 use self::choice::Choice;
 use self::trash::{Removal, text};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome, While};
-use crate::units::show_time;
-use crate::{mounts, output, progress};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::units::show_time;
+use crate::show::{output, progress};
+use crate::target::connect::Access;
+use crate::target::mounts;
 
 /// Things named to people that stay in the trash; JSON has all.
 const SHOWN: usize = 20;

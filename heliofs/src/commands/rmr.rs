@@ -9,10 +9,10 @@ use heliofs_proto::v1::{self, FsError, RemoveTree, command::Op};
 use meta_client::{ClientError, Session};
 use serde_json::json;
 
-use super::info::{Place, places};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::output;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::connect::Access;
+use crate::target::paths::{self, Place, places};
 
 /// What to remove.
 #[derive(Args)]
@@ -59,7 +59,7 @@ async fn remove(session: &Session, place: &Place) -> Outcome {
             Failure::new("rmr is root's: it checks no permissions below PATH").hint("use rm -r"),
         );
     }
-    let found = super::info::walk(session, parent).await?;
+    let found = paths::walk(session, parent).await?;
     let Some(found) = found else {
         return Err(not_found(place));
     };

@@ -13,18 +13,14 @@ use meta_client::{ClientError, Session};
 use meta_core::limits::CORE_LEVEL_QUOTAS;
 use serde_json::json;
 
-use super::clone::{Cloner, Kind};
-use super::info::{self, places};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::units::{show_size, show_time};
-use crate::{mounts, output};
-
-/// The directory of the root that snapshots are in.
-pub(crate) const DIRECTORY: &str = ".snapshots";
-
-/// Keeps what it is a snapshot of.
-const SOURCE: &[u8] = b"trusted.heliofs.source";
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{show_size, show_time};
+use crate::target::connect::Access;
+use crate::target::mounts;
+use crate::target::paths::{self, places};
+use crate::volume::cloner::{Cloner, Kind};
+use crate::volume::snapshots::{DIRECTORY, SOURCE};
 
 /// Entries of a directory per question.
 const ENTRIES: u32 = 1024;
@@ -167,7 +163,7 @@ async fn make(session: &Session, inside: &Path, name: &str, json: bool) -> Outco
             .hint("heliofs clone copies one to where it can be changed"));
     }
     let shown = format!("/{}", inside.display());
-    let source = info::walk(session, inside)
+    let source = paths::walk(session, inside)
         .await?
         .ok_or_else(|| Failure::no_file(&shown))?;
     if source.kind() != FileKind::Directory {
@@ -203,7 +199,7 @@ async fn directory(session: &Session) -> Outcome<Attr> {
 
 /// `/.snapshots`, if there is one.
 async fn existing(session: &Session) -> Outcome<Option<Attr>> {
-    let Some(attr) = info::walk(session, Path::new(DIRECTORY)).await? else {
+    let Some(attr) = paths::walk(session, Path::new(DIRECTORY)).await? else {
         return Ok(None);
     };
     if attr.flags & v1::AttrFlag::Snapshot as u32 == 0 {
@@ -215,7 +211,7 @@ async fn existing(session: &Session) -> Outcome<Option<Attr>> {
     Ok(Some(attr))
 }
 
-fn volume(access: &Access, place: &str) -> Outcome<crate::connect::Target> {
+fn volume(access: &Access, place: &str) -> Outcome<crate::target::connect::Target> {
     if place.starts_with("helio://") {
         return access.target(place, None);
     }
@@ -331,16 +327,6 @@ async fn remove_all(session: &Session, names: &[String]) -> Outcome {
         }
     }
     Ok(())
-}
-
-/// Says on a snapshot what it is of.
-pub(super) fn mark(ino: u64, source: &str) -> Op {
-    Op::SetXattr(v1::SetXattr {
-        ino,
-        name: Bytes::from_static(SOURCE),
-        value: Bytes::copy_from_slice(source.as_bytes()),
-        ..v1::SetXattr::default()
-    })
 }
 
 #[cfg(test)]

@@ -12,12 +12,12 @@ use heliofs_proto::ids::Ino;
 use meta_client::Session;
 use serde_json::{Value, json};
 
-use super::config;
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome, While};
-use crate::output;
-use crate::passphrase::PassphraseSource;
-use crate::units::{show_millis, show_size};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::output;
+use crate::show::units::{show_millis, show_size};
+use crate::target::connect::Access;
+use crate::target::lookup;
+use crate::target::passphrase::PassphraseSource;
 
 /// Ranges of a record that are shown to people.
 const RANGES_SHOWN: usize = 4;
@@ -255,7 +255,7 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
         Failure::damaged(format!("record {} can't be read: {why}", options.record))
     })?;
     let target = options.access.target(&options.volume, None)?;
-    let volume = config::find(&target.cluster, &target.volume).await?;
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
     let session = target.session(true).await?;
     let (storage, id) = (session.storage(), session.volume_id());
     let path = session.path_of(Ino(header.ino)).await;
@@ -274,7 +274,7 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
         },
         ..StoreOptions::default()
     };
-    let store = SegmentStore::open(&storage, config::prefix(&volume), id, store_options)?;
+    let store = SegmentStore::open(&storage, lookup::prefix(&volume), id, store_options)?;
     let parts = look::data(&found.path, &store).map_err(|why| {
         Failure::damaged(format!("record {} can't be read: {why}", options.record))
     })?;

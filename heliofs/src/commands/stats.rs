@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde_json::json;
 
-use crate::control::{self, Question};
-use crate::failure::{Failure, Outcome};
-use crate::mounts::MountNote;
-use crate::units::{parse_duration, show_size};
-use crate::{mounts, output};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{parse_duration, show_size};
+use crate::target::control::{self, Question};
+use crate::target::mounts::{self, MountNote};
 
 /// Shorter ones would mostly measure the asking.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -4,11 +4,12 @@ use clap::Args;
 use heliofs_proto::v1::{ProxyUse, SessionStatus, Volume};
 use serde_json::json;
 
-use super::raft;
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::units::{show_limit, show_millis, show_size};
+use crate::show::cluster::{self, volume_json};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{show_limit, show_millis, show_size};
+use crate::target::connect::Access;
+use crate::target::nodes;
 
 /// Which cluster, and perhaps which volume of it.
 #[derive(Args)]
@@ -27,7 +28,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         .access
         .connect_for(&options.url, options.name.as_deref())?;
     let wanted = options.name.or(connected.url.volume.clone());
-    let answers = raft::ask_all(&connected.cluster).await?;
+    let answers = nodes::ask_all(&connected.cluster).await?;
     let formed = answers.iter().any(|(_, answer)| {
         answer
             .as_ref()
@@ -44,14 +45,14 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             return Err(Failure::no_volume(name));
         }
     }
-    let sessions: Vec<_> = raft::leader(&answers)
+    let sessions: Vec<_> = nodes::leader(&answers)
         .map(|leader| leader.sessions.clone())
         .unwrap_or_default()
         .into_iter()
         .filter(|session| wanted.is_none() || volumes.iter().any(|v| v.id == session.volume))
         .collect();
     if json {
-        let mut value = raft::as_json(&answers);
+        let mut value = cluster::nodes_json(&answers);
         value["volumes"] = volumes.iter().map(volume_json).collect();
         value["mounts"] = sessions
             .iter()
@@ -59,7 +60,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             .collect();
         return output::print_json(&value);
     }
-    raft::print_nodes(&answers)?;
+    cluster::print_nodes(&answers)?;
     output::line("")?;
     print_volumes(&volumes)?;
     if !sessions.is_empty() {
@@ -67,38 +68,6 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         print_sessions(&sessions, &volumes)?;
     }
     Ok(())
-}
-
-/// A volume without its secrets.
-pub(crate) fn volume_json(volume: &Volume) -> serde_json::Value {
-    let storage = volume.storage.clone().unwrap_or_default();
-    let settings = volume.settings.unwrap_or_default();
-    let position = volume.position.unwrap_or_default();
-    json!({
-        "id": volume.id,
-        "name": volume.name,
-        "uuid": storage.uuid,
-        "storage": storage.storage,
-        "bucket": storage.bucket,
-        "region": storage.region,
-        "block_store": (!volume.block_store.is_empty()).then_some(&volume.block_store),
-        "segment_bytes": storage.segment_bytes,
-        "compress": if storage.compress.is_empty() { "none" } else { storage.compress.as_str() },
-        "encrypt": storage.encryption.as_ref().map_or("none", |encryption| encryption.cipher.as_str()),
-        "position": format!("{}:{}", position.epoch, position.seq),
-        "used_bytes": volume.used_bytes,
-        "used_inodes": volume.used_inodes,
-        "segments": volume.segments,
-        "deletions_waiting": volume.deletions_waiting,
-        "dirty_segments": volume.dirty_segments,
-        "capacity_bytes": settings.capacity_bytes_max,
-        "inodes": settings.inodes_max,
-        "trash_days": settings.trash_days,
-        "deletion_grace_seconds": settings.deletion_grace_seconds,
-        "core_level": settings.core_level,
-        "fence_store": volume.fence.as_ref().map(|fence| fence.store.clone().unwrap_or_default().bucket),
-        "read_only_because": (!volume.fenced.is_empty()).then_some(&volume.fenced),
-    })
 }
 
 fn session_json(session: &SessionStatus, volumes: &[Volume]) -> serde_json::Value {

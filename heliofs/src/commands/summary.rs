@@ -9,11 +9,11 @@ use heliofs_proto::v1::{Attr, FileKind, FsError, SummaryReply};
 use meta_client::{ClientError, Session};
 use serde_json::{Value, json};
 
-use super::info::{self, places};
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::units::show_size;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::show_size;
+use crate::target::connect::Access;
+use crate::target::paths::{self, places};
 
 /// Entries of a directory per question.
 const ENTRIES: u32 = 4096;
@@ -65,7 +65,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         let mut outcome = Ok(());
         for place in &places {
             let found = async {
-                let attr = info::walk(&session, &place.inside)
+                let attr = paths::walk(&session, &place.inside)
                     .await?
                     .ok_or_else(|| Failure::no_file(&place.shown))?;
                 look(&session, place.shown.clone(), attr, &options, options.depth).await

@@ -32,10 +32,10 @@ use self::filter::Filters;
 use self::place::{Ignored, Listing, Place, Role, Trouble};
 use self::plan::{Pair, Progress, Rules, Step, first};
 use self::summary::Summary;
-use crate::buckets::find_keys;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::signals::Stop;
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::buckets::find_keys;
 
 /// How often the checkpoint is written.
 const SAVE_EVERY: Duration = Duration::from_secs(1);

@@ -12,10 +12,10 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::control::{self, Missing, Question};
-use crate::failure::{Failure, Outcome, While};
-use crate::mounts::{self, MountNote};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::control::{self, Missing, Question};
+use crate::target::mounts::{self, MountNote};
 
 /// What to unmount.
 #[derive(Args)]
@@ -34,7 +34,7 @@ pub(crate) struct Options {
     flush: bool,
     /// How long to try to store everything, after which the volume stays mounted; then, how long to wait for the mount's process
     /// to end.
-    #[arg(long, value_parser = crate::units::parse_duration, default_value = "60s", value_name = "TIME")]
+    #[arg(long, value_parser = crate::show::units::parse_duration, default_value = "60s", value_name = "TIME")]
     timeout: Duration,
 }
 

@@ -10,15 +10,20 @@ use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl, Region, Token}
 use meta_server::NodeConfig;
 use serde_json::json;
 
-use super::mount::{Serving, check_mount_point, finish};
-use super::{format, meta, runtime, service_threads};
-use crate::cli::Access;
-use crate::control::Control;
-use crate::failure::{Failure, Outcome, While};
-use crate::log::{self, Role};
-use crate::mounts::MountNote;
-use crate::signals::Stop;
-use crate::{output, units};
+use crate::directories::data_home;
+use crate::service::executor::{runtime, service_threads};
+use crate::service::log::{self, Role};
+use crate::service::mount::finish;
+use crate::service::mount::options::{Serving, check_mount_point};
+use crate::service::node;
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::connect::{self, Access};
+use crate::target::control::Control;
+use crate::target::mounts::MountNote;
+use crate::target::storage;
+use crate::volume::create;
 
 /// The volume's name.
 const VOLUME: &str = "local";
@@ -40,7 +45,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
-    meta::keep_private();
+    node::keep_private();
     let data_dir = match &options.data_dir {
         Some(directory) => {
             std::path::absolute(directory).while_(format_args!("use {}", directory.display()))?
@@ -60,15 +65,6 @@ pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
         tracing::debug!(%error, "the mount point stays");
     }
     outcome
-}
-
-/// `~/.local/share/heliofs`
-pub(crate) fn data_home() -> Outcome<PathBuf> {
-    match (std::env::var_os("XDG_DATA_HOME"), std::env::var_os("HOME")) {
-        (Some(data), _) => Ok(Path::new(&data).join("heliofs")),
-        (None, Some(home)) => Ok(Path::new(&home).join(".local/share/heliofs")),
-        (None, None) => Err(Failure::usage("HOME is not set").hint("say where: --data-dir DIR")),
-    }
 }
 
 /// The token in the data directory; made at the first start.
@@ -96,16 +92,16 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     let mut stop = Stop::catch()?;
     let (token, token_file) = token(data_dir)?;
     let mount_point = check_mount_point(&options.mount.to_string_lossy())?;
-    let mut config = NodeConfig::new(NodeId(1), data_dir.join("meta"), format::secret_of(&token));
+    let mut config = NodeConfig::new(NodeId(1), data_dir.join("meta"), connect::secret_of(&token));
     config.listen = options.listen;
     // Alone in its cluster: nobody to wait for.
     config.raft.heartbeat = std::time::Duration::from_millis(50);
     config.raft.election_min = std::time::Duration::from_millis(150);
     config.raft.election_max = std::time::Duration::from_millis(300);
-    let node = meta::start(config).await?;
+    let node = node::start(config).await?;
     let outcome = async {
         let address = node.local_addr().to_string();
-        meta::form(&node).await?;
+        node::form(&node).await?;
         let peers = vec![address];
         let cluster = Cluster::new(peers.clone(), token, ClusterOptions::default());
         ensure_volume(&cluster, data_dir).await?;
@@ -163,7 +159,7 @@ async fn ensure_volume(cluster: &Cluster, data_dir: &Path) -> Outcome {
     let volume = VolumeCreate {
         name: VOLUME.to_owned(),
         storage: Some(StorageConfig {
-            storage: format::Storage::File.name().to_owned(),
+            storage: storage::Storage::File.name().to_owned(),
             bucket: data_dir.join("bucket").to_string_lossy().into_owned(),
             uuid: units::random_hex(),
             segment_bytes: 4 << 20,
@@ -176,5 +172,5 @@ async fn ensure_volume(cluster: &Cluster, data_dir: &Path) -> Outcome {
         }),
         ..Default::default()
     };
-    format::create(cluster, volume, false).await.map(drop)
+    create::create(cluster, volume, false).await.map(drop)
 }

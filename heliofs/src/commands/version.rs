@@ -2,11 +2,9 @@
 
 use heliofs_proto::limits::WIRE_VERSION;
 
-use crate::failure::Outcome;
-use crate::output;
-
-/// What nodes and mounts call themselves in `heliofs status`.
-pub(crate) const BUILD: &str = concat!("heliofs ", env!("CARGO_PKG_VERSION"));
+use crate::show::build::BUILD;
+use crate::show::failure::Outcome;
+use crate::show::output;
 
 /// What `--version` prints.
 pub(crate) const LONG: &str = env!("CARGO_PKG_VERSION");

@@ -13,9 +13,10 @@ use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::failure::{Failure, Outcome, While};
-use crate::units::show_size;
-use crate::{mounts, output, progress};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::units::show_size;
+use crate::show::{output, progress};
+use crate::target::mounts;
 
 /// Bytes per read: a segment's worth.
 const READ: usize = 4 << 20;

@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 
 use self::file::{Said, Source, Text};
 use super::{Kind, Place, all, store, stores, volume_in};
-use crate::commands::format::{Keys, Storage, is_name, make_plain};
-use crate::deployment;
-use crate::failure::Outcome;
-use crate::output;
-use crate::passphrase::read_private;
+use crate::show::failure::Outcome;
+use crate::show::output;
+use crate::target::deployment;
+use crate::target::passphrase::read_private;
+use crate::target::storage::{Keys, Storage};
+use crate::volume::create::{is_name, make_plain};
 
 /// What a file can say, in the order in which one names the other.
 const KINDS: [Kind; 7] = [

@@ -7,9 +7,9 @@ use heliofs_proto::v1::{self, FileKind, command::Op};
 use meta_client::Session;
 use meta_core::limits::CORE_LEVEL_ENCLOSURES;
 
-use crate::commands::info;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
+use crate::target::connect::Target;
+use crate::target::paths;
 
 /// The inode of a directory of the volume, which is made as an enclosure if nothing is there, and its path as it is kept.
 pub(super) async fn find_or_make(target: &Target, path: &Path) -> Outcome<(u64, String)> {
@@ -45,12 +45,12 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
             )),
         );
     }
-    if let Some(found) = info::walk(session, &above.join(name)).await? {
+    if let Some(found) = paths::walk(session, &above.join(name)).await? {
         // Whether it is an enclosure is checked with the token.
         return Ok(found.ino);
     }
     let shown = format!("/{}", above.display());
-    let parent = info::walk(session, above)
+    let parent = paths::walk(session, above)
         .await?
         .ok_or_else(|| Failure::no_file(&shown))?;
     let create = Op::Create(v1::Create {

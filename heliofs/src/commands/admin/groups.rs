@@ -7,9 +7,9 @@ use meta_client::Cluster;
 use serde_json::{Map, Value, json};
 
 use super::{Kind, Place, all, find, store, stores};
-use crate::deployment;
-use crate::failure::{Failure, Outcome};
-use crate::output;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::deployment;
 
 /// Who has data centres.
 #[derive(Args)]

@@ -5,7 +5,7 @@ use heliofs_proto::v1::{self, admin_object::Is};
 use meta_client::url::parse_peer;
 
 use super::{Kind, Place, find, groups};
-use crate::failure::Outcome;
+use crate::show::failure::Outcome;
 
 /// A cluster that is to keep volumes of this deployment.
 #[derive(Args)]

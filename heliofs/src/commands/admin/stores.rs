@@ -7,17 +7,16 @@ use blockstore::object::s3::S3Place;
 use blockstore::{Bucket, StoreError};
 use clap::Args;
 use heliofs_proto::v1::{self, AdminObject, StorageConfig, Volume, admin_object::Is};
-use meta_client::{Cluster, ClusterError, text};
+use meta_client::{Cluster, text};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Place, groups, input};
-use crate::buckets;
-use crate::commands::config::prefix;
-use crate::commands::format::{Keys, Storage, place, store_options};
-use crate::deployment;
-use crate::failure::{Failure, Outcome, While};
-use crate::passphrase::read_private;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::target::lookup::prefix;
+use crate::target::passphrase::read_private;
+use crate::target::storage::{Keys, Storage, block_store, place, store_options};
+use crate::target::{buckets, deployment};
 
 /// A bucket that volumes are made in.
 #[derive(Args)]
@@ -89,24 +88,6 @@ fn read_keys(file: &Path) -> Outcome<(String, String)> {
                 .hint("write the access key on the first line, and the secret key on the second"),
         ),
     }
-}
-
-/// A block store with its keys.
-pub(crate) async fn find(cluster: &Cluster, code: &str) -> Outcome<(AdminObject, StorageConfig)> {
-    let missing = || {
-        Failure::new(format!("there is no block-store `{code}`"))
-            .hint("`heliofs admin list block-store` shows them, `heliofs admin create` makes one")
-    };
-    let found = match cluster.block_stores(Some(code)).await {
-        Err(ClusterError::NotFound(_)) => return Err(missing()),
-        found => found?,
-    };
-    let object = found.into_iter().next().ok_or_else(missing)?;
-    let storage = match &object.is {
-        Some(Is::BlockStore(store)) => store.storage.clone().unwrap_or_default(),
-        _ => return Err(missing()),
-    };
-    Ok((object, storage))
 }
 
 /// Makes the bucket unless it exists, and sees that its server knows the keys. Returns how it wants to be asked for the bucket.
@@ -215,7 +196,7 @@ pub(super) fn bucket_region(storage: &str, bucket: &str, given: &str) -> String 
 impl Update {
     pub(super) async fn update(self, json: bool) -> Outcome {
         let cluster = self.place.cluster()?;
-        let (mut object, before) = find(&cluster, &self.code).await?;
+        let (mut object, before) = block_store(&cluster, &self.code).await?;
         let mut storage = before.clone();
         if let Some(bucket) = &self.bucket {
             storage.bucket = place(&storage.storage, bucket)?;

@@ -11,13 +11,12 @@ use meta_client::Cluster;
 use serde_json::{Value, json};
 
 use super::{Kind, Place, enclosure, find, store};
-use crate::cli::Access;
-use crate::commands::{gateway, raft};
-use crate::connect::meta_store_at;
-use crate::deployment;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::units::{parse_duration, show_time};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{parse_duration, show_time};
+use crate::target::connect::{Access, meta_store_at};
+use crate::target::{deployment, nodes};
+use crate::volume::gateway_keys;
 
 /// What a token is for that is for no single volume.
 #[derive(Clone, Copy, ValueEnum)]
@@ -247,7 +246,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
     if json {
         let mut value = as_json(&object, &volumes);
         value["token"] = json!(made.secret);
-        value["secret_key"] = json!(gateway::secret(&made.secret));
+        value["secret_key"] = json!(gateway_keys::secret(&made.secret));
         return output::print_json(&value);
     }
     // Apart from the text, so that this can be written to a file.
@@ -256,11 +255,11 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         object.name,
         describe(&token_of(&object), &volumes)
     );
-    if gateway::is_key(&token_of(&object)) {
+    if gateway_keys::is_key(&token_of(&object)) {
         eprintln!(
             "to gateways, its access key is {}, its secret key {}",
             object.name,
-            gateway::secret(&made.secret)
+            gateway_keys::secret(&made.secret)
         );
     }
     output::line(made.secret)
@@ -339,10 +338,10 @@ pub(super) async fn show(cluster: &Cluster, name: &str, json: bool) -> Outcome {
         .locate(&volume_name(&token_of(&object), &volumes))
         .await?;
     let answers = match addresses.is_empty() {
-        true => raft::ask_all(cluster).await?,
-        false => raft::ask_all(&meta_store_at(cluster, addresses)).await?,
+        true => nodes::ask_all(cluster).await?,
+        false => nodes::ask_all(&meta_store_at(cluster, addresses)).await?,
     };
-    let sessions = raft::leader(&answers).map(|leader| leader.sessions.clone());
+    let sessions = nodes::leader(&answers).map(|leader| leader.sessions.clone());
     let mut sessions = sessions.unwrap_or_default();
     sessions.retain(|session| session.token == name);
     let nodes = answers.iter().filter_map(|(_, answer)| {

@@ -8,8 +8,8 @@ use heliofs_proto::v1::{self, command::Op};
 use meta_client::Cluster;
 use meta_client::changelog::ChangelogItem;
 
-use crate::commands::raft;
-use crate::connect::Target;
+use crate::target::connect::Target;
+use crate::target::nodes;
 
 /// Where a session is, or was.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,14 +80,14 @@ impl Mounts {
     }
 
     async fn ask_leader(&mut self) {
-        let answers = match raft::ask_all(&self.cluster).await {
+        let answers = match nodes::ask_all(&self.cluster).await {
             Ok(answers) => answers,
             Err(error) => {
                 tracing::warn!(why = error.message(), "mounts are not named");
                 return;
             }
         };
-        for session in raft::leader(&answers).iter().flat_map(|it| &it.sessions) {
+        for session in nodes::leader(&answers).iter().flat_map(|it| &it.sessions) {
             let mount = Mount::new(&session.host, &session.mount_point);
             self.known.insert(session.session, mount);
         }

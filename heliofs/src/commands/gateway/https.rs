@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use meta_transport::{Files, Tls};
 
-use crate::failure::Outcome;
+use crate::show::failure::Outcome;
 
 #[derive(Args)]
 pub(super) struct Options {

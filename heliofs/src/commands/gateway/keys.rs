@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::v1::{AccessToken, AdminObject, TokenKind, admin_object::Is};
+use heliofs_proto::v1::admin_object::Is;
+use heliofs_proto::v1::{AdminObject, TokenKind};
 use heliofs_proxy::keys::{Holder, Keys};
 use meta_client::{Cluster, ClusterError};
 
 use super::now;
-use crate::connect::Target;
-use crate::units::hex;
+use crate::show::units::hex;
+use crate::target::connect::Target;
+use crate::volume::gateway_keys::{is_key, secret};
 
 /// The access key of the gateway's own token.
 pub(super) const OWN: &str = "heliofs";
@@ -88,15 +90,4 @@ impl OfTokens {
             (object.name.clone(), holder)
         })
     }
-}
-
-/// Whether gateways take it. One that is bound to networks or to a directory is for mounts.
-pub(crate) fn is_key(token: &AccessToken) -> bool {
-    let is_for_files = matches!(token.kind(), TokenKind::Admin | TokenKind::Volume);
-    is_for_files && token.directory == 0 && token.networks.is_empty()
-}
-
-/// The secret key of who has a token with this text.
-pub(crate) fn secret(text: &str) -> String {
-    hex(&meta_server::auth::authority::hash(text))
 }

@@ -8,10 +8,10 @@ use meta_client::Token;
 use super::Report;
 use super::place::{Place, parse_name, read_lines};
 use super::systemd::{self, Service};
-use crate::buckets::find_keys;
-use crate::commands::auth::PRIVATE;
-use crate::commands::format::secret_of;
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
+use crate::target::buckets::find_keys;
+use crate::target::connect::secret_of;
+use crate::whole_file::PRIVATE;
 
 /// The token that nodes and mounts look for, unless they are told of another one.
 pub(super) const TOKEN: &str = "/etc/heliofs/token";

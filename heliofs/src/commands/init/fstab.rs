@@ -10,8 +10,8 @@ use super::Report;
 use super::creds::TOKEN;
 use super::place::Place;
 use crate::cli::{Cli, Command};
-use crate::commands::auth;
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
+use crate::target::saved;
 
 const FSTAB: &str = "/etc/fstab";
 
@@ -49,7 +49,7 @@ impl Options {
             ))
             .hint("write an absolute path, such as /photos"));
         }
-        if !self.place.is_this_machine() || auth::find(&self.url)?.is_none() {
+        if !self.place.is_this_machine() || saved::find(&self.url)?.is_none() {
             for url in parse_list(&self.url)? {
                 url.require_volume()?;
             }

@@ -9,8 +9,8 @@ use std::process::Command;
 use clap::Args;
 
 use super::Report;
-use crate::commands::auth::write_for;
-use crate::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::whole_file::write_for;
 
 /// The user of the units, as packages make it.
 const USER: &str = include_str!("../../../../packaging/sysusers.conf");

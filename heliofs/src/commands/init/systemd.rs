@@ -11,8 +11,8 @@ use super::creds::TOKEN;
 use super::place::{Place, parse_name};
 use super::{Report, variables};
 use crate::cli::Cli;
-use crate::commands::auth::PRIVATE;
-use crate::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::whole_file::PRIVATE;
 
 /// A node's settings as packages ship them.
 const SETTINGS: &str = include_str!("../../../../packaging/etc/node.toml");

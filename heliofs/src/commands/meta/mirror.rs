@@ -12,10 +12,11 @@ use mirror_sync::{MirrorConfig, Supervisor};
 use serde::Deserialize;
 
 use super::settings;
-use crate::connect::source_token_file;
-use crate::failure::{Failure, Outcome};
-use crate::mirror_target::NodeTarget;
-use crate::{known_nodes, units};
+use crate::service::node::mirror_target::NodeTarget;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units;
+use crate::target::connect::source_token_file;
+use crate::target::known_nodes;
 
 /// In the data directory.
 const SOURCE_NODES: &str = "source-nodes";

@@ -8,9 +8,10 @@ use meta_server::NodeConfig;
 use meta_server::config::ReadMode;
 use serde::{Deserialize, Deserializer};
 
-use super::{mirror, tls};
-use crate::failure::{Failure, Outcome, While};
-use crate::units;
+use super::mirror;
+use crate::service::tls;
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::units;
 
 /// What the file may say. Everything is optional; unknown names are errors.
 #[derive(Default, Deserialize)]

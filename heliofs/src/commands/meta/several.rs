@@ -8,10 +8,10 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{Options, Resolved, serve, told_to_stop};
-use crate::commands::{runtime, service_threads};
-use crate::failure::{Failure, Outcome, While};
-use crate::signals::Stop;
-use crate::{log, service_manager};
+use crate::service::executor::{runtime, service_threads};
+use crate::service::signals::Stop;
+use crate::service::{log, service_manager};
+use crate::show::failure::{Failure, Outcome, While};
 
 /// A node for each file, under the file's name.
 fn resolve(options: &Options) -> Outcome<Vec<(String, Resolved)>> {

@@ -10,11 +10,11 @@ use heliofs_proto::v1::{SetBucketRequest, StorageConfig};
 use serde_json::json;
 
 use super::At;
-use crate::buckets::region;
-use crate::commands::config::prefix;
-use crate::commands::format::{Keys, Storage};
-use crate::failure::{Failure, Outcome, While};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::buckets::region;
+use crate::target::lookup::prefix;
+use crate::target::storage::{Keys, Storage};
 
 /// Which bucket, and how it is filled.
 #[derive(Args)]

@@ -10,9 +10,9 @@ use meta_client::{Cluster, ClusterError, MetaUrl};
 use mirror_sync::fence;
 
 use super::promote::{status_of, take_marker};
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::unstored;
+use crate::show::failure::{Failure, Outcome};
+use crate::target::connect::Target;
+use crate::volume::unstored;
 
 /// A mirror that is further behind than this would keep both regions from writing for too long while it catches up.
 const LAG_MAX: Duration = Duration::from_secs(10);

@@ -6,10 +6,10 @@ use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use meta_client::{ClientError, Session};
 
-use crate::commands::segments;
-use crate::connect::Target;
-use crate::failure::Outcome;
-use crate::output;
+use crate::show::failure::Outcome;
+use crate::show::output;
+use crate::target::connect::Target;
+use crate::volume::segments;
 
 /// Files whose names are looked for, and told in JSON.
 const NAMED_MAX: usize = 10_000;

@@ -19,12 +19,11 @@ use serde_json::json;
 
 use super::handover::{REPEAT, expect_dead, hand_over, other_side, seal, take_back, way_back};
 use super::promoted::{Begun, Loss, Promoted, row};
-use crate::cli::Access;
-use crate::commands::config;
-use crate::connect::{Connected, Target};
-use crate::failure::{Failure, Outcome};
-use crate::fencing::{self, FenceAccess};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::{output, units};
+use crate::target::connect::{Access, Connected, Target};
+use crate::target::lookup;
+use crate::volume::fencing::{self, FenceAccess};
 
 /// A source that does not answer within this time counts as dead, if that is what was said.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
@@ -379,7 +378,7 @@ async fn reach_buckets(volume: &v1::Volume) -> Vec<Reached> {
     let each = volume.storage.iter().chain(&volume.second);
     let each = each.map(|storage| async move {
         let reached = async {
-            let bucket = Bucket::open(storage, config::prefix(volume), options)?;
+            let bucket = Bucket::open(storage, lookup::prefix(volume), options)?;
             bucket.check_marker(&storage.uuid).await?;
             Ok(bucket)
         };

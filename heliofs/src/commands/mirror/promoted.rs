@@ -7,9 +7,9 @@ use heliofs_proto::v1;
 use serde_json::json;
 
 use super::incomplete::Incomplete;
-use crate::connect::Target;
-use crate::failure::{Failure, Outcome};
-use crate::output;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::connect::Target;
 
 /// What became of a volume.
 pub(super) fn row(volume: &str, outcome: &Outcome<Promoted>) -> [String; 6] {

@@ -16,9 +16,9 @@ use serde_json::json;
 
 use super::At;
 use super::tail_paths::TailPaths;
-use crate::commands::changelog;
-use crate::failure::{Failure, Outcome, While};
-use crate::{output, unstored};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{changelog, output};
+use crate::volume::unstored;
 
 /// Mounts have this long to store what they hold back, so that it is in the tail.
 const STORE_WITHIN: Duration = Duration::from_secs(60);
@@ -158,7 +158,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
 
 /// Writes down the entries from where the histories part to the last one, with the paths that inodes have at its end; how many.
 async fn export(
-    target: &crate::connect::Target,
+    target: &crate::target::connect::Target,
     parting: Position,
     last: Position,
     file: &Path,

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::At;
 use super::slots::show_position;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::units::{show_millis, show_size};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{show_millis, show_size};
 
 /// How often `--watch` looks.
 const EVERY: Duration = Duration::from_secs(1);

@@ -7,11 +7,11 @@ use meta_client::MetaUrl;
 use serde_json::{Value, json};
 
 use super::At;
-use crate::cli::Access;
-use crate::commands::dump::HAS_ALL_LOG;
-use crate::failure::{Failure, Outcome};
-use crate::output;
-use crate::units::{self, show_millis, show_size};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::units::{self, show_millis, show_size};
+use crate::target::connect::Access;
+use crate::volume::dump_file::HAS_ALL_LOG;
 
 /// A slot to make.
 #[derive(Args)]

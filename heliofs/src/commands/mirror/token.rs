@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::At;
 use super::slots::show_position;
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::{output, units};
+use crate::target::connect::Access;
 
 /// What to wait for.
 #[derive(Args)]

@@ -11,9 +11,9 @@ use meta_client::{Cluster, ClusterError, VolumeCopy};
 use meta_core::keys::{self, Tag};
 use serde_json::{Value, json};
 
-use crate::cli::Access;
-use crate::failure::{Failure, Outcome};
-use crate::{output, units};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::{output, units};
+use crate::target::connect::Access;
 
 /// Differences that are told.
 const TOLD_MAX: usize = 100;

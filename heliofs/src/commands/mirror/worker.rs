@@ -15,16 +15,16 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::At;
-use crate::buckets::BucketAccess;
-use crate::commands::{auth, version};
-use crate::connect::host_name;
-use crate::copying::{self, CopyMetrics, WorkerHost};
-use crate::failure::{Failure, Outcome};
-use crate::readdress::{self, Open};
-use crate::serve_metrics::{self, Exposed};
-use crate::signals::Stop;
-use crate::units::{self, show_size};
-use crate::{output, progress};
+use crate::service::copying::{self, CopyMetrics, WorkerHost};
+use crate::service::serve_metrics::{self, Exposed};
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::{self, show_size};
+use crate::show::{build, output, progress};
+use crate::target::buckets::BucketAccess;
+use crate::target::connect::host_name;
+use crate::target::readdress::{self, Open};
+use crate::target::saved;
 
 /// How often progress is shown, and whether all is copied looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -77,7 +77,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         volume: target.volume.clone(),
         host: host_name(),
         mount_point: "(mirror worker)".to_owned(),
-        build: version::BUILD.to_owned(),
+        build: build::BUILD.to_owned(),
         read_only: true,
         short_lived: true,
         ..SessionOptions::default()
@@ -91,7 +91,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
                 .hint("`heliofs mirror bucket` gives a mirror one"),
         );
     };
-    let access = match auth::find(&at.url)? {
+    let access = match saved::find(&at.url)? {
         Some(saved) => options.buckets.clone().or(saved.buckets),
         None => options.buckets.clone(),
     };
@@ -194,7 +194,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
 /// Until all is copied, with `--once`; how many objects are quarantined then. Renews the session.
 async fn watch(
     options: &Options,
-    target: &crate::connect::Target,
+    target: &crate::target::connect::Target,
     host: &WorkerHost,
     bar: &indicatif::ProgressBar,
 ) -> Outcome<u64> {

@@ -13,11 +13,11 @@ use meta_server::store::OpenError;
 use nix::unistd::{Gid, Uid, geteuid, setegid, seteuid};
 use serde_json::json;
 
-use crate::cli::Access;
-use crate::commands::meta::keep_private;
-use crate::failure::{Failure, Outcome, While};
-use crate::seal_key::{self, SealKey};
-use crate::{output, units};
+use crate::service::node::keep_private;
+use crate::service::node::seal_key::{self, SealKey};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::show::{output, units};
+use crate::target::connect::Access;
 
 /// A member that does not answer within this time is taken for lost.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

@@ -11,8 +11,8 @@ use meta_client::{ClientError, Session};
 
 use super::choice::{Choice, belongs_to};
 use super::trash::{Removal, text};
-use crate::commands::clone::{Cloner, Kind};
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
+use crate::volume::cloner::{Cloner, Kind};
 
 /// Questions at once.
 const AT_ONCE: usize = 32;

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::trash::Removal;
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
 
 /// The words of the command line. Hours and paths narrow each other; without words everything is meant.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use heliofs_proto::v1::{self, FileKind, FsError};
 use meta_client::{ClientError, Session};
 use meta_core::trash::NAMES;
 
-use crate::failure::Outcome;
+use crate::show::failure::Outcome;
 
 /// Entries of a directory per question.
 const ENTRIES: u32 = 4096;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Rules;
-use crate::commands::auth::write;
-use crate::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome, While};
+use crate::whole_file::write;
 
 /// What the file holds, as JSON. All but `done` says whose it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

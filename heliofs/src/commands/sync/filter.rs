@@ -3,7 +3,7 @@
 use blockstore::object::marker::is_about_the_bucket;
 use glob::{MatchOptions, Pattern};
 
-use crate::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome};
 
 /// `*` and `?` stop at slashes; `**` does not.
 const OPTIONS: MatchOptions = MatchOptions {

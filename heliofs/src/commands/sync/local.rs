@@ -10,7 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 
-use crate::units;
+use crate::show::units;
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 const TEMPORARY: &str = ".heliofs-sync.";

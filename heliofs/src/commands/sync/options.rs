@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 
 use super::plan::Rules;
-use crate::units;
+use crate::show::units;
 
 /// From where to where, and what of it.
 #[derive(Args)]

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::filter::Filters;
 use super::local::{self, Seen, Tree};
-use crate::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome, While};
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;
@@ -119,7 +119,7 @@ impl Place {
         region: &str,
         options: &StoreOptions,
     ) -> Outcome<Self> {
-        let region = crate::buckets::region(text, region);
+        let region = crate::target::buckets::region(text, region);
         let kind = match text.split_once("://") {
             None | Some(("file", _)) => {
                 let path = text.strip_prefix("file://").unwrap_or(text);
@@ -375,7 +375,7 @@ impl Place {
                     bucket: self.shown.clone(),
                     access_key,
                     secret_key,
-                    region: crate::buckets::region(&self.shown, region),
+                    region: crate::target::buckets::region(&self.shown, region),
                     ..StorageConfig::default()
                 };
                 let made = blockstore::object::create_bucket(&config, options).await;

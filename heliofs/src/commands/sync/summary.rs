@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::copy::Done;
 use super::place::{Place, Trouble};
 use super::plan::Step;
-use crate::failure::{Failure, Outcome};
-use crate::units::show_size;
-use crate::{output, progress};
+use crate::show::failure::{Failure, Outcome};
+use crate::show::units::show_size;
+use crate::show::{output, progress};
 
 /// Objects that are named in JSON.
 const NAMED: usize = 1000;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer};
 use serde_saphyr::{Error, MessageFormatter, Spanned, UserMessageFormatter};
 
 use super::super::input;
-use crate::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome, While};
 
 /// A value, and where it stands.
 pub(super) type Text = Spanned<String>;

@@ -1,0 +1,178 @@
+//! Where log lines go: standard error, or a file, which logrotate(8) and others may move away at any time.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+
+use crate::show::failure::{Outcome, While};
+
+/// Who is logging decides what is worth a line when nobody said.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// Runs for long: changes of state are worth a line.
+    Service,
+    /// Answers by its output and exit code.
+    Command,
+}
+
+/// The volume that this process serves, if that is one.
+static VOLUME: OnceLock<String> = OnceLock::new();
+
+/// From now on every line names this volume.
+pub(crate) fn name_volume(name: &str) {
+    VOLUME.get_or_init(|| name.to_owned());
+}
+
+thread_local! {
+    /// The meta store that this thread works for, if the process has several.
+    static STORE: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// From now on every line of this thread names this meta store.
+pub(crate) fn name_store(name: &str) {
+    STORE.set(Some(name.to_owned()));
+}
+
+/// What a line says, and of which volume.
+struct Fields(DefaultFields);
+
+impl<'w> FormatFields<'w> for Fields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        self.0.format_fields(writer.by_ref(), fields)?;
+        // A thread that ends has no name any more.
+        if let Ok(Some(store)) = STORE.try_with(|store| store.borrow().clone()) {
+            write!(writer, " store={store:?}")?;
+        }
+        match VOLUME.get() {
+            Some(volume) => write!(writer, " volume={volume:?}"),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A log file under its name: once that was moved away, another one.
+pub(crate) struct LogFile {
+    path: PathBuf,
+    file: File,
+    looked: Instant,
+}
+
+/// Between two looks whether the name is still the file's.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+impl LogFile {
+    pub(crate) fn open(path: PathBuf) -> io::Result<Self> {
+        let file = OpenOptions::new()
+            .create(true)
+            .append(true)
+            // Names of files are nobody else's business.
+            .mode(0o640)
+            .open(&path)?;
+        Ok(Self {
+            path,
+            file,
+            looked: Instant::now(),
+        })
+    }
+
+    fn is_moved(&self) -> bool {
+        let number = |found: io::Result<std::fs::Metadata>| {
+            found.ok().map(|found| (found.dev(), found.ino()))
+        };
+        number(std::fs::metadata(&self.path)) != number(self.file.metadata())
+    }
+}
+
+impl Write for LogFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if self.looked.elapsed() >= LOOK_EVERY {
+            self.looked = Instant::now();
+            // If none can be made under the name, the old one is better than nothing.
+            if self.is_moved()
+                && let Ok(next) = Self::open(self.path.clone())
+            {
+                *self = next;
+            }
+        }
+        self.file.write(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+/// Starts logging. RUST_LOG, else -v, else what suits the role.
+pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
+    let ours = match (role, verbose) {
+        (Role::Command, 0) => "error",
+        (Role::Service, 0) | (Role::Command, 1) => "info",
+        (Role::Service, 1) | (Role::Command, 2) => "debug",
+        (_, _) => "trace",
+    };
+    // Libraries only when something is odd; openraft reports each refused connection as a warning or error, and fuser each program
+    // that was killed while it waited for an answer. The SDK logs in debug form what it also returns.
+    let default = format!(
+        "warn,heliofs={ours},meta_server={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
+    );
+    let filter = match std::env::var("RUST_LOG") {
+        Ok(wanted) if !wanted.is_empty() => EnvFilter::try_new(&wanted).while_("use RUST_LOG")?,
+        _ => EnvFilter::try_new(default).while_("set up logging")?,
+    };
+    let subscriber = tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_target(true)
+        .fmt_fields(Fields(DefaultFields::new()))
+        // A terminal that is gone, or a full disk, is no reason to panic.
+        .log_internal_errors(false);
+    match file {
+        Some(path) => {
+            if let Some(parent) = path.parent() {
+                std::fs::create_dir_all(parent)
+                    .while_(format_args!("create {}", parent.display()))?;
+            }
+            let file = std::path::absolute(path).and_then(LogFile::open);
+            let file = file.while_(format_args!("open the log file {}", path.display()))?;
+            subscriber
+                .with_ansi(false)
+                .with_writer(Mutex::new(file))
+                .init();
+        }
+        None => {
+            let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
+            subscriber
+                .with_ansi(ansi)
+                .with_writer(std::io::stderr)
+                .init();
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_was_moved_away_goes_on_under_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, old) = (directory.path().join("log"), directory.path().join("log.1"));
+        let mut log = LogFile::open(path.clone()).unwrap();
+        log.write_all(b"one\n").unwrap();
+        std::fs::rename(&path, &old).unwrap();
+        log.looked -= LOOK_EVERY;
+        log.write_all(b"two\n").unwrap();
+        let read = |path| std::fs::read_to_string(path).unwrap();
+        assert_eq!((read(&old), read(&path)), ("one\n".into(), "two\n".into()));
+    }
+}

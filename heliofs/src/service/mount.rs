@@ -1,0 +1,39 @@
+//! Serves a volume, for `mount`, `up` and `gateway`, from its settings to its end.
+
+mod begin;
+mod epochs;
+mod home;
+mod near;
+pub(crate) mod options;
+
+use std::time::Duration;
+
+use fuse_client::Mounted;
+
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome};
+use crate::target::control::Control;
+use crate::target::known_nodes;
+
+/// How long a mount that is told to stop may take to store what it holds. Service managers kill after 90 s.
+const STOP_WITHIN: Duration = Duration::from_secs(60);
+
+/// Serves until the mount was unmounted and everything is stored, or a signal ends it.
+pub(crate) async fn finish(mounted: &Mounted, control: &Control, stop: &mut Stop) -> Outcome {
+    let ended = async {
+        tokio::select! {
+            ended = mounted.wait() => ended,
+            signal = stop.wait() => {
+                tracing::info!(signal, "unmounting");
+                mounted.end_within(STOP_WITHIN).await
+            }
+        }
+    };
+    tokio::select! {
+        ended = ended => ended.map_err(|error| {
+            Failure::new(error).hint("the mount's log names all files, and says why they could not be stored")
+        }),
+        never = control.answer(mounted) => match never {},
+        never = known_nodes::keep_saving() => match never {},
+    }
+}

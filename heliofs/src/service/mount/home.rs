@@ -1,0 +1,311 @@
+//! Where a mounted volume's data is: the bucket of the region where it is written, and the other region's if there is one. Both
+//! change when the volume moves.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
+use fuse_client::Fs;
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::v1::{StorageConfig, Welcome};
+use heliofs_proxy::Group;
+use meta_client::Arrival;
+use mirror_sync::copy::Buckets;
+use nix::sys::statvfs::statvfs;
+use parking_lot::Mutex;
+use prometheus::{IntGauge, Opts, Registry};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use super::options::Serving;
+use super::{epochs, near};
+use crate::service::copying::{self, CopyMetrics};
+use crate::show::failure::{Failure, Outcome};
+use crate::target::readdress::{self, Open};
+
+/// The uuids of a region's bucket and of the other one's, as a cluster names them.
+type Named = (String, String);
+
+fn named(welcome: &Welcome) -> Named {
+    let uuid = |storage: &Option<StorageConfig>| {
+        storage
+            .as_ref()
+            .map_or_else(String::new, |storage| storage.uuid.clone())
+    };
+    (uuid(&welcome.storage), uuid(&welcome.second))
+}
+
+/// Opened buckets.
+pub(super) struct Opened {
+    /// What files are read from and written to.
+    pub(super) store: Arc<SegmentStore>,
+    /// What reads find out about the second bucket.
+    news: Option<mpsc::Receiver<CopyNews>>,
+    /// For a copier and a checker of both buckets.
+    copies: Option<(Buckets, Buckets)>,
+    registry: Registry,
+    welcome: Arc<Welcome>,
+}
+
+impl Opened {
+    /// Opens them, as they are reached from here.
+    pub(super) fn new(
+        serving: &Serving,
+        welcome: &Welcome,
+        storage: &StorageConfig,
+        second: Option<&StorageConfig>,
+        group: &Arc<Group>,
+    ) -> Outcome<Self> {
+        // Of its own: the counters of the store before can't be registered twice.
+        let registry = Registry::new();
+        let options = StoreOptions {
+            nearby: Some(group.of(&storage.uuid)),
+            ..serving.store_options(storage, &registry)?
+        };
+        let copies = match second {
+            Some(second) if !serving.no_bgjob && !welcome.read_only => Some((
+                copying::open(welcome, storage, second, &options)?,
+                copying::open(welcome, storage, second, &options)?,
+            )),
+            _ => None,
+        };
+        let (prefix, volume) = (&welcome.prefix, VolumeId(welcome.volume_id));
+        let (store, news) = match second {
+            None => (SegmentStore::open(storage, prefix, volume, options)?, None),
+            Some(second) => {
+                let (store, news) =
+                    SegmentStore::open_with_second(storage, second, prefix, volume, options)?;
+                (store, Some(news))
+            }
+        };
+        Ok(Self {
+            store,
+            news,
+            copies,
+            registry,
+            welcome: Arc::new(welcome.clone()),
+        })
+    }
+
+    /// All that is open of the buckets.
+    fn reaches(&self) -> Open {
+        let copies = self
+            .copies
+            .iter()
+            .flat_map(|(copied, checked)| [copied, checked]);
+        let copies: Vec<_> = copies.collect();
+        let own = std::iter::once(self.store.bucket()).chain(copies.iter().map(|it| &it.own));
+        let second = self.store.second_bucket().into_iter();
+        let second = second.chain(copies.iter().map(|it| &it.second));
+        Open {
+            own: own.map(Bucket::reach).collect(),
+            second: second.map(Bucket::reach).collect(),
+        }
+    }
+}
+
+/// See the module.
+pub(super) struct Home {
+    serving: Serving,
+    volume: String,
+    /// The mount's; stores have their own.
+    registry: Registry,
+    /// Proxies that are asked before the bucket, wherever that is.
+    pub(super) group: Arc<Group>,
+    /// `None`: nothing is cached on disk.
+    cache_free: Option<CacheFree>,
+    now: Mutex<Now>,
+}
+
+/// Free space of the fullest disk that has a cache, looked at when asked.
+struct CacheFree {
+    directories: Vec<PathBuf>,
+    bytes: IntGauge,
+}
+
+impl CacheFree {
+    fn new(directories: Vec<PathBuf>, registry: &Registry, volume: &str) -> Self {
+        let opts = Opts::new(
+            "heliofs_blockstore_disk_free_bytes",
+            "Free space of the fullest disk that has a cache",
+        );
+        let bytes = IntGauge::with_opts(opts.const_label("volume", volume))
+            .expect("the name is a valid metric name");
+        if let Err(error) = registry.register(Box::new(bytes.clone())) {
+            tracing::warn!(%error, "the free space of caches is not shown");
+        }
+        Self { directories, bytes }
+    }
+
+    fn look(&self) {
+        let free = self.directories.iter().filter_map(|directory| {
+            let disk = statvfs(directory).ok()?;
+            Some(disk.blocks_available().saturating_mul(disk.fragment_size()))
+        });
+        if let Some(least) = free.min() {
+            self.bytes.set(i64::try_from(least).unwrap_or(i64::MAX));
+        }
+    }
+}
+
+#[derive(Default)]
+struct Now {
+    /// What the cluster said last that the session came to.
+    named: Named,
+    mounted: Option<InUse>,
+}
+
+struct InUse {
+    /// It holds the session, which holds us.
+    fs: Weak<Fs>,
+    /// Of the store.
+    registry: Registry,
+    /// As they are reached from here.
+    known: Arc<Mutex<Vec<StorageConfig>>>,
+    metrics: Option<CopyMetrics>,
+    /// Ends what is at work between the buckets.
+    leaving: CancellationToken,
+}
+
+impl Home {
+    pub(super) fn new(
+        serving: Serving,
+        volume: &str,
+        registry: Registry,
+        group: Arc<Group>,
+    ) -> Arc<Self> {
+        let directories = (serving.cache_size > 0).then(|| serving.cache_directories());
+        Arc::new(Self {
+            cache_free: directories.map(|all| CacheFree::new(all, &registry, volume)),
+            serving,
+            volume: volume.to_owned(),
+            registry,
+            group,
+            now: Mutex::default(),
+        })
+    }
+
+    /// The volume is mounted over what was `opened` of the buckets that `welcome` names. `known`: how these are reached from here.
+    ///
+    /// Errors: it has moved meanwhile.
+    pub(super) fn mounted(
+        &self,
+        fs: &Arc<Fs>,
+        welcome: &Welcome,
+        known: Vec<StorageConfig>,
+        opened: Opened,
+    ) -> Outcome {
+        let mut now = self.now.lock();
+        if now.named != named(welcome) {
+            return Err(Failure::new(
+                "the volume has moved to another region while it was being mounted",
+            )
+            .hint("mount it again"));
+        }
+        let served = Arc::downgrade(fs);
+        self.group
+            .ask_at(move || Some(served.upgrade()?.session().region()));
+        let mut mounted = InUse {
+            fs: Arc::downgrade(fs),
+            registry: opened.registry.clone(),
+            known: Arc::new(Mutex::new(known)),
+            metrics: None,
+            leaving: CancellationToken::new(),
+        };
+        self.begin(&mut mounted, fs, &now.named.0, opened);
+        now.mounted = Some(mounted);
+        Ok(())
+    }
+
+    /// Has the buckets told of the volume's epoch, and the region's `own` one filled from the other, if there is one.
+    fn begin(&self, mounted: &mut InUse, fs: &Arc<Fs>, own: &str, opened: Opened) {
+        let stop = mounted.leaving.clone();
+        if !self.serving.no_bgjob {
+            let settle = near::settle(Arc::downgrade(fs), opened.store.clone());
+            tokio::spawn(stop.clone().run_until_cancelled_owned(settle));
+        }
+        tokio::spawn(epochs::tell(
+            Arc::downgrade(fs),
+            opened.store.clone(),
+            stop.clone(),
+        ));
+        let served = Arc::downgrade(fs);
+        tokio::spawn(readdress::follow(
+            move || served.upgrade().map(|fs| fs.session()),
+            self.serving.buckets.clone(),
+            opened.reaches(),
+            opened.welcome.clone(),
+            mounted.known.clone(),
+            stop,
+        ));
+        let Some(news) = opened.news else { return };
+        let metrics = mounted
+            .metrics
+            .get_or_insert_with(|| CopyMetrics::new(&self.registry, &self.volume));
+        let (fs, metrics, stop) = (fs.clone(), metrics.clone(), mounted.leaving.clone());
+        match opened.copies {
+            Some(buckets) => {
+                let interval = self.serving.sync_interval;
+                copying::start(buckets, interval, fs, opened.store, news, metrics, stop);
+            }
+            None => copying::count(own.to_owned(), fs, opened.store, metrics, stop),
+        }
+    }
+
+    /// What the mount counts, in Prometheus' text format.
+    pub(super) fn metrics(&self) -> String {
+        if let Some(free) = &self.cache_free {
+            free.look();
+        }
+        let (fs, of_store) = match &self.now.lock().mounted {
+            Some(mounted) => (
+                mounted.fs.upgrade(),
+                crate::service::serve_metrics::encode(&mounted.registry),
+            ),
+            None => (None, String::new()),
+        };
+        if let Some(fs) = fs {
+            fs.show_unsaved();
+        }
+        crate::service::serve_metrics::encode(&self.registry) + &of_store
+    }
+}
+
+impl Arrival for Home {
+    fn arrived(&self, welcome: &Welcome) -> Result<(), String> {
+        let mut now = self.now.lock();
+        let named = named(welcome);
+        if now.named == named {
+            return Ok(());
+        }
+        let Some(mounted) = &mut now.mounted else {
+            now.named = named;
+            return Ok(());
+        };
+        let Some(fs) = mounted.fs.upgrade() else {
+            return Err("it is being unmounted".to_owned());
+        };
+        // What was said of a bucket on the command line holds in whichever region it is the own one.
+        let reached = |storage: &StorageConfig| {
+            let known = mounted.known.lock();
+            let known = known.iter().find(|known| known.uuid == storage.uuid);
+            known.unwrap_or(storage).clone()
+        };
+        let storage = welcome.storage.as_ref().map(reached).unwrap_or_default();
+        let second = welcome.second.as_ref().map(reached);
+        let group = &self.group;
+        let opened = Opened::new(&self.serving, welcome, &storage, second.as_ref(), group);
+        let opened = opened.map_err(|failure| failure.message().to_owned())?;
+        tracing::info!(
+            bucket = storage.bucket,
+            "data is in another region's bucket now"
+        );
+        mounted.leaving.cancel();
+        mounted.leaving = CancellationToken::new();
+        mounted.registry = opened.registry.clone();
+        fs.move_to(opened.store.clone());
+        self.begin(mounted, &fs, &named.0, opened);
+        now.named = named;
+        Ok(())
+    }
+}

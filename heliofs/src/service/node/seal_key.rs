@@ -1,0 +1,34 @@
+//! Where a node's seal key comes from.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use meta_server::store::Seal;
+
+use crate::show::failure::{Failure, Outcome};
+use crate::target::passphrase::read_private;
+
+/// What to do about a node that lacks a key.
+pub(crate) const MISSING: &str = "nothing is wrong with its disk: give it all keys that the cluster's nodes have, with --seal-key-file";
+
+/// The flag.
+#[derive(Args, Clone, Default)]
+pub(crate) struct SealKey {
+    /// File with the key that encrypts secrets in the data directory; the same on all nodes, and not on that disk. Of several lines
+    /// the first one seals.
+    #[arg(long, value_name = "FILE", env = "HELIOFS_SEAL_KEY_FILE")]
+    seal_key_file: Option<PathBuf>,
+}
+
+impl SealKey {
+    /// The keys in the flag's file, else in `file`, else none.
+    pub(crate) fn read(&self, file: Option<PathBuf>) -> Outcome<Seal> {
+        let Some(file) = self.seal_key_file.clone().or(file) else {
+            return Ok(Seal::default());
+        };
+        Seal::parse(&read_private(&file, "seal key")?).map_err(|why| {
+            Failure::usage(format!("{}: {why}", file.display()))
+                .hint("(umask 077; openssl rand -hex 32 >FILE) makes one")
+        })
+    }
+}

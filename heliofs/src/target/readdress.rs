@@ -1,0 +1,175 @@
+//! A volume's buckets may get another address or other keys (`heliofs config`) while mounts and workers run, which take them up here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::object::Reach;
+use blockstore::{Bucket, StoreOptions};
+use heliofs_proto::v1::{StorageConfig, Welcome};
+use meta_client::Session;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use crate::show::failure::{Failure, Outcome};
+use crate::target::buckets::BucketAccess;
+
+/// How often the cluster is asked.
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
+
+/// A bucket that does not answer within this time can't be reached from here.
+const REACHED_WITHIN: Duration = Duration::from_secs(5);
+
+/// What this process has open of a volume's buckets.
+#[derive(Clone, Default)]
+pub(crate) struct Open {
+    /// The region's own bucket, each time that it is open.
+    pub(crate) own: Vec<Reach>,
+    /// The other region's.
+    pub(crate) second: Vec<Reach>,
+}
+
+/// The region's own bucket and the other one's.
+pub(crate) type Buckets = (StorageConfig, Option<StorageConfig>);
+
+/// How they are reached; other settings are no reason to do anything.
+pub(crate) fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
+    std::iter::once(&buckets.0)
+        .chain(&buckets.1)
+        .map(|it| {
+            [
+                &it.uuid,
+                &it.bucket,
+                &it.region,
+                &it.access_key,
+                &it.secret_key,
+            ]
+            .map(String::as_str)
+        })
+        .collect()
+}
+
+/// Whether both are the same buckets: those of a volume that has moved are opened anew by whoever hears of it.
+pub(crate) fn same(one: &Buckets, other: &Buckets) -> bool {
+    let uuids = |buckets: &Buckets| -> Vec<String> {
+        ways(buckets).iter().map(|way| way[0].to_owned()).collect()
+    };
+    uuids(one) == uuids(other)
+}
+
+/// Has all that is `open` follow what the cluster says, as it is reached from here (`access`), until `stop`, or until there is no
+/// `session`. `known`: what was reached last.
+pub(crate) async fn follow(
+    session: impl Fn() -> Option<Session>,
+    access: BucketAccess,
+    open: Open,
+    welcome: Arc<Welcome>,
+    known: Arc<Mutex<Vec<StorageConfig>>>,
+    stop: CancellationToken,
+) {
+    let mut said: Buckets = (
+        welcome.storage.clone().unwrap_or_default(),
+        welcome.second.clone(),
+    );
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+        let Some(session) = session() else { return };
+        let Ok(volume) = session.volume().await else {
+            continue;
+        };
+        let now: Buckets = (volume.storage.unwrap_or_default(), volume.second);
+        if ways(&now) == ways(&said) || !same(&now, &said) {
+            continue;
+        }
+        stop_if_left(&open, &known, &welcome.prefix).await;
+        let taken = take_up(&access, &open, &now, &welcome.prefix);
+        let taken = tokio::time::timeout(REACHED_WITHIN, taken).await;
+        match taken.unwrap_or_else(|_| Err(Failure::new("it does not answer"))) {
+            Ok(reached) => {
+                tracing::info!(
+                    bucket = now.0.bucket,
+                    "the bucket has another address or other keys"
+                );
+                if let Some(own) = reached
+                    .first()
+                    .filter(|it| it.access_key != now.0.access_key)
+                {
+                    tracing::warn!(
+                        access_key = own.access_key,
+                        "this process keeps the keys that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
+                    );
+                }
+                *known.lock() = reached;
+                said = now;
+            }
+            // Asked again at the next look.
+            Err(failure) => tracing::warn!(
+                why = failure.message(),
+                "the bucket's new address or keys do not work from here; the old ones stay in use"
+            ),
+        }
+    }
+}
+
+/// Nothing more is stored in a bucket that the volume has left: nobody else would find it.
+async fn stop_if_left(open: &Open, known: &Mutex<Vec<StorageConfig>>, prefix: &str) {
+    let Some(now) = known.lock().first().cloned() else {
+        return;
+    };
+    let asked = async {
+        let bucket = Bucket::open(&now, prefix, &StoreOptions::default())?;
+        bucket.moved_to().await
+    };
+    // Where nothing can be read nothing is stored either.
+    if let Ok(Ok(Some(to))) = tokio::time::timeout(REACHED_WITHIN, asked).await {
+        let why = format!(
+            "the volume's objects are in {to} now, which can't be reached from here as this was started"
+        );
+        tracing::warn!(bucket = now.bucket, to, "the volume has left its bucket");
+        open.own.iter().for_each(|reach| reach.leave(&why));
+    }
+}
+
+async fn take_up(
+    access: &BucketAccess,
+    open: &Open,
+    (storage, second): &Buckets,
+    prefix: &str,
+) -> Outcome<Vec<StorageConfig>> {
+    let (storage, second) = access.apply(storage.clone(), second.clone())?;
+    let bucket = Bucket::open(&storage, prefix, &StoreOptions::default())?;
+    bucket.check_marker(&storage.uuid).await?;
+    for reach in &open.own {
+        reach.change(&storage)?;
+    }
+    if let Some(second) = &second {
+        for reach in &open.second {
+            reach.change(second)?;
+        }
+    }
+    Ok(std::iter::once(storage).chain(second).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_keys_are_taken_up_and_another_bucket_is_not() {
+        let bucket = |uuid: &str, secret_key: &str| StorageConfig {
+            uuid: uuid.to_owned(),
+            secret_key: secret_key.to_owned(),
+            ..StorageConfig::default()
+        };
+        let said = (bucket("a", "old"), Some(bucket("b", "old")));
+        let keys = (bucket("a", "old"), Some(bucket("b", "new")));
+        let moved = (bucket("b", "old"), Some(bucket("a", "old")));
+        assert!(ways(&said) != ways(&keys) && same(&said, &keys));
+        assert!(!same(&said, &moved));
+        let mut other = said.clone();
+        other.0.compress = "zstd".to_owned();
+        assert_eq!(ways(&said), ways(&other));
+    }
+}

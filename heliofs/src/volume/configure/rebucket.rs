@@ -1,0 +1,120 @@
+//! A volume's objects in another bucket, or under another address: what the new one lacks is copied before and after the cluster says
+//! where they are, since mounts go on writing.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use blockstore::object::create_bucket;
+use blockstore::object::marker::is_about_the_bucket;
+use blockstore::{Bucket, Kind, StoreError, StoreOptions};
+use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::v1::StorageConfig;
+use object_store::PutPayload;
+
+use crate::show::failure::{Failure, Outcome};
+use crate::show::progress;
+use crate::target::readdress;
+
+/// Objects under way at once.
+const PARALLEL: usize = 16;
+
+/// Mounts that have not heard of it may write to the old bucket for so long.
+const HEARD_WITHIN: Duration = readdress::LOOK_EVERY.saturating_mul(2);
+
+/// The bucket that a volume leaves, and the one that it comes to.
+pub(super) struct Move {
+    /// `None`: it can't be read.
+    old: Option<Bucket>,
+    new: Bucket,
+    storage: StorageConfig,
+}
+
+impl Move {
+    /// Makes the new bucket the volume's, and copies what it lacks.
+    ///
+    /// Errors: it is another volume's; the buckets'.
+    pub(super) async fn begin(
+        old: &StorageConfig,
+        new: &StorageConfig,
+        prefix: &str,
+        json: bool,
+    ) -> Outcome<Self> {
+        let options = StoreOptions::default();
+        create_bucket(new, &options).await?;
+        let from = Bucket::open(old, prefix, &options)?;
+        let mut buckets = Self {
+            old: None,
+            new: Bucket::open(new, prefix, &options)?,
+            storage: new.clone(),
+        };
+        match buckets.new.claim_marker(&new.uuid).await {
+            Err(StoreError::AlreadyExists { .. }) => {
+                return Err(Failure::new(format!(
+                    "{} holds data of another volume `{prefix}`",
+                    new.bucket
+                ))
+                .hint("choose another bucket"));
+            }
+            claimed => claimed?,
+        }
+        if let Err(error) = from.check_marker(&old.uuid).await {
+            // Gone, perhaps: what was copied before is all that there is.
+            eprintln!("note: nothing is copied, since the bucket until now can't be read: {error}");
+            return Ok(buckets);
+        }
+        if buckets.new.is_same_as(&from, &new.uuid).await? {
+            return Ok(buckets);
+        }
+        copy(&from, &buckets.new, json).await?;
+        buckets.old = Some(from);
+        Ok(buckets)
+    }
+
+    /// Copies what comes into the old bucket until all mounts use the new one; those that can't reach it store nothing until they can.
+    ///
+    /// Errors: the buckets'. What mounts have stored meanwhile may lie in the old one alone.
+    pub(super) async fn finish(&self) -> Outcome {
+        let Some(old) = &self.old else {
+            return Ok(());
+        };
+        match old.leave(&self.storage.uuid, &self.storage.bucket).await {
+            // Where nobody may write, nothing more is stored.
+            Err(StoreError::Denied { .. }) => {}
+            left => left?,
+        }
+        let until = Instant::now() + HEARD_WITHIN;
+        while Instant::now() < until {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            copy(old, &self.new, true).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn copy(old: &Bucket, new: &Bucket, quiet: bool) -> Outcome {
+    let there: HashMap<String, u64> = new.list("").await?.into_iter().collect();
+    let mut missing = old.list("").await?;
+    missing.retain(|(name, bytes)| !is_about_the_bucket(name) && there.get(name) != Some(bytes));
+    let bar = progress::bar("copying", missing.len() as u64, false, quiet);
+    let copies = futures::stream::iter(missing).map(|(name, bytes)| {
+        let bar = &bar;
+        async move {
+            let object = match old.get_about(&name, bytes).await {
+                // Deleted meanwhile: nobody needs it.
+                Err(error) if error.kind() == Kind::NotFound => return Ok(()),
+                object => object?,
+            };
+            let checksum = crc32fast::hash(&object);
+            let payload = PutPayload::from_bytes(object);
+            new.put_new(&name, payload, checksum).await?;
+            bar.inc(1);
+            Ok::<_, Failure>(())
+        }
+    });
+    copies
+        .buffer_unordered(PARALLEL)
+        .try_collect::<()>()
+        .await?;
+    bar.finish_and_clear();
+    Ok(())
+}
