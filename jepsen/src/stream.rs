@@ -66,13 +66,17 @@ pub enum Found {
     Wrong(u64),
 }
 
-/// A line of a file's text.
-fn line(file: u64, number: u64) -> String {
-    format!(
-        "{file:016x} {number:016x} {:029x}\n",
-        u128::from(file ^ number.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060)
-            >> 12
-    )
+/// A line of a file's text: three numbers in hexadecimal. By hand, since `format!` took a quarter of the simulation's time.
+fn line(file: u64, number: u64) -> [u8; LINE as usize] {
+    let mixed = (file ^ number.rotate_left(17)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut line = [b' '; LINE as usize];
+    for (field, value) in line.chunks_exact_mut(21).zip([file, number, mixed]) {
+        for (digit, place) in field.iter_mut().zip((0..16).rev()) {
+            *digit = b"0123456789abcdef"[(value >> (4 * place)) as usize % 16];
+        }
+    }
+    line[LINE as usize - 1] = b'\n';
+    line
 }
 
 /// Each line has as many bytes.
@@ -80,12 +84,12 @@ const LINE: u64 = 64;
 
 /// Bytes `from..to` of a file's text.
 pub fn text(file: u64, from: u64, to: u64) -> Vec<u8> {
-    let lines: String = (from / LINE..to.div_ceil(LINE))
+    let lines: Vec<_> = (from / LINE..to.div_ceil(LINE))
         .map(|number| line(file, number))
         .collect();
     let begin = usize::try_from(from % LINE).unwrap_or_default();
     let length = usize::try_from(to - from).unwrap_or(usize::MAX);
-    lines.as_bytes()[begin..][..length].to_vec()
+    lines.as_flattened()[begin..][..length].to_vec()
 }
 
 /// What `bytes`, read from a file's beginning, are.

@@ -1,223 +1,109 @@
 //! The metadata cluster as mounts can tell it: one log, and one leader after the other, each with the product's sessions and drivers
 //! and an empty memory. Raft itself is left to the runs with real processes.
 
-mod changelog;
-
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
-use heliofs_proto::ids::{NodeId, VolumeId};
-use heliofs_proto::v1::changelog_server::ChangelogServer;
-use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
-use meta_server::consensus::{Committed, Log, Quorum, Sessions};
-use meta_server::leadership::Leadership;
-use meta_server::observer::ApplyObserver;
-use meta_server::proposer::{ProposeError, Proposed};
-use meta_server::raft::members::Members;
-use meta_server::raft::types::{Entry, LogData, LogId};
-use meta_server::read_gate::ReadError;
-use meta_server::store::State;
+use heliofs_proto::ids::NodeId;
+use heliofs_proto::v1;
+use meta_leader::Leader;
+use meta_leader::hub::{Hub, SessionTimings};
+use meta_leader::observer::AppliedItem;
 use object_store::memory::InMemory;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::UnboundedReceiverStream;
-use tokio_util::sync::CancellationToken;
+use tokio::sync::mpsc::UnboundedReceiver;
 
-use self::changelog::Changelog;
 use crate::invariants;
 use crate::machine::pause;
-use crate::network::{Port, Ports};
+use crate::node::{Node, Proposal};
+use crate::records::Memory;
 
 pub(crate) const NODES: [&str; 3] = ["one:1", "two:1", "three:1"];
-pub(crate) const TOKEN: &str = "0123456789abcdef";
-pub(crate) const NAME: &str = "simulated";
-pub(crate) const VOLUME: VolumeId = VolumeId(1);
 
 /// See the module.
 pub(crate) struct Cluster {
-    pub(crate) ports: Ports,
     pub(crate) bucket: Arc<InMemory>,
-    state: State,
-    changelog: Changelog,
-    members: watch::Sender<Members>,
-    /// The last one that was elected.
-    leader: Mutex<Option<Arc<Leader>>>,
-}
-
-/// A node in one term.
-pub(crate) struct Leader {
-    term: u64,
-    entries: mpsc::UnboundedSender<(LogData, Committed)>,
-    leadership: watch::Sender<Leadership>,
-    /// The other nodes no longer hear it.
-    pub(crate) cut_off: CancellationToken,
-    /// It knows that.
-    deposed: CancellationToken,
-    pub(crate) died: CancellationToken,
-}
-
-impl Leader {
-    pub(crate) fn step_down(&self) {
-        self.deposed.cancel();
-        self.leadership.send_replace(Leadership::Follower {
-            leader: None,
-            term: self.term,
-        });
-    }
-}
-
-impl Log for Leader {
-    fn append(&self, entry: LogData, done: Committed) -> BoxFuture<'_, ()> {
-        if let Err(mpsc::error::SendError((_, done))) = self.entries.send((entry, done)) {
-            done(Err(ProposeError::NotLeader { leader: None }));
-        }
-        Box::pin(async {})
-    }
-}
-
-impl Quorum for Leader {
-    fn round(&self) -> BoxFuture<'_, Result<(), ReadError>> {
-        Box::pin(async {
-            pause(0..4).await;
-            if !self.cut_off.is_cancelled() {
-                return Ok(());
-            }
-            self.deposed.cancelled().await;
-            Err(ReadError::NoLeader { leader: None })
-        })
-    }
+    pub(crate) memory: Memory,
+    /// By address, what was last elected there.
+    pub(crate) listening: Mutex<BTreeMap<&'static str, (Node, Arc<Leader>)>>,
 }
 
 impl Cluster {
     /// With a volume whose dead objects are deleted at once, and a leader.
-    pub(crate) fn start(state: State) -> Arc<Self> {
+    pub(crate) fn start() -> Arc<Self> {
         let cluster = Arc::new(Self {
-            state,
-            ports: Ports::default(),
             bucket: Arc::default(),
-            changelog: Changelog::default(),
-            members: watch::Sender::default(),
-            leader: Mutex::default(),
+            memory: Memory::new(),
+            listening: Mutex::default(),
         });
-        let volume = v1::VolumeCreate {
-            name: NAME.to_owned(),
-            settings: Some(v1::VolumeSettings {
-                core_level: meta_core::limits::CORE_LEVEL_MAX,
-                ..Default::default()
-            }),
-            storage: Some(v1::StorageConfig::default()),
-            ..Default::default()
-        };
-        let items = [
-            Op::ClusterInit(v1::ClusterInit { cluster_id: 1 }),
-            Op::VolumeCreate(volume),
-        ]
-        .map(|op| v1::LogItem {
-            item: Some(Item::Local(v1::LocalCommand { op: Some(op) })),
-            ..Default::default()
-        });
-        cluster.apply(
-            1,
-            LogData::new(v1::LogBatch {
-                items: items.into(),
-            }),
-            None,
-        );
         cluster.elect();
         cluster
     }
 
-    pub(crate) fn leader(&self) -> Arc<Leader> {
-        self.leader
-            .lock()
-            .clone()
-            .expect("one is elected at the start")
+    /// The last one that was elected.
+    pub(crate) fn leader(&self) -> Option<Node> {
+        let listening = self.listening.lock();
+        let nodes = listening.values().map(|(node, _)| node);
+        nodes.max_by_key(|node| node.term).cloned()
     }
 
     /// The next node leads. The one before must be cut off.
     pub(crate) fn elect(self: &Arc<Self>) {
-        let term = self.leader.lock().as_ref().map_or(1, |last| last.term + 1);
+        let term = self.leader().map_or(1, |last| last.term + 1);
         tracing::info!(term, "elected");
-        let (entries, appended) = mpsc::unbounded_channel();
-        let (cut_off, deposed, died) = Default::default();
-        let leadership = watch::Sender::new(Leadership::Leader { term });
+        let (node, proposals) = Node::new(term, self.memory.clone());
+        let place = term as usize % NODES.len();
         let leader = Arc::new(Leader {
-            term,
-            entries,
-            leadership,
-            cut_off,
-            deposed,
-            died,
+            id: NodeId(place as u64 + 1),
+            node: Box::new(node.clone()),
+            hub: Hub::new(self.memory.clone(), SessionTimings::default()),
+            leadership: node.leadership.subscribe(),
+            damage: Default::default(),
         });
-        let node = term as usize % NODES.len();
-        let sessions = Sessions {
-            node: NodeId(node as u64 + 1),
-            state: self.state.clone(),
-            log: leader.clone(),
-            quorum: leader.clone(),
-            leadership: leader.leadership.subscribe(),
-            members: self.members.subscribe(),
-        };
-        let (routes, observer) = sessions.start(TOKEN, leader.died.clone());
-        let (incoming, accepted) = mpsc::unbounded_channel();
-        let port = Port {
-            incoming,
-            died: leader.died.clone(),
-        };
-        if let Some(before) = self.ports.lock().insert(NODES[node].to_owned(), port) {
+        tokio::spawn(Arc::clone(&leader).reign(node.died.clone()));
+        tokio::spawn(Arc::clone(self).commit(node.clone(), leader.hub.clone(), proposals));
+        if let Some((before, _)) = self.listening.lock().insert(NODES[place], (node, leader)) {
             before.died.cancel();
         }
-        let routes = routes.add_service(ChangelogServer::new(self.changelog.clone()));
-        let server = tonic::transport::Server::builder().add_routes(routes);
-        tokio::spawn(server.serve_with_incoming(UnboundedReceiverStream::new(accepted)));
-        tokio::spawn(Arc::clone(self).commit(Arc::clone(&leader), appended, observer));
-        *self.leader.lock() = Some(leader);
     }
 
+    /// Makes one entry of all that was proposed while the one before was synced.
     async fn commit(
         self: Arc<Self>,
-        leader: Arc<Leader>,
-        mut appended: mpsc::UnboundedReceiver<(LogData, Committed)>,
-        observer: Arc<dyn ApplyObserver>,
+        node: Node,
+        hub: Hub,
+        mut proposals: UnboundedReceiver<Proposal>,
     ) {
-        while let Some(Some((entry, done))) =
-            leader.cut_off.run_until_cancelled(appended.recv()).await
+        let (cut_off, mut entry) = (&node.cut_off, Vec::new());
+        while cut_off
+            .run_until_cancelled(proposals.recv_many(&mut entry, usize::MAX))
+            .await
+            .is_some()
         {
+            let (commands, waiters): (Vec<_>, Vec<_>) = entry.drain(..).unzip();
             // Now and then a disk is slow.
             let synced = pause(0..if rand::random_ratio(1, 20) { 150 } else { 6 });
-            if leader.cut_off.run_until_cancelled(synced).await.is_some() {
-                done(Ok(self.apply(leader.term, entry, Some(&*observer))));
-                continue;
+            if cut_off.run_until_cancelled(synced).await.is_none() {
+                // Its successor may have it.
+                if rand::random() {
+                    self.apply(node.term, commands);
+                }
+                return node.deposed.cancelled().await;
             }
-            // Its successor may have it.
-            if rand::random() {
-                self.apply(leader.term, entry, None);
+            let items = self.apply(node.term, commands);
+            hub.observer().applied(&items);
+            for (item, waiter) in items.into_iter().zip(waiters) {
+                // A driver of a term that is over no longer waits.
+                waiter.send(item.reply).ok();
             }
-            leader.deposed.cancelled().await;
         }
-        leader.deposed.cancelled().await;
+        node.deposed.cancelled().await;
     }
 
-    fn apply(
-        &self,
-        term: u64,
-        data: LogData,
-        observer: Option<&dyn ApplyObserver>,
-    ) -> Vec<Proposed> {
-        let index = self.state.applied().0.map_or(1, |last| last.index + 1);
-        let entries = [Entry {
-            log_id: LogId {
-                leader_id: term.into(),
-                index,
-            },
-            payload: openraft::EntryPayload::Normal(data),
-        }];
-        let mut group = self.state.apply(&entries).expect("the log can be applied");
-        if !group.items.is_empty() {
-            self.changelog.extend(&group.items);
-            invariants::after_entry(&self.state, &self.bucket, &group.items);
-            observer.inspect(|observer| observer.applied(&group.items));
-        }
-        group.replies().remove(0)
+    fn apply(&self, term: u64, commands: Vec<v1::Command>) -> Vec<AppliedItem<'static>> {
+        let apply = |command| self.memory.apply(term, command);
+        let items: Vec<_> = commands.into_iter().map(apply).collect();
+        invariants::after_entry(&self.memory.0.read().records, &self.bucket, &items);
+        items
     }
 }

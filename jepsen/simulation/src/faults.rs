@@ -56,7 +56,7 @@ impl Fault {
         tracing::info!(slot, "{self:?} begins");
         match self.clone() {
             Self::LeaderDies | Self::LeaderCutOff => {
-                let leader = world.cluster.leader();
+                let leader = world.cluster.leader().expect("one is elected at the start");
                 if leader.cut_off.is_cancelled() {
                     return;
                 }
@@ -81,7 +81,7 @@ impl Fault {
                 if rand::random() {
                     mount.link.reset();
                 }
-                if world.is_alive(&mount) {
+                if !mount.is_dead.get() {
                     mount.link.set(true, true);
                 }
             }
@@ -105,7 +105,7 @@ impl Fault {
             Self::BucketDown(lasts) => {
                 mount.bucket.set_down(true);
                 pause(lasts).await;
-                mount.bucket.set_down(!world.is_alive(&mount));
+                mount.bucket.set_down(mount.is_dead.get());
             }
         }
         tracing::info!(slot, "{self:?} is over");

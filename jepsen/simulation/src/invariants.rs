@@ -1,14 +1,25 @@
-//! What must hold, one file each.
+//! What must hold, one file each. The promises of `jepsen/model/README.md`, by their numbers:
+//!
+//! 1. an open sees what others were answered: [`histories`], [`listings`]
+//! 2. a deferred change covers no unseen one: [`covering`]
+//! 3. no change is refused without cause: [`refusals`]
+//! 4. a file is replaced whole: [`histories`]
+//! 5. an open file exists: [`open_files`]
+//! 6. a lock has one holder: [`locks`], [`histories`]
 
+pub(crate) mod covering;
 pub(crate) mod histories;
+pub(crate) mod listings;
+pub(crate) mod locks;
 pub(crate) mod open_files;
 mod records;
+pub(crate) mod refusals;
 mod stored;
 
 use std::fmt::Display;
 
-use meta_server::observer::AppliedItem;
-use meta_server::store::State;
+use meta_core::View;
+use meta_leader::observer::AppliedItem;
 use object_store::memory::InMemory;
 use parking_lot::Mutex;
 
@@ -25,9 +36,9 @@ pub(crate) fn found() -> Vec<String> {
 }
 
 /// After each entry of the log that has commands.
-pub(crate) fn after_entry(state: &State, bucket: &InMemory, items: &[AppliedItem<'_>]) {
+pub(crate) fn after_entry(view: &impl View, bucket: &InMemory, items: &[AppliedItem<'_>]) {
     if items.iter().any(|item| !item.touched.is_empty()) {
-        records::check(state);
+        records::check(view);
     }
-    stored::check(state, bucket);
+    stored::check(view, bucket);
 }

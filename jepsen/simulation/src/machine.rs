@@ -26,8 +26,14 @@ thread_local! {
 
 /// Runs `work` on a new thread, where time jumps ahead whenever everything waits.
 pub(crate) fn simulate(seed: u64, work: impl AsyncFnOnce() + Send + 'static) -> anyhow::Result<()> {
-    // SAFETY: takes a number.
-    unsafe { libc::alarm(REAL_SECONDS_MAX) };
+    // SAFETY: these take numbers.
+    unsafe {
+        libc::alarm(REAL_SECONDS_MAX);
+        // One heap that grows at once and never shrinks: the kernel's work on pages was a third of a schedule's time.
+        libc::mallopt(libc::M_ARENA_MAX, 1);
+        libc::mallopt(libc::M_TOP_PAD, 32 << 20);
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 32 << 20);
+    }
     let thread = std::thread::Builder::new()
         .stack_size(64 << 20)
         .spawn(move || {
@@ -90,10 +96,4 @@ unsafe extern "C" fn getrandom(bytes: *mut u8, length: usize, flags: libc::c_uin
         unsafe { bytes.add(at).write(chance.random()) };
     }
     length.cast_signed()
-}
-
-/// RocksDB would reserve megabytes for files that stay almost empty, which costs a fifth of a schedule's time. Source: fallocate(2).
-#[unsafe(no_mangle)]
-extern "C" fn fallocate64(_: libc::c_int, _: libc::c_int, _: i64, _: i64) -> libc::c_int {
-    0
 }

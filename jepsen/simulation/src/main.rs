@@ -1,7 +1,8 @@
 //! `simulate`: the leader's sessions and several mounts in one thread, with simulated time, network, consensus and bucket.
 //!
-//! - [`machine`]: time and chance; [`network`], [`cluster`], [`mount`]: the parts
+//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`]: the parts
 //! - [`programs`]: what is done; [`faults`]: what breaks; [`invariants`]: what must hold; [`schedule`]: all of it for one seed
+//! - [`variant`]: rules that are broken on purpose; [`scenes`]: schedules that are written down
 
 mod cluster;
 mod faults;
@@ -9,14 +10,21 @@ mod invariants;
 mod machine;
 mod mount;
 mod network;
+mod node;
 mod programs;
+mod records;
+mod scenes;
 mod schedule;
+mod variant;
 
 use std::process::{Command, ExitCode};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+
+use crate::scenes::Scene;
+use crate::variant::{VARIANT, Variant};
 
 /// Runs schedules of programs and faults, and checks what heliofs promises.
 #[derive(Parser)]
@@ -33,31 +41,46 @@ struct Cli {
     /// Prints every operation, command and fault, and the logs of mounts and leaders.
     #[arg(long)]
     trace: bool,
+    /// Also fails for promises that heliofs does not keep yet.
+    #[arg(long)]
+    strict: bool,
+    /// Breaks a rule on purpose, and stops at the first seed that shows it.
+    #[arg(long)]
+    variant: Option<Variant>,
+    /// Plays this instead of programs and faults that the seed chooses.
+    #[arg(long)]
+    scene: Option<Scene>,
 }
 
-/// Each seed gets a process: tokio numbers the runtimes of one, and derives its choices from that. Returns how many failed.
-fn many(cli: &Cli) -> anyhow::Result<u64> {
-    let (next, program) = (AtomicU64::new(0), std::env::current_exe()?);
-    let job = || -> anyhow::Result<u64> {
-        let mut failed = 0;
+/// Each seed gets a process: tokio numbers the runtimes of one, and derives its choices from that. Returns how many ran, and failed.
+fn many(cli: &Cli) -> anyhow::Result<(u64, u64)> {
+    let ([next, ran, failed], program) = ([0; 3].map(AtomicU64::new), std::env::current_exe()?);
+    let (variant, scene) = (flag("variant", cli.variant), flag("scene", cli.scene));
+    let job = || -> anyhow::Result<()> {
         let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for seed in numbers
             .take_while(|it| *it < cli.seeds)
             .map(|it| cli.seed + it)
         {
-            let ran = Command::new(&program)
+            let output = Command::new(&program)
                 .args(["--seed", &seed.to_string()])
+                .args(cli.strict.then_some("--strict"))
+                .args(variant.iter().chain(&scene))
                 .output()?;
-            if !ran.status.success() {
-                failed += 1;
-                let said = String::from_utf8_lossy(&ran.stderr);
+            ran.fetch_add(1, Ordering::Relaxed);
+            if !output.status.success() {
+                failed.fetch_add(1, Ordering::Relaxed);
+                if cli.variant.is_some() {
+                    next.store(cli.seeds, Ordering::Relaxed);
+                }
+                let said = String::from_utf8_lossy(&output.stderr);
                 println!(
                     "seed {seed}: {}",
-                    said.lines().next().unwrap_or(&ran.status.to_string())
+                    said.lines().next().unwrap_or(&output.status.to_string())
                 );
             }
         }
-        Ok(failed)
+        Ok(())
     };
     let jobs = cli
         .jobs
@@ -65,21 +88,34 @@ fn many(cli: &Cli) -> anyhow::Result<u64> {
     std::thread::scope(|scope| {
         let jobs: Vec<_> = (0..jobs.get()).map(|_| scope.spawn(job)).collect();
         jobs.into_iter()
-            .map(|job| job.join().expect("jobs don't panic"))
-            .sum()
-    })
+            .try_for_each(|job| job.join().expect("jobs don't panic"))
+    })?;
+    Ok((ran.into_inner(), failed.into_inner()))
+}
+
+fn flag(name: &str, value: Option<impl ValueEnum>) -> Option<String> {
+    Some(format!(
+        "--{name}={}",
+        value?.to_possible_value()?.get_name()
+    ))
 }
 
 fn main() -> anyhow::Result<ExitCode> {
     let cli = Cli::parse();
+    if let Some(variant) = cli.variant {
+        VARIANT.get_or_init(|| variant);
+    }
     let is_valid = match cli.seeds {
         1 => {
-            let broken = schedule::run(cli.seed, cli.trace)?;
+            let broken = schedule::run(cli.seed, cli.trace, async move || match cli.scene {
+                Some(scene) => scene.play().await,
+                None => schedule::play(cli.strict).await,
+            })?;
             broken.iter().for_each(|promise| eprintln!("{promise}"));
             broken.is_empty()
         }
-        seeds => {
-            let (begun, failed) = (Instant::now(), many(&cli)?);
+        _ => {
+            let (begun, (seeds, failed)) = (Instant::now(), many(&cli)?);
             println!(
                 "{seeds} seeds from {} on in {:.0?}: {failed} failed",
                 cli.seed,

@@ -1,5 +1,7 @@
 //! The product's file system under a kernel that caches nothing: system calls become the requests that FUSE would send.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +15,12 @@ use fuse_client::fs::{Caller, Entry};
 use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{FileKind, LockKind};
-use meta_client::{ClusterOptions, Dial, Session, SessionOptions, Token};
+use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
-use crate::cluster::{Cluster, NAME, NODES, TOKEN, VOLUME};
+use crate::cluster::{Cluster, NODES};
 use crate::network::Link;
+use crate::records::{NAME, VOLUME};
 
 /// Who walks paths. The mount looks the thread up in /proc, and this one is there on every machine.
 const WALKER: Caller = Caller {
@@ -37,6 +40,7 @@ pub(crate) struct Mount {
     pub(crate) fs: Arc<Fs>,
     pub(crate) link: Arc<Link>,
     pub(crate) bucket: Arc<FailingStore>,
+    pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
 }
@@ -50,15 +54,17 @@ pub(crate) struct File {
 
 impl Mount {
     /// With options that the seed chooses.
-    pub(crate) async fn start(cluster: &Cluster, host: String) -> anyhow::Result<Self> {
-        let link = Link::new(cluster.ports.clone());
+    pub(crate) async fn start(cluster: &Arc<Cluster>, host: String) -> anyhow::Result<Self> {
+        let link = Link::new(Arc::clone(cluster));
         let reached = ClusterOptions {
-            dial: Dial::simulated(link.clone()),
             unreachable_after: Duration::from_secs(30),
             ..Default::default()
         };
-        let nodes =
-            meta_client::Cluster::new(NODES.map(str::to_owned).into(), Token::new(TOKEN)?, reached);
+        let (peers, token) = (
+            NODES.map(str::to_owned).into(),
+            Token::new("0123456789abcdef")?,
+        );
+        let nodes = meta_client::Cluster::over(Some(link.clone()), peers, token, reached);
         let coherence = Coherence::new(100, 100, 16 << 20);
         coherence.close();
         let defer_close = rand::random_ratio(5, 6);
@@ -89,7 +95,6 @@ impl Mount {
             VOLUME,
             options,
         )?;
-        // The leader looks for sparse segments on another thread.
         let options = FsOptions {
             segment_bytes: SEGMENT_BYTES,
             compaction: None,
@@ -105,6 +110,7 @@ impl Mount {
             fs,
             link,
             bucket,
+            is_dead: Cell::new(false),
             walking: Default::default(),
         })
     }
@@ -150,31 +156,61 @@ impl Mount {
     /// open(2); for writing with O_CREAT.
     pub(crate) async fn open(&self, parent: u64, name: &str, write: bool) -> FsResult<File> {
         let _walking = self.walking.lock().await;
-        let how = OpenHow {
-            truncate: false,
-            kill_suidgid: false,
-            write,
-        };
         let walk = async || match self.find(parent, name).await {
-            Ok(ino) => Ok((ino, self.fs.open(ino, how, WALKER).await?)),
-            Err(Errno::NOENT) if write => {
-                let (entry, opened) = self
-                    .fs
-                    .create(parent, name.as_bytes(), (0o644, 0), false, how, WALKER)
-                    .await?;
-                Ok((self.told(parent, name, &entry), opened))
-            }
+            Ok(ino) => Ok(self.file(ino, self.fs.open(ino, how(write), WALKER).await?.handle)),
+            Err(Errno::NOENT) if write => self.create(parent, name).await,
             Err(error) => Err(error),
         };
-        let (ino, opened) = match walk().await {
+        match walk().await {
             Err(Errno::STALE) => walk().await,
             opened => opened,
-        }?;
-        Ok(File {
-            fs: Arc::clone(&self.fs),
-            ino,
-            handle: opened.handle,
-        })
+        }
+    }
+
+    /// The rest of an open with O_CREAT, after the name was not found.
+    pub(crate) async fn create(&self, parent: u64, name: &str) -> FsResult<File> {
+        let made = self.fs.create(
+            parent,
+            name.as_bytes(),
+            (0o644, 0),
+            false,
+            how(true),
+            WALKER,
+        );
+        let (entry, opened) = made.await?;
+        Ok(self.file(self.told(parent, name, &entry), opened.handle))
+    }
+
+    fn file(&self, ino: u64, handle: u64) -> File {
+        let fs = Arc::clone(&self.fs);
+        File { fs, ino, handle }
+    }
+
+    pub(crate) async fn unlink(&self, parent: u64, name: &str) -> FsResult<()> {
+        let _walking = self.walking.lock().await;
+        self.find(parent, name).await?;
+        self.fs.unlink(parent, name.as_bytes(), false, WALKER).await
+    }
+
+    /// The names in a directory.
+    pub(crate) async fn list(&self, directory: u64) -> FsResult<BTreeSet<String>> {
+        let (handle, plus) = (self.fs.open_dir(directory), rand::random());
+        let listed = async {
+            let (mut names, mut after) = (BTreeSet::new(), 0);
+            loop {
+                let page = self.fs.read_dir(handle, after, 100, plus).await?;
+                let Some(last) = page.last() else {
+                    return Ok(names);
+                };
+                after = last.cookie;
+                names.extend(
+                    page.iter()
+                        .map(|it| String::from_utf8_lossy(&it.name).into_owned()),
+                );
+            }
+        };
+        let listed = listed.await;
+        self.fs.release_dir(handle).and(listed)
     }
 
     pub(crate) async fn rename(&self, parent: u64, from: &str, to: &str) -> FsResult<()> {
@@ -194,6 +230,14 @@ impl Mount {
             }
             Err(error) => Err(error),
         }
+    }
+}
+
+fn how(write: bool) -> OpenHow {
+    OpenHow {
+        truncate: false,
+        kill_suidgid: false,
+        write,
     }
 }
 

@@ -1,52 +1,62 @@
-//! Connections between mounts and leaders. As with TCP, bytes come late, or not any more, but never out of order.
+//! Connections between mounts and leaders. As with TCP, frames come late, or not any more, but never out of order.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, join};
+use futures::stream::once;
+use futures::{Stream, StreamExt, TryStreamExt};
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1;
+use meta_client::ClusterError;
+use meta_client::wire::{Connection, Outgoing, Received, Wire};
+use meta_leader::Leader;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
 use tokio::sync::{mpsc, watch};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::Cluster;
 use crate::machine::pause;
+use crate::node::Admin;
+use crate::variant;
 
-/// What a connection holds in each direction.
-const BUFFER_BYTES: usize = 1 << 20;
-
-/// A process that takes connections.
-#[derive(Clone)]
-pub(crate) struct Port {
-    pub(crate) incoming: mpsc::UnboundedSender<io::Result<DuplexStream>>,
-    pub(crate) died: CancellationToken,
-}
-
-/// By address.
-pub(crate) type Ports = Arc<Mutex<BTreeMap<String, Port>>>;
+/// Frames that travel together.
+const TOGETHER_MAX: usize = 8;
 
 /// A mount's way to all nodes.
 pub(crate) struct Link {
-    ports: Ports,
-    /// Whether bytes pass to the nodes, and from them.
-    passes: [watch::Sender<bool>; 2],
+    cluster: Arc<Cluster>,
+    /// To the nodes, and from them.
+    ways: [Way; 2],
     /// Ends the connections that there are.
     reset: Mutex<CancellationToken>,
+}
+
+/// One direction.
+#[derive(Clone)]
+struct Way {
+    passes: watch::Sender<bool>,
     delay_ms_max: u64,
 }
 
 impl Link {
-    pub(crate) fn new(ports: Ports) -> Arc<Self> {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Arc<Self> {
+        let delay_ms_max = [2, 5, 40][rand::random_range(0..3)];
+        let way = |passes| Way {
+            passes: watch::Sender::new(passes),
+            delay_ms_max,
+        };
         Arc::new(Self {
-            ports,
-            passes: [true; 2].map(watch::Sender::new),
+            cluster,
+            ways: [true; 2].map(way),
             reset: Mutex::default(),
-            delay_ms_max: [2, 5, 40][rand::random_range(0..3)],
         })
     }
 
     pub(crate) fn set(&self, to_nodes: bool, from_nodes: bool) {
-        self.passes[0].send_replace(to_nodes);
-        self.passes[1].send_replace(from_nodes);
+        self.ways[0].passes.send_replace(to_nodes);
+        self.ways[1].passes.send_replace(from_nodes);
     }
 
     /// Both ends of each connection find it closed; what was on its way is lost.
@@ -55,49 +65,96 @@ impl Link {
     }
 }
 
-impl meta_transport::dial::Network for Link {
-    fn connect(&self, address: &str) -> io::Result<DuplexStream> {
-        if self.passes.iter().any(|passes| !*passes.borrow()) {
+impl Wire for Link {
+    fn connect(&self, peer: &str) -> io::Result<Connection> {
+        if self.ways.iter().any(|way| !*way.passes.borrow()) {
             return Err(io::ErrorKind::HostUnreachable.into());
         }
-        let port = self.ports.lock().get(address).cloned();
-        let port = port
-            .filter(|port| !port.died.is_cancelled())
+        let found = self.cluster.listening.lock().get(peer).cloned();
+        let (node, leader) = found
+            .filter(|(node, _)| !node.died.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
-        let ((client, near), (far, server)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
-        port.incoming
-            .send(Ok(server))
-            .map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        let (near, far) = (split(near), split(far));
-        let there = carry(near.0, far.1, self.passes[0].subscribe(), self.delay_ms_max);
-        let back = carry(far.0, near.1, self.passes[1].subscribe(), self.delay_ms_max);
-        let both = port
-            .died
-            .run_until_cancelled_owned(futures::future::join(there, back));
-        tokio::spawn(self.reset.lock().clone().run_until_cancelled_owned(both));
-        Ok(client)
+        let (ways, reset) = (self.ways.clone(), self.reset.lock().clone());
+        Ok(Box::new(move |sent| {
+            let (received, connected) = attach(leader, ways, sent);
+            tokio::spawn(
+                reset.run_until_cancelled_owned(node.died.run_until_cancelled_owned(connected)),
+            );
+            received
+        }))
+    }
+
+    fn command_at(
+        &self,
+        position: Position,
+    ) -> BoxFuture<'_, Result<Option<v1::Command>, ClusterError>> {
+        Box::pin(async move {
+            for way in &self.ways {
+                way.travel().await;
+            }
+            let state = self.cluster.memory.0.read();
+            let at = (position.seq as usize).checked_sub(1);
+            Ok(at.and_then(|at| state.changelog.get(at)).cloned())
+        })
     }
 }
 
-async fn carry(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-    mut passes: watch::Receiver<bool>,
-    delay_ms_max: u64,
-) -> io::Result<()> {
-    let mut bytes = Vec::with_capacity(1 << 16);
-    loop {
-        bytes.clear();
-        from.read_buf(&mut bytes).await?;
-        pause(0..delay_ms_max).await;
+/// What the mount receives, and the connection, which lasts until the leader hears that the mount has hung up.
+fn attach(
+    leader: Arc<Leader>,
+    [there, back]: [Way; 2],
+    sent: Outgoing,
+) -> (Received, impl Future<Output = ()>) {
+    let (to_leader, inbound) = mpsc::unbounded_channel();
+    let (to_mount, received) = mpsc::unbounded_channel();
+    let inbound = UnboundedReceiverStream::new(inbound)
+        .map(variant::sent)
+        .map(Ok)
+        .boxed();
+    let answers = once(async move { leader.attach(Box::new(Admin::default()), inbound).await });
+    let forger = to_leader.downgrade();
+    let answers = answers.try_flatten().map_ok(move |mut frame| {
+        if let Some((forged, to_leader)) = variant::answered(&mut frame).zip(forger.upgrade()) {
+            // The leader has hung up.
+            to_leader.send(forged).ok();
+        }
+        frame
+    });
+    let connected = async move {
+        let hung_up = to_mount.clone();
+        let answered = back.carry(answers, to_mount);
+        let asked = join(
+            there.carry(sent.take_until(hung_up.closed()), to_leader),
+            hung_up.closed(),
+        );
+        tokio::select! {
+            () = answered => {}
+            _ = asked => {}
+        }
+    };
+    (UnboundedReceiverStream::new(received).boxed(), connected)
+}
+
+impl Way {
+    async fn travel(&self) {
+        pause(0..self.delay_ms_max).await;
+        let mut passes = self.passes.subscribe();
         passes
             .wait_for(|passes| *passes)
             .await
-            .map(drop)
-            .map_err(io::Error::other)?;
-        if bytes.is_empty() {
-            return to.shutdown().await;
+            .expect("its sender is at hand");
+    }
+
+    /// Until the end of `frames` has arrived, too.
+    async fn carry<T>(&self, frames: impl Stream<Item = T>, to: mpsc::UnboundedSender<T>) {
+        let mut frames = std::pin::pin!(frames.ready_chunks(TOGETHER_MAX));
+        while let Some(together) = frames.next().await {
+            self.travel().await;
+            for frame in together {
+                // The other end has hung up, which this one is yet to hear.
+                to.send(frame).ok();
+            }
         }
-        to.write_all(&bytes).await?;
+        self.travel().await;
     }
 }

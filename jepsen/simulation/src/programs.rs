@@ -1,6 +1,10 @@
 //! What programs do on the mounts, recorded for the same checkers that judge runs of real processes.
 
+mod overwrite;
+mod tidy;
+
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 
@@ -9,7 +13,7 @@ use heliofs_jepsen::counter::Counting;
 use heliofs_jepsen::stream::{self, Growing};
 use heliofs_jepsen::{Event, History, Kind, Op, publish};
 
-use crate::invariants;
+use crate::invariants::{self, covering, listings, locks, refusals};
 use crate::machine::{elapsed, pause};
 use crate::mount::{File, Mount};
 
@@ -19,12 +23,41 @@ const LENGTHS: [u64; 3] = [60, 5_000, 20_000];
 /// What all programs of a schedule have done.
 #[derive(Default)]
 pub(crate) struct Seen {
+    /// Mounts may be passed over, or die: only an fsync confirms.
+    pub(crate) harsh: bool,
+    /// Promises that heliofs does not keep yet are checked, too.
+    strict: bool,
     pub(crate) grown: RefCell<History<Growing>>,
     pub(crate) published: RefCell<History<Op>>,
     pub(crate) counted: RefCell<History<Counting>>,
     /// Files that grow, and files that are replaced, so far. Each has one writer.
     streams: Cell<u64>,
     publishers: Cell<u64>,
+    /// Of each file that grows: its writer's mount, and how long it was when it was closed last.
+    closed: RefCell<BTreeMap<u64, (Rc<Mount>, u64)>>,
+    writes: RefCell<Vec<Rc<covering::Write>>>,
+    directories: RefCell<Vec<listings::Directory>>,
+    holders: locks::Holders,
+    moments: Cell<u64>,
+}
+
+/// Orders what programs do, also within one instant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd)]
+pub(crate) struct Moment(u64);
+
+impl Seen {
+    pub(crate) fn new(harsh: bool, strict: bool) -> Self {
+        Self {
+            harsh,
+            strict,
+            ..Self::default()
+        }
+    }
+
+    fn now(&self) -> Moment {
+        self.moments.update(|moments| moments + 1);
+        Moment(self.moments.get())
+    }
 }
 
 /// What a program does again and again.
@@ -33,6 +66,8 @@ pub(crate) enum Work {
     Stream,
     Publish,
     Count,
+    Overwrite,
+    Tidy,
 }
 
 /// One program.
@@ -45,8 +80,8 @@ pub(crate) struct Program {
 }
 
 /// One of the last few of `count`.
-fn recent(count: &Cell<u64>) -> u64 {
-    count.get().saturating_sub(rand::random_range(1..5))
+fn recent(count: u64) -> u64 {
+    count.saturating_sub(rand::random_range(1..5))
 }
 
 impl Program {
@@ -87,20 +122,45 @@ impl Program {
     pub(crate) async fn step(&mut self, work: Work) -> FsResult<()> {
         match (work, rand::random()) {
             (Work::Stream, true) => self.grow().await,
-            (Work::Stream, false) => self.read_stream(recent(&self.seen.streams)).await,
+            (Work::Stream, false) => self
+                .read_stream(recent(self.seen.streams.get()))
+                .await
+                .map(drop),
             (Work::Publish, true) => self.publish().await,
-            (Work::Publish, false) => self.read_published(recent(&self.seen.publishers)).await,
+            (Work::Publish, false) => {
+                self.read_published(recent(self.seen.publishers.get()))
+                    .await
+            }
             (Work::Count, _) => self.count().await,
+            (Work::Overwrite, true) => self.overwrite().await,
+            (Work::Overwrite, false) => self.read_overwritten().await,
+            (Work::Tidy, true) => self.tidy().await,
+            (Work::Tidy, false) => {
+                let made = self.seen.directories.borrow().len();
+                self.list(recent(made as u64) as usize, false).await
+            }
         }
     }
 
     /// Reads all that there is.
     pub(crate) async fn read_everything(&self) -> FsResult<()> {
         for file in 0..self.seen.streams.get() {
-            self.read_stream(file).await?;
+            let length = self.read_stream(file).await?;
+            if let Some((mount, closed)) = self.seen.closed.borrow().get(&file) {
+                refusals::check(mount, self.seen.strict, length >= *closed, || {
+                    format!("stream {file} has {length} of {closed} bytes")
+                });
+            }
         }
         for file in 0..self.seen.publishers.get() {
             self.read_published(file).await?;
+        }
+        let directories = self.seen.directories.borrow().len();
+        for number in 0..directories {
+            self.list(number, true).await?;
+        }
+        if !self.seen.writes.borrow().is_empty() {
+            self.read_overwritten().await?;
         }
         let last = |found| Counting::Last { file: 0, found };
         self.attempt(&self.seen.counted, last(None), async |_| {
@@ -125,8 +185,8 @@ impl Program {
             open => open?,
         };
         let session = self.mount.fs.session();
-        // It may lose its name meanwhile.
-        pause(0..if rand::random_ratio(1, 4) { 800 } else { 2 }).await;
+        // It may lose its name meanwhile, and a new leader may have removed what nobody has open.
+        pause(0..[2, 2, 2, 2, 2, 2, 800, 7_000][rand::random_range(0..8)]).await;
         let read = open.read_all().await;
         invariants::open_files::check(&self.name, &session, &read);
         open.close().await.and(read.map(Some))
@@ -164,18 +224,26 @@ impl Program {
                 open.close().await.map(|()| op)
             })
             .await?;
+            self.seen
+                .closed
+                .borrow_mut()
+                .insert(file, (Rc::clone(&self.mount), to));
             pause(0..200).await;
         }
         Ok(())
     }
 
-    async fn read_stream(&self, file: u64) -> FsResult<()> {
+    /// Returns its length.
+    async fn read_stream(&self, file: u64) -> FsResult<u64> {
+        let mut length = 0;
         let read = |found| Growing::Read { file, found };
         self.attempt(&self.seen.grown, read(None), async |_| {
             let bytes = self.content("stream", file).await?.unwrap_or_default();
+            length = bytes.len() as u64;
             Ok(read(Some(stream::found(file, &bytes))))
         })
-        .await
+        .await?;
+        Ok(length)
     }
 
     async fn publish(&mut self) -> FsResult<()> {
@@ -248,13 +316,16 @@ impl Program {
     async fn count(&self) -> FsResult<()> {
         let add = |found| Counting::Add { file: 0, found };
         self.attempt(&self.seen.counted, add(None), async |_| {
+            let session = self.mount.fs.session();
             let (open, found) = self.locked().await?;
+            let held = self.seen.holders.granted(&self.name, session);
             pause(0..50).await;
             // Inline at first, then in segments.
             let copies = if found < 5 { 1 } else { 600 };
             open.write_at(0, (found + 1).to_be_bytes().repeat(copies))
                 .await?;
             open.sync().await?;
+            drop(held);
             open.close().await.map(|()| add(Some(found)))
         })
         .await

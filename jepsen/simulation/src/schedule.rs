@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use meta_server::config::CacheSizes;
-use meta_server::store::State;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -22,6 +20,9 @@ use crate::programs::{Program, Seen, Work};
 
 /// Programs end within this time once nothing is broken; dead mounts' sessions take 30 s of it.
 const STUCK_AFTER: Duration = Duration::from_secs(120);
+
+/// In the end each mount is asked this often to store what it holds back.
+const STORE_TRIES: usize = 5;
 
 /// Programs are quick for this long after a fault has begun or ended, since races lie there; else they take it easy, which is cheaper.
 const EAGER_FOR: Duration = Duration::from_millis(600);
@@ -45,13 +46,6 @@ impl World {
         (slot, Rc::clone(&mounts[slot].0))
     }
 
-    pub(crate) fn is_alive(&self, mount: &Rc<Mount>) -> bool {
-        let mounts = self.mounts.borrow();
-        mounts
-            .iter()
-            .any(|(it, died)| Rc::ptr_eq(it, mount) && !died.is_cancelled())
-    }
-
     /// A mount dies with its programs, and another one comes.
     pub(crate) async fn replace(self: &Rc<Self>, slot: usize, says_so: bool) {
         let (mount, died) = self.mounts.borrow()[slot].clone();
@@ -61,6 +55,7 @@ impl World {
             mount.link.reset();
         }
         died.cancel();
+        mount.is_dead.set(true);
         mount.fs.stop();
         self.add_mount().await;
     }
@@ -118,14 +113,21 @@ impl World {
     }
 }
 
-async fn play(state: State) {
-    let all = [Work::Stream, Work::Publish, Work::Count];
+pub(crate) async fn play(strict: bool) {
+    let all = [
+        Work::Stream,
+        Work::Publish,
+        Work::Count,
+        Work::Overwrite,
+        Work::Tidy,
+    ];
+    let harsh = rand::random();
     let world = Rc::new(World {
-        cluster: Cluster::start(state),
+        cluster: Cluster::start(),
         mounts: RefCell::default(),
-        seen: Rc::default(),
+        seen: Rc::new(Seen::new(harsh, strict)),
         work: all
-            .get(rand::random_range(0..5))
+            .get(rand::random_range(0..8))
             .map_or(all.into(), |one| vec![*one]),
         programs: TaskTracker::new(),
         is_over: Cell::new(false),
@@ -135,7 +137,6 @@ async fn play(state: State) {
         world.add_mount().await;
     }
     // Harsh faults overlap.
-    let harsh = rand::random();
     let series = (0..1 + usize::from(harsh)).map(|_| async {
         for _ in 0..rand::random_range(1..3) {
             world.fault(harsh).await;
@@ -147,6 +148,15 @@ async fn play(state: State) {
     world.programs.close();
     let ending = async {
         world.programs.wait().await;
+        for (mount, _) in world.mounts.take() {
+            // It may have yet to begin a new session.
+            for _ in 0..STORE_TRIES {
+                if mount.is_dead.get() || mount.fs.flush_all().await.is_empty() {
+                    break;
+                }
+                pause(500..1_500).await;
+            }
+        }
         let last = Program::new(
             "last".to_owned(),
             world.mount().await,
@@ -162,14 +172,18 @@ async fn play(state: State) {
         ),
         Err(_) => invariants::broken("liveness", "a program is stuck, though nothing is broken"),
     }
-    invariants::histories::check(&world.seen, !harsh);
+    invariants::histories::check(&world.seen);
 }
 
 /// Runs a schedule; returns the promises that were broken. Once in a process.
-pub(crate) fn run(seed: u64, trace: bool) -> anyhow::Result<Vec<String>> {
+pub(crate) fn run(
+    seed: u64,
+    trace: bool,
+    play: impl AsyncFnOnce() + Send + 'static,
+) -> anyhow::Result<Vec<String>> {
     if trace {
         let filter =
-            "simulate=info,meta_server=debug,meta_client=debug,fuse_client=debug,blockstore=debug";
+            "simulate=info,meta_leader=debug,meta_client=debug,fuse_client=debug,blockstore=debug";
         let time: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> _ =
             |to| write!(to, "{:7.3}", elapsed().as_secs_f64());
         tracing_subscriber::fmt()
@@ -181,15 +195,6 @@ pub(crate) fn run(seed: u64, trace: bool) -> anyhow::Result<Vec<String>> {
     std::panic::set_hook(Box::new(|panic| {
         invariants::broken("panic", panic.to_string().replace('\n', " "))
     }));
-    // The records stay in RocksDB's write buffer, and none of its threads has work.
-    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
-    let state = State::open(
-        folder.path(),
-        &CacheSizes {
-            block_cache_bytes: 1 << 20,
-            ..CacheSizes::default()
-        },
-    )?;
-    simulate(seed, async || play(state).await)?;
+    simulate(seed, play)?;
     Ok(invariants::found())
 }

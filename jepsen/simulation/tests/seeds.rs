@@ -21,7 +21,7 @@ fn a_seed_gives_the_same_trace_each_time_and_another_seed_another() {
     let traces: Vec<String> = (1..=30).map(trace).collect();
     for (seed, first) in (1..).zip(&traces) {
         assert!(
-            first.contains(" begins") && first.contains(" Ok "),
+            first.contains(" begins") && first.contains("last Ok "),
             "{first}"
         );
         assert!(*first == trace(seed), "seed {seed}");
@@ -31,19 +31,48 @@ fn a_seed_gives_the_same_trace_each_time_and_another_seed_another() {
 
 #[test]
 fn schedules_with_faults_break_no_promise() {
-    let (is_valid, said) = simulate(&["--seeds", "500", "--jobs", "1"]);
+    let (is_valid, said) = simulate(&["--seeds", "1000", "--jobs", "1"]);
     assert!(is_valid, "{said}");
 }
 
-/// A create whose answer was lost is answered again, after another mount has written to the file.
+#[test]
+fn each_rule_that_is_broken_on_purpose_is_noticed() {
+    for (variant, by) in [
+        ("no-check", "covering"),
+        ("sent-again", ""),
+        ("early-yield", ""),
+        ("trust-stays", ""),
+        ("quiet-change", ""),
+        ("hasty-leader", "open files"),
+        ("hasty-lock", "locks"),
+    ] {
+        let (is_valid, said) = simulate(&["--seeds", "10000", "--jobs", "1", "--variant", variant]);
+        assert!(
+            !is_valid && said.starts_with("seed ") && said.contains(by),
+            "{variant}: {said}"
+        );
+        let seed = said.split([' ', ':']).nth(1).unwrap();
+        assert!(
+            simulate(&["--seed", seed]).0,
+            "{seed} fails without {variant}, too"
+        );
+    }
+}
+
 #[test]
 fn a_file_that_was_made_a_while_ago_is_not_taken_for_empty() {
-    let (is_valid, said) = simulate(&["--trace", "--seed", "2901"]);
+    let (is_valid, said) = simulate(&["--scene", "repeated-create", "--seeds", "20"]);
     assert!(is_valid, "{said}");
-    let creates = said.matches(r#"of 2: None Some(Create(Create { parent: 4100, name: b"0""#);
-    assert_eq!(
-        creates.count(),
-        2,
-        "this seed has another schedule now: {said}"
+}
+
+/// A known loss, which docs/design/chaos.md lists. When it is mended, `--strict` becomes the rule.
+#[test]
+fn a_late_removal_is_still_refused_though_others_have_only_looked() {
+    let (is_valid, said) = simulate(&["--scene", "late-removal", "--seeds", "20"]);
+    assert!(!is_valid, "{said}");
+    let mut failed = said.lines().filter(|line| line.starts_with("seed "));
+    assert!(
+        failed.all(|line| line.contains("the removal is lost")),
+        "{said}"
     );
 }

@@ -73,6 +73,9 @@ impl Cluster {
         volume: &str,
         position: Position,
     ) -> Result<Option<v1::Command>, ClusterError> {
+        if let Some(wire) = self.wire() {
+            return wire.command_at(position).await;
+        }
         let Some(before) = position.seq.checked_sub(1) else {
             return Ok(None);
         };

@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 use crate::error::ClusterError;
 use crate::token::Token;
 use crate::url::MetaUrl;
+use crate::wire::Wire;
 
 /// Metadata key with which a node that doesn't lead names the one that does: "host:port", or empty during an election.
 pub(crate) const LEADER_KEY: &str = "heliofs-leader";
@@ -76,6 +77,8 @@ struct Inner {
     leader: Mutex<Option<String>>,
     /// Connections of admin calls; they connect when first used and reconnect by themselves.
     channels: Mutex<HashMap<String, Channel>>,
+    /// `None`: gRPC.
+    wire: Option<Arc<dyn Wire>>,
 }
 
 /// Where the cluster's nodes may be.
@@ -97,6 +100,16 @@ impl Peers {
 impl Cluster {
     /// A cluster with these peers ("host:port"). Connects when first used.
     pub fn new(peers: Vec<String>, token: Token, options: ClusterOptions) -> Self {
+        Self::over(None, peers, token, options)
+    }
+
+    /// The same, whose sessions go over `wire` if there is one; then all other calls fail.
+    pub fn over(
+        wire: Option<Arc<dyn Wire>>,
+        peers: Vec<String>,
+        token: Token,
+        options: ClusterOptions,
+    ) -> Self {
         Self {
             inner: Arc::new(Inner {
                 token: Mutex::new(token),
@@ -109,6 +122,7 @@ impl Cluster {
                 }),
                 leader: Mutex::new(None),
                 channels: Mutex::new(HashMap::new()),
+                wire,
             }),
         }
     }
@@ -211,6 +225,10 @@ impl Cluster {
 
     /// How connections to `peer` are made. Keep-alive notices a peer that is gone without a word (a cut, a stopped machine).
     fn endpoint(&self, peer: &str) -> Result<Endpoint, ClusterError> {
+        if self.wire().is_some() {
+            let why = "this cluster is reached by sessions only";
+            return Err(ClusterError::Invalid(why.to_owned()));
+        }
         let endpoint = Endpoint::from_shared(format!("http://{peer}")).map_err(|error| {
             ClusterError::Invalid(format!("`{peer}` is not an address: {error}"))
         })?;
@@ -220,6 +238,10 @@ impl Cluster {
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(3)))
+    }
+
+    pub(crate) fn wire(&self) -> Option<&dyn Wire> {
+        self.inner.wire.as_deref()
     }
 
     /// `body` with our token.

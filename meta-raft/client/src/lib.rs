@@ -6,7 +6,7 @@
 //! - [`regions`]: several clusters that may write a volume; which of them does
 //! - [`changelog`]: follows a volume's history from any replica
 //! - `mirror`: slots, copies of volumes, status of mirrors
-//! - [`session`]: [`Session`], one long-lived stream to the leader that survives reconnects and failovers
+//! - [`session`]: [`Session`], one long-lived stream to the leader that survives reconnects and failovers; [`wire`] carries it
 //! - [`error`]: what went wrong, by what the caller should do about it
 
 pub mod admin;
@@ -20,6 +20,7 @@ pub mod session;
 pub mod text;
 pub mod token;
 pub mod url;
+pub mod wire;
 
 pub use changelog::{ChangelogFollower, ChangelogItem};
 pub use cluster::{Cluster, ClusterOptions};

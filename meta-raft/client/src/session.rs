@@ -3,7 +3,7 @@
 //! - this file: [`Session`], its options and events
 //! - `calls`: reads, opens and locks, typed; mutations
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
-//! - `wire`: the outgoing frames, built from everything queued at the moment they are polled
+//! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
 //! - [`window`], [`lease`], [`locks`], `opens`, `pulse` (pings): pure parts
 //!
@@ -18,12 +18,12 @@ mod driver;
 pub mod lease;
 pub mod locks;
 mod opens;
+pub(crate) mod outgoing;
 mod pulse;
 mod state;
 #[cfg(test)]
 mod tests;
 pub mod window;
-mod wire;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

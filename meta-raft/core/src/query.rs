@@ -24,7 +24,9 @@ pub use inode::{enclosure, get_attr, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};
 pub use segments::{Claim, Placed, claim, extents_of, segments};
-pub use volume::{counters, head, segment, sessions, settings, stat_enclosure, stat_fs};
+pub use volume::{
+    counters, head, other_epoch, segment, sessions, settings, stat_enclosure, stat_fs,
+};
 pub use work::{Intent, erases, intents, orphans, quota_walks};
 
 use heliofs_proto::error::FsError;

@@ -8,18 +8,18 @@ use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::packing::{self, Packer};
 use heliofs_proto::v1::{self, changelog_server::Changelog};
 use meta_core::query;
+use meta_leader::confined::Confined;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use crate::auth::Grant;
+use crate::context::NodeContext;
 use crate::damage::Damage;
 use crate::grpc::status;
-use crate::node::NodeContext;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::raft::purge::LogHolds;
 use crate::sessions::Context;
-use crate::sessions::confined::Confined;
 use crate::store::local::Place;
 use crate::store::{LogStore, State};
 
@@ -180,7 +180,7 @@ impl ChangelogService {
             .snapshot_view(|view| query::head(view, volume))
             .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's epochs", &found))?
             .map_or_else(Vec::new, |head| head.epochs);
-        if let Some((epoch, first)) = other_epoch(&epochs, after) {
+        if let Some((epoch, first)) = query::other_epoch(&epochs, after) {
             return Err(not_of_this_history(after, *epoch, *first));
         }
         if let Some(next) = self.ctx.state.next_place(volume)
@@ -199,12 +199,6 @@ impl ChangelogService {
             .filter(|place| purged.is_none_or(|purged| place.index > purged))
             .ok_or_else(|| trimmed(after))
     }
-}
-
-/// The epoch that began where `position`, of an earlier one, says that something else was.
-pub(crate) fn other_epoch(epochs: &[(Epoch, u64)], position: Position) -> Option<&(Epoch, u64)> {
-    let mut epochs = epochs.iter();
-    epochs.find(|(epoch, first)| *epoch > position.epoch && *first <= position.seq)
 }
 
 pub(crate) fn not_of_this_history(position: Position, epoch: Epoch, first: u64) -> Status {
@@ -444,7 +438,7 @@ impl Changelog for ChangelogService {
             packer,
             confined: grant.directory().map(|directory| {
                 Confined::new(
-                    self.ctx.state.clone(),
+                    Arc::clone(self.ctx.hub.records()),
                     self.ctx.damage.clone(),
                     id,
                     directory,
@@ -597,7 +591,7 @@ impl Follower {
 
     /// How far this replica is, and when that was.
     fn head(&self) -> Option<v1::ChangelogHead> {
-        let now = crate::proposer::now();
+        let now = meta_leader::clock::now();
         let (position, _) = self.state.head(self.projection.volume)?;
         Some(v1::ChangelogHead {
             position: Some(position.into()),

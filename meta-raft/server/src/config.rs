@@ -9,6 +9,7 @@ use heliofs_proto::ids::NodeId;
 use meta_transport::Tls;
 
 use crate::store::Seal;
+pub use meta_leader::hub::SessionTimings;
 
 /// How linearizable reads prove that nobody else leads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -97,24 +98,6 @@ impl Default for CacheSizes {
             block_cache_bytes: 128 << 20,
             write_buffer_bytes: 32 << 20,
             log_cache_bytes: 32 << 20,
-        }
-    }
-}
-
-/// Leases and expiry of client sessions.
-#[derive(Clone, Debug)]
-pub struct SessionTimings {
-    /// A mount trusts its caches this long after it sent a ping that was answered.
-    pub lease: Duration,
-    /// A session that is silent for this long is ended.
-    pub timeout: Duration,
-}
-
-impl Default for SessionTimings {
-    fn default() -> Self {
-        Self {
-            lease: Duration::from_millis(1000),
-            timeout: Duration::from_secs(30),
         }
     }
 }

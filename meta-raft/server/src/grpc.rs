@@ -11,7 +11,6 @@ mod loads;
 mod meta_stores;
 pub mod mirrors;
 mod objects;
-pub mod status;
 
 use std::sync::Arc;
 
@@ -19,13 +18,14 @@ use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
+pub use meta_leader::status;
 use tonic::service::Routes;
 
 use crate::auth::Guarded;
 use crate::changelog::ChangelogService;
+use crate::context::NodeContext;
 use crate::drivers::slots::SlotDriver;
 use crate::drivers::{reign, room};
-use crate::node::NodeContext;
 use crate::sessions::Context;
 use crate::sessions::attach::SessionsService;
 use crate::sessions::hub::Hub;

@@ -3,23 +3,22 @@
 //! - [`node`]: starts and stops everything; [`config`]: its settings
 //! - [`raft`]: openraft glue: types, wire, log, state machine, network, membership
 //! - [`store`]: the two RocksDB instances (log and state), views, the one batch
-//! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`consensus`]: what both need of Raft; [`leadership`]: who leads
+//! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`leadership`]: who leads
 //! - [`observer`]: who watches what is applied; [`damage`]: what a read met that makes the node stop
 //! - [`mirrors`]: what the followers of mirrored volumes say of themselves
 //! - [`room`]: whether the disks have some
 //! - [`recovery`]: a cluster of the one node that is left of another
 //! - [`auth`]: the cluster token on every call
-//! - `grpc`, `sessions`, `drivers`, `changelog`, `metrics`: what clients and operators talk to
+//! - [`sessions`]: what `meta-leader` needs of a node
+//! - `grpc`, `drivers`, `changelog`, `metrics`: what clients and operators talk to
 
 pub mod auth;
 pub mod changelog;
 pub mod config;
-pub mod consensus;
-pub mod damage;
+mod context;
 pub mod drivers;
 pub mod fence;
 pub mod grpc;
-pub mod leadership;
 mod levels;
 pub mod metrics;
 pub mod mirrors;
@@ -30,11 +29,13 @@ pub mod raft;
 pub mod read_gate;
 pub mod recovery;
 pub mod replay_holds;
+mod replies;
 pub mod room;
 pub mod scrub;
 pub mod sessions;
 pub mod store;
 
 pub use config::NodeConfig;
+pub use meta_leader::{damage, leadership};
 pub use node::{Node, NodeContext, StartError};
 pub use proposer::hasten_stamps;

@@ -24,6 +24,7 @@ use tonic::transport::Server;
 
 use crate::auth::{Authority, BadToken, Guarded, TokenBearer};
 use crate::config::{NodeConfig, ReadMode};
+pub use crate::context::NodeContext;
 use crate::damage::Damage;
 use crate::fence::Fences;
 use crate::leadership::{Leadership, Peer};
@@ -36,7 +37,7 @@ use crate::raft::admin::RaftAdmin;
 use crate::raft::departure::{AppendEnds, DepartureWatch};
 use crate::raft::failures;
 use crate::raft::machine::StateMachine;
-use crate::raft::members::{self, Members, MembersWatch};
+use crate::raft::members::{self, Members};
 use crate::raft::network::{Dialer, Peers};
 use crate::raft::purge::{LogHolds, PurgeDriver};
 use crate::raft::service::TransportService;
@@ -80,48 +81,6 @@ pub enum StartError {
          a new id with an empty data directory"
     )]
     ForeignStore(NodeId),
-}
-
-/// What the parts of a node share.
-pub struct NodeContext {
-    /// The settings.
-    pub config: NodeConfig,
-    /// This node.
-    pub node_id: NodeId,
-    /// Binds the node id to this disk.
-    pub store_uuid: [u8; 16],
-    /// `host:port` that peers and clients are told.
-    pub address: String,
-    /// What was applied.
-    pub state: State,
-    /// The log, for the changelog.
-    pub log: LogStore,
-    /// Keeps log entries that a changelog reader still needs.
-    pub log_holds: LogHolds,
-    /// Proposes log items.
-    pub proposer: Proposer,
-    /// What the keeper of markers in fence stores says; nothing is written to a volume that has one until it does.
-    pub fences: Fences,
-    /// Makes reads linearizable.
-    pub reads: ReadGate,
-    /// Who leads.
-    pub leadership: watch::Receiver<Leadership>,
-    /// Who belongs to the cluster.
-    pub members: MembersWatch,
-    /// The cluster.
-    pub raft: RaftAdmin,
-    /// Who sees what is applied.
-    pub observers: Observers,
-    /// Where damaged records are reported.
-    pub damage: Damage,
-    /// What the followers of this node's mirrors say of themselves.
-    pub mirrors: MirrorBoard,
-    /// Knows what tokens are good for: every service is [`Guarded`] by it.
-    pub authority: Authority,
-    /// Ends all tasks and streams of this node.
-    pub cancel: CancellationToken,
-    /// Spawn tasks here, and end them on `cancel`: shutdown waits for them.
-    pub tasks: TaskTracker,
 }
 
 /// A running node.

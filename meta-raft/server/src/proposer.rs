@@ -7,23 +7,26 @@
 //! entry waits a moment for them ([`Gather`]): four programs then share one round of the cluster instead of paying for three.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use heliofs_proto::ids::{ClusterId, NodeId, Position, VolumeId};
+use heliofs_proto::ids::{NodeId, VolumeId};
 use heliofs_proto::v1;
+pub use meta_leader::ProposeError;
+pub use meta_leader::clock::hasten_stamps;
+use meta_leader::clock::now;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::consensus::{Committed, Log};
 use crate::fence::{Fences, Shut};
 use crate::leadership::Peer;
-use crate::raft::types::{LogData, OnComplete, Raft, TypeConfig};
+use crate::raft::Raft;
+use crate::raft::types::{LogData, OnComplete, TypeConfig};
+pub use crate::replies::{LocalReply, Proposed};
 
 /// Items of one entry: bounds what one apply group must hold.
 const BATCH_ITEMS_MAX: usize = 1_000;
@@ -37,72 +40,6 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 3;
 const GATHER_MAX: Duration = Duration::from_micros(800);
 /// Most entries that don't wait after waiting was in vain.
 const GATHER_SKIPS_MAX: u32 = 64;
-
-/// What an applied item answered.
-#[derive(Clone, Debug, PartialEq)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "nearly all are replies; a box each would cost more than the few others waste"
-)]
-pub enum Proposed {
-    /// A command's reply; a refusal is a reply too.
-    Reply(v1::Reply),
-    /// A beat's or a local command's outcome.
-    Local(LocalReply),
-}
-
-/// What a local command or a beat answered.
-#[derive(Clone, Debug, PartialEq)]
-pub enum LocalReply {
-    /// Done; nothing to tell.
-    Done,
-    /// The volume was created.
-    VolumeCreated(VolumeId),
-    /// The name is taken.
-    VolumeExists(VolumeId),
-    /// No volume has this id.
-    NoSuchVolume,
-    /// The cluster has this id, from this command or from an earlier one.
-    Cluster(ClusterId),
-    /// A deletion queue lost this many entries.
-    DeletionsDone(u64),
-    /// A mirror's volume is at this position.
-    Replayed(Position),
-    /// The number of the load that begins.
-    Load(u64),
-    /// A slot as it is now; `true`: it was made by this command.
-    Slot(Box<v1::MirrorSlot>, bool),
-    /// No slot has this name.
-    NoSuchSlot,
-    /// What an operator has made, as it is stored.
-    Object(Box<v1::AdminObject>),
-    /// The name is taken.
-    ObjectExists,
-    /// There is no object of this kind and name.
-    NoSuchObject,
-    /// The command makes no sense; says why.
-    Invalid(String),
-}
-
-/// Why an item has no reply.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ProposeError {
-    /// This node does not lead: nothing was logged.
-    #[error("this node is not the leader")]
-    NotLeader {
-        /// Who leads, when known.
-        leader: Option<Peer>,
-    },
-    /// Leadership was lost or the node is stopping while the item was in flight: it may or may not take effect.
-    #[error("the outcome is unknown: leadership was lost while the command was in flight")]
-    Unknown,
-    /// The node has stopped.
-    #[error("the node has stopped: {0}")]
-    Fatal(String),
-    /// The volume's fence store does not say that it may be changed here: nothing was logged.
-    #[error("{0}")]
-    Fenced(String),
-}
 
 type Waiter = oneshot::Sender<Result<Proposed, ProposeError>>;
 
@@ -141,7 +78,7 @@ struct Queue {
 }
 
 struct Shared {
-    log: Arc<dyn Log>,
+    raft: Raft,
     fences: Fences,
     queue: Mutex<Queue>,
     runtime: tokio::runtime::Handle,
@@ -156,13 +93,9 @@ pub struct Proposer {
 impl Proposer {
     /// Must be called within the runtime that is to carry the proposals.
     pub fn new(raft: Raft, fences: Fences) -> Self {
-        Self::over(Arc::new(raft), fences)
-    }
-
-    pub(crate) fn over(log: Arc<dyn Log>, fences: Fences) -> Self {
         Self {
             shared: Arc::new(Shared {
-                log,
+                raft,
                 fences,
                 queue: Mutex::default(),
                 runtime: tokio::runtime::Handle::current(),
@@ -219,35 +152,6 @@ impl Proposer {
         // Dropped without an answer: openraft stopped.
         reply.await.unwrap_or(Err(ProposeError::Unknown))
     }
-}
-
-/// When this process's clock began to run faster, and how much.
-static FASTER: OnceLock<(Duration, u32)> = OnceLock::new();
-
-/// Makes stamps of this process advance `speed` times as fast as time, from now on: what waits for hours (deletion grace, trash)
-/// can be tested in minutes. For tests. The first call counts.
-pub fn hasten_stamps(speed: u32) {
-    FASTER.get_or_init(|| (since_1970(), speed));
-}
-
-fn since_1970() -> Duration {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default()
-}
-
-/// Time since 1970 by this node's clock.
-pub(crate) fn clock() -> Duration {
-    let now = since_1970();
-    match FASTER.get() {
-        Some((begin, speed)) => *begin + now.saturating_sub(*begin) * *speed,
-        None => now,
-    }
-}
-
-/// Nanoseconds since 1970 by this node's clock.
-pub(crate) fn now() -> i64 {
-    i64::try_from(clock().as_nanos()).unwrap_or(i64::MAX)
 }
 
 impl Queue {
@@ -369,22 +273,13 @@ impl Shared {
             shared: Arc::downgrade(self),
         };
         let data = LogData::new(v1::LogBatch { items });
-        let done = Box::new(move |outcome| in_flight.answer(outcome));
-        self.log.append(data, done).await;
-    }
-}
-
-impl Log for Raft {
-    fn append(&self, entry: LogData, done: Committed) -> BoxFuture<'_, ()> {
         let responder = OnComplete::new(move |outcome: ClientWriteResult<TypeConfig>| {
-            done(outcome.map(|response| response.data.0).map_err(refusal));
+            in_flight.answer(outcome.map(|response| response.data.0).map_err(refusal));
         });
-        Box::pin(async {
-            if let Err(fatal) = self.client_write_ff(entry, Some(responder)).await {
-                // The responder went with the message; its waiters see `Unknown`.
-                tracing::warn!(%fatal, "a proposal found raft stopped");
-            }
-        })
+        if let Err(fatal) = self.raft.client_write_ff(data, Some(responder)).await {
+            // The responder went with the message; its waiters see `Unknown`.
+            tracing::warn!(%fatal, "a proposal found raft stopped");
+        }
     }
 }
 

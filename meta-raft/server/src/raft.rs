@@ -24,4 +24,7 @@ pub mod snapshot;
 pub mod types;
 pub mod wire;
 
-pub use types::{LogData, Raft, RaftPeer, TypeConfig};
+pub use types::{LogData, RaftPeer, TypeConfig};
+
+/// openraft's handle.
+pub type Raft = openraft::Raft<TypeConfig, machine::StateMachine>;

@@ -4,9 +4,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::planted::Bug;
+pub use meta_leader::ReadError;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, ReadPolicy};
 use parking_lot::Mutex;
@@ -14,29 +14,11 @@ use prometheus::{Histogram, IntCounter};
 use tokio::sync::oneshot;
 
 use crate::config::ReadMode;
-use crate::consensus::Quorum;
-use crate::leadership::Peer;
 use crate::proposer::forwarded;
+use crate::raft::Raft;
 use crate::raft::failures::why_stopped;
 use crate::raft::network::Peers;
-use crate::raft::types::{LogId, Raft};
-
-/// Why a linearizable read is not possible here and now. A read may always be retried.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum ReadError {
-    /// No leader is known, or this node lost the lead: ask `leader`, or anybody.
-    #[error("no leader can be reached from here")]
-    NoLeader {
-        /// Who leads, when known.
-        leader: Option<Peer>,
-    },
-    /// A quorum did not answer in time.
-    #[error("a quorum did not confirm the leader in time")]
-    NoQuorum,
-    /// The node has stopped.
-    #[error("the node has stopped: {0}")]
-    Fatal(String),
-}
+use crate::raft::types::LogId;
 
 type Waiter = oneshot::Sender<Result<(), ReadError>>;
 
@@ -56,20 +38,13 @@ pub(crate) struct RoundCounts {
 }
 
 struct Shared {
-    quorum: Arc<dyn Quorum>,
-    /// The same, if it is openraft's.
-    raft: Option<Arc<OfRaft>>,
-    counts: OnceLock<RoundCounts>,
-    rounds: Mutex<Rounds>,
-}
-
-/// Rounds and leases of openraft.
-pub(crate) struct OfRaft {
     raft: Raft,
     peers: Peers,
     mode: ReadMode,
     round_max: Duration,
     sleeps: Mutex<Sleeps>,
+    counts: OnceLock<RoundCounts>,
+    rounds: Mutex<Rounds>,
 }
 
 /// openraft measures the leader's lease with a clock that stands still while the machine sleeps.
@@ -112,25 +87,15 @@ pub struct ReadGate {
 impl ReadGate {
     /// `round_max` bounds one round.
     pub fn new(raft: Raft, peers: Peers, mode: ReadMode, round_max: Duration) -> Self {
-        let sleeps = Mutex::new(Sleeps::new());
-        let raft = Arc::new(OfRaft {
-            raft,
-            peers,
-            mode,
-            round_max,
-            sleeps,
-        });
-        Self::over(raft.clone(), Some(raft))
-    }
-
-    pub(crate) fn over(quorum: Arc<dyn Quorum>, raft: Option<Arc<OfRaft>>) -> Self {
-        let (counts, rounds) = Default::default();
         Self {
             shared: Arc::new(Shared {
-                quorum,
                 raft,
-                counts,
-                rounds,
+                peers,
+                mode,
+                round_max,
+                sleeps: Mutex::new(Sleeps::new()),
+                counts: OnceLock::new(),
+                rounds: Mutex::default(),
             }),
         }
     }
@@ -147,11 +112,10 @@ impl ReadGate {
         if Bug::StaleReads.is_planted() {
             return Ok(());
         }
-        if let Some(raft) = &self.shared.raft
-            && raft.mode == ReadMode::LeaderLease
+        if self.shared.mode == ReadMode::LeaderLease
             // Not shorter than the lease.
-            && !raft.sleeps.lock().woke_within(raft.round_max)
-            && let Some(outcome) = raft.by_lease().await
+            && !self.shared.sleeps.lock().woke_within(self.shared.round_max)
+            && let Some(outcome) = self.shared.by_lease().await
         {
             return outcome;
         }
@@ -173,8 +137,7 @@ impl ReadGate {
 
     /// The log index up to which a read that arrived before this call must wait; only the leader knows.
     pub(crate) async fn read_index(&self) -> Result<LogId, ReadError> {
-        let raft = self.shared.raft.as_ref().ok_or(ReadError::NoQuorum)?;
-        raft.confirm(ReadPolicy::ReadIndex).await
+        self.shared.confirm(ReadPolicy::ReadIndex).await
     }
 }
 
@@ -190,7 +153,7 @@ impl Shared {
                 std::mem::take(&mut rounds.waiting)
             };
             let began = Instant::now();
-            let outcome = self.quorum.round().await;
+            let outcome = self.round().await;
             if let Some(counts) = self.counts.get() {
                 counts.seconds.observe(began.elapsed().as_secs_f64());
                 counts.failed.inc_by(u64::from(outcome.is_err()));
@@ -201,23 +164,18 @@ impl Shared {
             }
         }
     }
-}
 
-impl Quorum for OfRaft {
-    fn round(&self) -> BoxFuture<'_, Result<(), ReadError>> {
-        Box::pin(async {
-            let log_id = match self.confirm(ReadPolicy::ReadIndex).await {
-                Err(ReadError::NoLeader {
-                    leader: Some(leader),
-                }) => self.peers.read_index(leader.id.0, self.round_max).await?,
-                other => other?,
-            };
-            self.applied(log_id.index).await
-        })
+    /// Ends when this node's state holds everything that was acknowledged anywhere before the call.
+    async fn round(&self) -> Result<(), ReadError> {
+        let log_id = match self.confirm(ReadPolicy::ReadIndex).await {
+            Err(ReadError::NoLeader {
+                leader: Some(leader),
+            }) => self.peers.read_index(leader.id.0, self.round_max).await?,
+            other => other?,
+        };
+        self.applied(log_id.index).await
     }
-}
 
-impl OfRaft {
     /// `None`: there is no lease to rely on, a round is needed.
     async fn by_lease(&self) -> Option<Result<(), ReadError>> {
         match self.confirm(ReadPolicy::LeaseRead).await {

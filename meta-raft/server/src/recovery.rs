@@ -185,7 +185,7 @@ impl Survivor {
             BTreeMap::from([(identity.node, me)]),
         );
         let membership = membership.expect("the one voter is the one node");
-        let time = crate::proposer::now();
+        let time = meta_leader::clock::now();
         let begun = self.volumes.iter().filter_map(|volume| {
             let begin = v1::EpochBegin {
                 epoch: volume.epoch?.0,

@@ -1,49 +1,38 @@
-//! Sessions of clients: their streams, and the soft state that the leader keeps for them.
+//! A node as its leader's sessions and drivers see it. Their rules are those of `meta-leader`.
 //!
-//! - [`attach`]: the service; [`stream`]: one session's stream; [`outbox`]: what leaves on it
-//! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
-//! - [`claims`]: what commands wait for
-//! - [`locks`], [`opens`], [`write_leases`], [`orphans`], [`interest`], [`grace`], [`deletions`], [`copies`]: its parts, pure
-//! - [`reads`]: answers from a view, and what they tell; [`summary`]: the one read that takes long
-//! - [`rights`]: who may ask for what; [`confined`]: what a token shows that opens one directory
-//! - [`gather`]: gets in what mounts hold back
+//! - [`attach`]: the service; `refusals`: what is refused before it is logged
+//! - [`deletions`], [`copies`], [`maintain`]: what sessions ask about the bucket
 
 pub mod attach;
-mod claims;
-pub(crate) mod confined;
 pub mod copies;
 pub mod deletions;
-mod fenced;
-pub(crate) mod gather;
-pub mod grace;
-pub mod hub;
-pub mod interest;
-pub mod locks;
 pub mod maintain;
-pub mod opens;
-pub mod orphans;
-pub mod outbox;
-pub mod reads;
-mod rights;
-pub mod soft;
-mod stream;
-mod summary;
-pub mod write_leases;
+mod refusals;
 
 use std::sync::Arc;
-use std::time::Instant;
 
-use heliofs_proto::ids::NodeId;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use heliofs_proto::ids::{ClusterId, NodeId, Position, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item};
+use meta_core::{Corruption, View};
+use meta_leader::chores::Chore;
+use meta_leader::{Failed, Leader, Node, Records};
+pub use meta_leader::{
+    grace, hub, interest, locks, opens, orphans, outbox, reads, soft, write_leases,
+};
 use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
 
 use crate::damage::Damage;
-use crate::drivers::trash_names::TrashNames;
+use crate::drivers::reign;
+use crate::drivers::trash_names::{self, TrashNames};
 use crate::leadership::Leadership;
 use crate::mirrors::MirrorBoard;
 use crate::proposer::{ProposeError, Proposed, Proposer};
-use crate::raft::members::MembersWatch;
-use crate::read_gate::ReadGate;
+use crate::raft::members::{MembersWatch, addresses};
+use crate::read_gate::{ReadError, ReadGate};
 use crate::room::Room;
 use crate::store::State;
 use hub::{Hub, VolumeSessions};
@@ -75,56 +64,123 @@ pub struct Context {
     pub trash_names: Arc<TrashNames>,
 }
 
-/// Ends a session that is marked as ending: by a command, whose application drops the soft state on the way.
-pub(crate) async fn end_session(ctx: &Context, volume: &VolumeSessions, session: u64) {
-    if ctx.state.is_mirror(volume.id) {
-        // A mirror's sessions are soft state alone: its records are the source's.
-        let wake = volume.soft().end_session(session, Instant::now());
-        ctx.hub.wake(volume, wake);
-        return;
+impl Context {
+    /// The rules for sessions, on this node.
+    pub(crate) fn leader(&self) -> Arc<Leader> {
+        Arc::new(Leader {
+            id: self.node,
+            node: Box::new(self.clone()),
+            hub: self.hub.clone(),
+            leadership: self.leadership.clone(),
+            damage: self.damage.clone(),
+        })
     }
-    let facts = volume.soft().facts(session);
-    let end = v1::SessionEnd {
-        session,
-        host: facts.host,
-        mount_point: facts.mount_point,
-    };
-    loop {
-        match propose(ctx, volume, Op::SessionEnd(end.clone())).await {
-            // It ended at once, but some of its cached replies are left.
-            Ok(reply) if reply.error() == FsError::None && !reply.done => {}
-            Ok(reply) if reply.error() == FsError::None => return,
-            Ok(reply) => {
-                // The volume is gone: nothing of the session may stay here either.
-                tracing::debug!(session, error = ?reply.error(), "a session's end was refused");
-                let wake = volume.soft().end_session(session, Instant::now());
-                ctx.hub.wake(volume, wake);
-                return;
-            }
-            Err(error) => {
-                tracing::debug!(session, %error, "a session's end could not be proposed");
-                volume.soft().cancel_end(session);
-                return;
-            }
+
+    async fn propose_command(&self, command: v1::Command) -> Result<v1::Reply, ProposeError> {
+        match self.proposer.propose(Item::Command(command)).await? {
+            Proposed::Reply(reply) => Ok(reply),
+            Proposed::Local(other) => Err(ProposeError::Fatal(format!(
+                "a command was answered with {other:?}"
+            ))),
         }
     }
 }
 
-/// Proposes a command of the system.
-pub(crate) async fn propose(
-    ctx: &Context,
-    volume: &VolumeSessions,
-    op: Op,
-) -> Result<v1::Reply, ProposeError> {
-    let command = v1::Command {
-        volume: volume.id.0,
-        op: Some(op),
-        ..Default::default()
-    };
-    match ctx.proposer.propose(Item::Command(command)).await? {
-        Proposed::Reply(reply) => Ok(reply),
-        Proposed::Local(other) => Err(ProposeError::Fatal(format!(
-            "a command was answered with {other:?}"
-        ))),
+impl Node for Context {
+    fn propose(&self, volume: VolumeId, op: Op) -> BoxFuture<'_, Result<v1::Reply, ProposeError>> {
+        Box::pin(self.propose_command(v1::Command {
+            volume: volume.0,
+            op: Some(op),
+            ..Default::default()
+        }))
+    }
+
+    fn propose_for_session<'a>(
+        &'a self,
+        volume: &'a VolumeSessions,
+        command: v1::Command,
+    ) -> BoxFuture<'a, Result<v1::Reply, ProposeError>> {
+        Box::pin(async move {
+            let removed = trash_names::left_out(self, volume.id, &command);
+            if let Some(refusal) = refusals::no_room(self, volume.id, &command).await? {
+                return Ok(refusal);
+            }
+            let reply = match self.proposer.fences().is_fenced(volume.id) {
+                false => self.propose_command(command).await?,
+                true => {
+                    // Whatever is answered ahead is answered without a look at the fence store.
+                    volume.soft().end_directories();
+                    // Rare, and large.
+                    Box::pin(refusals::propose_fenced(self, volume.id, command)).await?
+                }
+            };
+            self.trash_names.removed(volume.id, removed, &reply);
+            Ok(reply)
+        })
+    }
+
+    fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(self.gate.linearizable())
+    }
+
+    fn peers(&self) -> BoxStream<'static, Vec<String>> {
+        let members = WatchStream::new(self.members.clone());
+        members.map(|members| addresses(&members)).boxed()
+    }
+
+    fn serve<'a>(
+        &'a self,
+        volume: &'a VolumeSessions,
+        session: u64,
+        read_only: bool,
+        chore: Chore,
+    ) -> BoxFuture<'a, Result<v1::Response, Failed>> {
+        match chore {
+            // A mirror's mounts clean up its own bucket.
+            Chore::Deletions(_) if read_only && !self.state.is_dual(volume.id) => {
+                Box::pin(async { Ok(reads::refusal(FsError::ReadOnly)) })
+            }
+            Chore::Deletions(ask) => Box::pin(deletions::serve(self, volume, session, ask)),
+            Chore::Copies(ask) => Box::pin(copies::serve(self, volume, session, *ask)),
+            Chore::Maintain(ask) => Box::pin(maintain::serve(self, volume, session, ask)),
+        }
+    }
+
+    fn drivers(&self) -> Vec<BoxFuture<'static, ()>> {
+        reign::drivers(self)
+    }
+}
+
+impl Records for State {
+    fn read(&self, read: &mut dyn FnMut(&dyn View)) {
+        self.snapshot_view(|view| read(view));
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        Self::cluster_id(self)
+    }
+
+    fn volumes(&self) -> Vec<v1::Volume> {
+        Self::volumes(self)
+    }
+
+    fn volume(&self, volume: VolumeId) -> Option<v1::Volume> {
+        Self::volume(self, volume)
+    }
+
+    fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
+        Self::head(self, volume)
+    }
+
+    fn last_reign(&self, volume: VolumeId, term: u64) -> u64 {
+        Self::last_reign(self, volume, term)
+    }
+
+    fn tell_elsewhere(
+        &self,
+        volume: VolumeId,
+        answers: &mut [(u64, reads::Answer)],
+    ) -> Result<(), Corruption> {
+        copies::tell_elsewhere(self, volume, answers)
     }
 }

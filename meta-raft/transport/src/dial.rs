@@ -12,7 +12,6 @@ use std::time::Duration;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -28,21 +27,7 @@ use crate::tls::Tls;
 
 /// How connections are made: in clear text, or with TLS.
 #[derive(Clone, Default)]
-pub struct Dial(Way);
-
-#[derive(Clone, Default)]
-enum Way {
-    #[default]
-    Clear,
-    Tls(Shared),
-    Simulated(Arc<dyn Network>),
-}
-
-/// A network within one process, for simulations.
-pub trait Network: Send + Sync {
-    /// A connection to `host:port`.
-    fn connect(&self, address: &str) -> std::io::Result<DuplexStream>;
-}
+pub struct Dial(Option<Shared>);
 
 #[derive(Clone)]
 struct Shared {
@@ -54,29 +39,15 @@ struct Shared {
 impl Dial {
     /// `None`: in clear text.
     pub fn new(tls: Option<Arc<Tls>>) -> Self {
-        Self(tls.map_or(Way::Clear, |tls| {
-            Way::Tls(Shared {
-                tls,
-                told: Arc::default(),
-            })
+        Self(tls.map(|tls| Shared {
+            tls,
+            told: Arc::default(),
         }))
-    }
-
-    /// Without sockets.
-    pub fn simulated(network: Arc<dyn Network>) -> Self {
-        Self(Way::Simulated(network))
-    }
-
-    fn tls(&self) -> Option<&Tls> {
-        match &self.0 {
-            Way::Tls(shared) => Some(&shared.tls),
-            Way::Clear | Way::Simulated(_) => None,
-        }
     }
 
     /// The file with the CAs that are trusted; `None`: in clear text.
     pub fn ca(&self) -> Option<&Path> {
-        self.tls().map(Tls::ca)
+        self.0.as_ref().map(|shared| shared.tls.ca())
     }
 
     /// Connects now, handshake included, `within` so long.
@@ -86,9 +57,9 @@ impl Dial {
         within: Duration,
     ) -> Result<Channel, tonic::transport::Error> {
         match &self.0 {
-            Way::Clear => endpoint.connect_timeout(within).connect().await,
-            Way::Tls(_) | Way::Simulated(_) => {
-                let connector = self.connector(within);
+            None => endpoint.connect_timeout(within).connect().await,
+            Some(shared) => {
+                let connector = shared.connector(within);
                 endpoint.connect_with_connector(connector).await
             }
         }
@@ -97,17 +68,17 @@ impl Dial {
     /// Connects at the first call, and again whenever the connection is lost.
     pub fn connect_lazy(&self, endpoint: Endpoint, within: Duration) -> Channel {
         match &self.0 {
-            Way::Clear => endpoint.connect_timeout(within).connect_lazy(),
-            Way::Tls(_) | Way::Simulated(_) => {
-                endpoint.connect_with_connector_lazy(self.connector(within))
-            }
+            None => endpoint.connect_timeout(within).connect_lazy(),
+            Some(shared) => endpoint.connect_with_connector_lazy(shared.connector(within)),
         }
     }
 }
 
 impl fmt::Debug for Dial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Dial").field(&self.tls()).finish()
+        f.debug_tuple("Dial")
+            .field(&self.0.as_ref().map(|shared| &shared.tls))
+            .finish()
     }
 }
 
@@ -118,22 +89,20 @@ struct Connector {
     tcp: HttpConnector,
     // Not the endpoint's: that one's end would not count as that of a connection that was never made.
     within: Duration,
-    way: Way,
+    shared: Shared,
 }
 
-impl Dial {
+impl Shared {
     fn connector(&self, within: Duration) -> Connector {
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         Connector {
             tcp,
             within,
-            way: self.0.clone(),
+            shared: self.clone(),
         }
     }
-}
 
-impl Shared {
     async fn connect(self, mut tcp: HttpConnector, uri: Uri) -> Result<Io, StdError> {
         let host = uri.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -176,7 +145,7 @@ impl Shared {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Either<Io, DuplexStream>>;
+    type Response = TokioIo<Io>;
     type Error = StdError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -185,16 +154,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (way, mut tcp) = (self.way.clone(), self.tcp.clone());
-        let connecting = async move {
-            Ok::<_, StdError>(match way {
-                Way::Clear => Either::Left(Either::Left(tcp.call(uri).await?.into_inner())),
-                Way::Tls(shared) => Either::Left(shared.connect(tcp, uri).await?),
-                Way::Simulated(network) => {
-                    Either::Right(network.connect(uri.authority().map_or("", |it| it.as_str()))?)
-                }
-            })
-        };
+        let connecting = self.shared.clone().connect(self.tcp.clone(), uri);
         let within = self.within;
         Box::pin(async move { timeout(within, connecting).await?.map(TokioIo::new) })
     }

@@ -4,10 +4,9 @@ use heliofs_jepsen::{Verdict, counter, publish, stream};
 
 use crate::programs::Seen;
 
-/// `closes`: no mount can have been passed over, so that a close confirms as much as an fsync.
-pub(crate) fn check(seen: &Seen, closes: bool) {
+pub(crate) fn check(seen: &Seen) {
     for (name, verdict) in [
-        ("stream", stream::check(&seen.grown.borrow(), closes)),
+        ("stream", stream::check(&seen.grown.borrow(), !seen.harsh)),
         ("publish", publish::check(&seen.published.borrow())),
         ("counter", counter::check(&seen.counted.borrow())),
     ] {

@@ -2,15 +2,14 @@
 
 use futures::FutureExt;
 use heliofs_proto::ids::SegmentId;
-use meta_core::query;
-use meta_server::store::State;
+use meta_core::{View, query};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
 
-use crate::cluster::{NAME, VOLUME};
+use crate::records::{NAME, VOLUME};
 
-pub(super) fn check(state: &State, bucket: &InMemory) {
-    let live = query::segments(&state.view(), VOLUME, SegmentId(0), query::PAGE_MAX);
+pub(super) fn check(view: &impl View, bucket: &InMemory) {
+    let live = query::segments(view, VOLUME, SegmentId(0), query::PAGE_MAX);
     for (segment, record) in live.expect("records can be read") {
         let path = format!("{NAME}/{}", segment.object_name()).into();
         let found = bucket

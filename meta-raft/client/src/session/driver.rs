@@ -4,27 +4,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use futures::TryStreamExt;
 use futures::task::AtomicWaker;
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::ids::Epoch;
-use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1;
 use heliofs_proto::v1::request::Body;
-use heliofs_proto::v1::sessions_client::SessionsClient;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::lease::Lease;
 use super::opens::Ticket;
+use super::outgoing::Outgoing;
 use super::state::{AnswerReceiver, State};
-use super::wire::Outgoing;
 use super::{Event, Recalled, SessionOptions};
 use crate::cluster::{Answer, Cluster, REFUSED_KEY, root_cause};
 use crate::dial::race;
 use crate::error::{AttachError, ClientError, ClusterError};
 use crate::regions::{Region, Reign, Standing, choose, standing, successor};
+use crate::wire::Received;
 
 /// How often a session with several regions looks whether another one writes the volume: while nothing is wrong, and while it
 /// waits for a leader.
@@ -314,9 +314,7 @@ struct Attached {
     accepted: Arc<AtomicWaker>,
     hello_opens: Vec<u64>,
     welcome: v1::Welcome,
-    frames: Streaming<v1::ServerFrame>,
-    /// Keeps the connection open.
-    _client: SessionsClient<tonic::transport::Channel>,
+    frames: Received,
 }
 
 /// Why reading stopped.
@@ -480,7 +478,7 @@ impl Driver {
         loop {
             let message = tokio::select! {
                 biased;
-                message = attached.frames.message() => message,
+                message = attached.frames.try_next() => message,
                 later = &mut later => return match shared.go_to(later) {
                     Ok(()) => Stop::Broken("the volume is written elsewhere".to_owned()),
                     Err(stop) => stop,
@@ -591,11 +589,7 @@ async fn attach(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
 
 async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let region = shared.region().clone();
-    // A connection of its own: it is fresh after a failure, and nothing else stands in its way.
-    let channel = region.cluster.connect(&peer).await?;
-    let mut client = SessionsClient::new(channel)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let connection = region.cluster.connect_session(&peer).await?;
     let line = shared.next_line.fetch_add(1, Ordering::Relaxed);
     let (hello, wrote) = {
         let state = shared.state.lock();
@@ -608,9 +602,8 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let accepted = Arc::new(AtomicWaker::new());
     let outgoing = Outgoing::new(shared.clone(), line, accepted.clone(), hello);
     let refused = |status: Status| refusal(&shared, &region.cluster, (&peer, resumes), &status);
-    let response = client.attach(region.cluster.request(outgoing)).await;
-    let mut frames = response.map_err(refused)?.into_inner();
-    let first = frames.message().await.map_err(refused)?;
+    let mut frames = connection(outgoing);
+    let first = frames.try_next().await.map_err(refused)?;
     let first =
         first.ok_or_else(|| Answer::Broken("it ended the stream without a welcome".to_owned()))?;
     if first.session_ended {
@@ -640,7 +633,6 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
         hello_opens,
         welcome,
         frames,
-        _client: client,
     })
 }
 

@@ -1,6 +1,6 @@
 //! The volume as a whole: how far it is, what it obeys, what is used, who writes to it.
 
-use heliofs_proto::ids::{Ino, SegmentId, SessionId, VolumeId};
+use heliofs_proto::ids::{Epoch, Ino, Position, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1;
 
 use super::{PAGE_MAX, get, key_number, quota};
@@ -91,4 +91,10 @@ pub fn segment(
     segment: SegmentId,
 ) -> Result<Option<SegmentRecord>, Corruption> {
     get(view, &keys::segment(volume, segment))
+}
+
+/// The epoch that began where `position`, of an earlier one, says that something else was.
+pub fn other_epoch(epochs: &[(Epoch, u64)], position: Position) -> Option<&(Epoch, u64)> {
+    let mut epochs = epochs.iter();
+    epochs.find(|(epoch, first)| *epoch > position.epoch && *first <= position.seq)
 }

@@ -6,16 +6,15 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
+use heliofs_proto::v1::{TokenKind, admin_object::Is};
 use ipnet::IpNet;
+use meta_leader::clock::now;
 use subtle::ConstantTimeEq;
 use tokio::sync::watch;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
 use super::grant::{Grant, Rights};
-use crate::proposer::now;
 use crate::read_gate::ReadGate;
 use crate::store::objects::Objects;
 
@@ -208,32 +207,6 @@ impl Authority {
     /// Completes when something may be good for more or less than before.
     pub(super) fn changes(&self) -> (watch::Receiver<Arc<Objects>>, watch::Receiver<Bytes>) {
         (self.objects.clone(), self.own.subscribe())
-    }
-}
-
-impl Rights {
-    /// Those of the nodes.
-    fn all() -> Self {
-        Self {
-            kind: TokenKind::Admin,
-            volume: VolumeId(0),
-            directory: None,
-            read_only: false,
-            flags: v1::MountFlags::default(),
-        }
-    }
-
-    fn of(token: &v1::AccessToken) -> Self {
-        match token.kind() {
-            TokenKind::Admin => Self::all(),
-            kind => Self {
-                kind,
-                volume: VolumeId(token.volume),
-                directory: (token.directory != 0).then_some(Ino(token.directory)),
-                read_only: token.read_only,
-                flags: token.mount.unwrap_or_default(),
-            },
-        }
     }
 }
 

@@ -7,32 +7,20 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, unfold};
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{self, TokenKind};
+use meta_leader::Caller;
+pub use meta_leader::Rights;
+use meta_leader::clock::now;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
 
 use super::authority::{Authority, Found, KNOWN, refused};
-use crate::proposer::now;
 
 /// Clocks are set: an expiry that is far away is looked at this often.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-
-/// What a token is good for.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Rights {
-    /// Which calls it is for.
-    pub kind: TokenKind,
-    /// With kind `Volume`.
-    pub volume: VolumeId,
-    /// All that there is of the volume for its holder; `None`: everything.
-    pub directory: Option<Ino>,
-    /// Nothing may be changed.
-    pub read_only: bool,
-    /// What a mount must heed.
-    pub flags: v1::MountFlags,
-}
 
 /// A caller whose token was good when he called. Every call carries one.
 #[derive(Clone)]
@@ -77,7 +65,7 @@ impl Grant {
 
     /// Everything is allowed.
     pub fn is_admin(&self) -> bool {
-        self.rights.kind == TokenKind::Admin
+        self.rights.is_admin()
     }
 
     /// Nothing may be changed.
@@ -120,7 +108,7 @@ impl Grant {
 
     /// Whether the caller may know that this volume exists.
     pub fn sees(&self, volume: VolumeId) -> bool {
-        self.rights.kind != TokenKind::Volume || self.rights.volume == volume
+        self.rights.sees(volume)
     }
 
     /// Whether the token is one of these, or an admin's.
@@ -190,5 +178,31 @@ impl Grant {
             }
         });
         frames.boxed()
+    }
+}
+
+impl Caller for Grant {
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    fn rights(&self) -> &Rights {
+        &self.rights
+    }
+
+    fn check_directory(&self, hello: &v1::Hello) -> Result<(), Status> {
+        Self::check_directory(self, hello)
+    }
+
+    fn proof(&self, volume: VolumeId, session: u64) -> Bytes {
+        Self::proof(self, volume, session)
+    }
+
+    fn may_resume(&self, volume: VolumeId, session: u64, proof: &[u8]) -> bool {
+        Self::may_resume(self, volume, session, proof)
+    }
+
+    fn lapsed(&self) -> BoxFuture<'_, Status> {
+        Box::pin(Self::lapsed(self))
     }
 }

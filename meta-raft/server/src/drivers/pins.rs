@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use heliofs_proto::ids::UnixNanos;
 use heliofs_proto::v1::{self, log_item::Item};
+use meta_leader::clock::now;
 use tokio_util::sync::CancellationToken;
 
-use crate::proposer::now;
 use crate::sessions::Context;
 use crate::store::State;
 
@@ -52,7 +52,7 @@ pub(super) async fn run(ctx: Context) {
                     continue;
                 }
             };
-            let shown = volume.soft().pin().map(|pin| pin.position);
+            let shown = volume.soft().pin().map(|pin| pin.position());
             let newer = complete.filter(|pin| Some(pin.position) > shown);
             if newer.is_none() && !ctx.state.wants_pin(id, UnixNanos(now())) {
                 continue;

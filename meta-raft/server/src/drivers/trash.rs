@@ -7,11 +7,12 @@ use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::query::{self, QueryError};
 use meta_core::{Corruption, trash};
+use meta_leader::Node;
+use meta_leader::clock::clock;
 
 use super::{Step, rest};
-use crate::proposer::clock;
+use crate::sessions::Context;
 use crate::sessions::hub::VolumeSessions;
-use crate::sessions::{self, Context};
 
 /// An hour is over once an hour.
 const LOOK_EVERY: Duration = Duration::from_secs(300);
@@ -34,7 +35,7 @@ pub(super) async fn run(ctx: Context) {
                     parent: parent.0,
                     name,
                 });
-                let step = match sessions::propose(&ctx, &volume, op).await {
+                let step = match ctx.propose(volume.id, op).await {
                     Ok(reply) if reply.error() == FsError::None => {
                         tracing::info!(
                             volume = ctx.state.name(volume.id),

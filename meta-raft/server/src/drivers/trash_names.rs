@@ -13,13 +13,14 @@ use heliofs_proto::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
 use meta_core::query::{self, QueryError};
 use meta_core::{Corruption, View, limits, trash};
+use meta_leader::Node;
+use meta_leader::clock::clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Step, rest};
-use crate::proposer::clock;
+use crate::sessions::Context;
 use crate::sessions::hub::VolumeSessions;
-use crate::sessions::{self, Context};
 
 /// Names that wait to be noted, per volume; of more, the later ones are left out.
 const WAITING_MAX: usize = 100_000;
@@ -251,7 +252,7 @@ fn create(parent: u64, kind: FileKind) -> v1::Create {
 }
 
 async fn propose(ctx: &Context, volume: &VolumeSessions, op: v1::Create) -> Result<(), String> {
-    match sessions::propose(ctx, volume, Op::Create(op)).await {
+    match ctx.propose(volume.id, Op::Create(op)).await {
         Ok(reply) => match reply.error() {
             FsError::None | FsError::Exists => Ok(()),
             error => Err(format!("{error:?}")),

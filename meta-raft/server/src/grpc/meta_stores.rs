@@ -11,6 +11,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, admin_object::Is, inherit_request::Claim, local_command::Op};
+use meta_leader::clock::now;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
@@ -18,7 +19,6 @@ use tonic::{Response, Status};
 use super::admin::{AdminService, Answer};
 use super::status::LEADER;
 use crate::auth::Grant;
-use crate::proposer::now;
 use crate::raft::admin::{AdminError, unanswered};
 use crate::store::objects::{META_STORE, Objects, VOLUME};
 

@@ -5,16 +5,18 @@ use std::time::Duration;
 
 use heliofs_proto::ids::{Position, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1::{self, change_slot_request, local_command::Op, slot_change};
+use meta_core::query;
+use meta_leader::clock::now;
+use meta_leader::gather::{self, Stop};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use super::admin::{AdminService, Answer, no_volume, unexpected};
 use super::status;
-use crate::changelog::{not_of_this_history, other_epoch};
+use crate::changelog::not_of_this_history;
 use crate::drivers::slots::bytes_from;
-use crate::proposer::{LocalReply, now};
+use crate::proposer::LocalReply;
 use crate::sessions::Context;
-use crate::sessions::gather::{self, Stop};
 use crate::sessions::hub::VolumeSessions;
 
 /// While a bucket is waited for it is looked at this often.
@@ -292,7 +294,7 @@ impl AdminService {
             .snapshot_view(|view| meta_core::query::head(view, id))
             .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's epochs", &found))?;
         let epochs = head.map_or_else(Vec::new, |head| head.epochs);
-        match other_epoch(&epochs, wanted) {
+        match query::other_epoch(&epochs, wanted) {
             Some((epoch, first)) => Err(not_of_this_history(wanted, *epoch, *first)),
             None => Ok(()),
         }
@@ -582,7 +584,7 @@ async fn end_sessions_of_the_source(ctx: &Context, id: VolumeId) {
             }
             match ctx.hub.volume(id) {
                 Ok(Some(volume)) => {
-                    crate::sessions::end_session(ctx, &volume, session.0).await;
+                    ctx.leader().end_session(&volume, session.0).await;
                 }
                 Ok(None) => return,
                 Err(found) => {

@@ -9,6 +9,7 @@ use heliofs_proto::v1::{
 };
 use ipnet::IpNet;
 use meta_core::query::{self, QueryError};
+use meta_leader::clock::now;
 use tonic::{Response, Status};
 
 use super::admin::{AdminService, Answer, is_name, no_volume, unexpected};
@@ -16,7 +17,7 @@ use super::meta_stores::WHILE_ASKED;
 use crate::auth::authority::hash;
 use crate::grpc::status;
 use crate::levels::{self, TOKENS};
-use crate::proposer::{LocalReply, now};
+use crate::proposer::LocalReply;
 use crate::store::objects;
 
 /// The name of the token that the nodes were started with. It is kept from the first token on: then a node that has got another one

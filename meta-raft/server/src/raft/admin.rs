@@ -16,9 +16,10 @@ use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+use super::Raft;
 use super::failures::{NoChange, no_change, stopped, why_stopped};
 use super::network::Dialer;
-use super::types::{Raft, RaftPeer};
+use super::types::RaftPeer;
 use super::wire;
 use crate::auth::TokenBearer;
 use crate::leadership::{Leadership, Peer};

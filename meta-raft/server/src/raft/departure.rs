@@ -20,7 +20,8 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::types::{Raft, Vote};
+use super::Raft;
+use super::types::Vote;
 use crate::leadership::{Leadership, Peer};
 
 /// A dying process closes its connections and its listener one after the other: asked this often, at this distance.

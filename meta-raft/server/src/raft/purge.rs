@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::types::Raft;
+use super::Raft;
 use crate::config::LogRetention;
 use crate::store::{LogStore, State};
 

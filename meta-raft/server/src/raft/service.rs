@@ -16,10 +16,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
+use super::Raft;
 use super::departure::AppendEnds;
 use super::network::{header, hex};
 use super::snapshot::Receiver;
-use super::types::{Raft, SnapshotMeta};
+use super::types::SnapshotMeta;
 use super::wire::{self, BadMessage, VoteKind};
 use crate::read_gate::{ReadError, ReadGate};
 use crate::store::State;

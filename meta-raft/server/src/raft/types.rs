@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::proposer::Proposed;
+use crate::replies::Proposed;
 
 /// openraft's types as this server uses them: standard Raft, one leader per term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +40,6 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// openraft's handle.
-pub type Raft = openraft::Raft<TypeConfig, crate::raft::machine::StateMachine>;
 /// A log entry.
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
 /// Term and index of an entry.

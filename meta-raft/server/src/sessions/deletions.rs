@@ -1,35 +1,21 @@
 //! The deletion queue's other end: dead segments are leased to sessions, which delete them from the bucket.
-//!
-//! [`SegmentLeases`], which copy tasks use as well, is pure: time is an argument.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Epoch, SegmentId, UnixNanos};
 use heliofs_proto::v1::{self, FsError, local_command, log_item::Item};
 use meta_core::{Corruption, View, keys, query};
+pub use meta_leader::chores::SegmentLeases;
+use meta_leader::clock::clock;
+use meta_leader::{Failed, Pinned};
 
 use super::Context;
 use super::hub::VolumeSessions;
 use super::reads::refusal;
-use crate::proposer::{ProposeError, clock};
-use crate::read_gate::ReadError;
-use crate::store::Pin;
 
 /// Segments leased, or reported done, in one request: bounds the entry that removes them.
 const SEGMENTS_MAX: usize = 1000;
-
-/// Why a request has no answer here.
-pub(super) enum Failed {
-    /// Another node leads, perhaps this one.
-    Moved(String),
-    /// No quorum, or no leader.
-    Read(ReadError),
-    /// The records can't be read.
-    Corrupt(Corruption),
-}
 
 /// Takes reports of what is deleted, then leases more.
 pub(super) async fn serve(
@@ -52,34 +38,20 @@ pub(super) async fn serve(
             segments: ask.done.clone(),
         };
         let op = Some(local_command::Op::DeletionsDone(done));
-        let proposed = ctx
-            .proposer
-            .propose(Item::Local(v1::LocalCommand { op }))
-            .await;
-        match proposed {
-            Ok(_) => {}
-            Err(ProposeError::NotLeader { leader }) => {
-                return Err(Failed::Moved(
-                    leader.map_or_else(String::new, |at| at.address),
-                ));
-            }
-            Err(ProposeError::Unknown | ProposeError::Fatal(_) | ProposeError::Fenced(_)) => {
-                return Err(Failed::Moved(String::new()));
-            }
-        }
+        let item = Item::Local(v1::LocalCommand { op });
+        ctx.proposer.propose(item).await?;
         volume.soft().deletions.done(&ask.done);
     }
-    ctx.gate.linearizable().await.map_err(Failed::Read)?;
+    ctx.gate.linearizable().await?;
     let settings = ctx
         .state
-        .snapshot_view(|view| query::settings(view, volume.id))
-        .map_err(Failed::Corrupt)?
+        .snapshot_view(|view| query::settings(view, volume.id))?
         .unwrap_or_default();
     let max = (ask.segments_max as usize).min(SEGMENTS_MAX);
     let leased = volume.soft().deletions.in_the_way();
     let (shown, unknown) = match shown(ctx, volume) {
         Shown::Latest => (None, false),
-        Shown::Pinned(pin) => (Some(pin.position), false),
+        Shown::Pinned(pin) => (Some(pin.position()), false),
         Shown::Unknown => (None, true),
     };
     // The bucket of a volume that may be another cluster's by now is not ours to clean, either.
@@ -139,7 +111,7 @@ pub(super) enum Shown {
     Latest,
     /// Somebody is shown an older position: perhaps one of before the volume was loaded anew, so that what it refers to is neither
     /// in the records nor in the deletion queue.
-    Pinned(Arc<Pin>),
+    Pinned(Arc<dyn Pinned>),
     /// After a change of leader somebody may be shown what is not known here yet.
     Unknown,
 }
@@ -160,17 +132,15 @@ fn dead(
     candidates: Vec<SegmentId>,
 ) -> Result<Vec<u64>, Failed> {
     let (mut dead, mut living) = (Vec::with_capacity(candidates.len()), Vec::new());
-    ctx.state
-        .snapshot_view(|view| {
-            for segment in candidates {
-                match view.get(&keys::segment(volume.id, segment))? {
-                    None => dead.push(segment.0),
-                    Some(_) => living.push(segment.0),
-                }
+    ctx.state.snapshot_view(|view| {
+        for segment in candidates {
+            match view.get(&keys::segment(volume.id, segment))? {
+                None => dead.push(segment.0),
+                Some(_) => living.push(segment.0),
             }
-            Ok(())
-        })
-        .map_err(Failed::Corrupt)?;
+        }
+        Ok::<_, Corruption>(())
+    })?;
     if !living.is_empty() {
         tracing::error!(
             volume = ctx.state.name(volume.id),
@@ -186,144 +156,4 @@ fn dead(
 fn freed_before(grace_seconds: u64) -> UnixNanos {
     let then = clock().saturating_sub(Duration::from_secs(grace_seconds));
     UnixNanos(i64::try_from(then.as_nanos()).unwrap_or(i64::MAX))
-}
-
-/// A session that took segments has this long to delete them before others are given the same.
-pub(super) const LEASE: Duration = Duration::from_secs(60);
-
-/// What a session could not deal with comes after all others for this long.
-const RETURNED: Duration = Duration::from_secs(600);
-
-/// The leases of one volume.
-pub struct SegmentLeases {
-    leases: HashMap<u64, (u64, Instant)>,
-    lease: Duration,
-    /// Until when those come last that a session had and could not deal with: they must not be in the way of others for ever.
-    returned: HashMap<u64, Instant>,
-}
-
-impl SegmentLeases {
-    /// `lease`: how long a session has what it takes, unless it is done or renews.
-    pub fn new(lease: Duration) -> Self {
-        Self {
-            leases: HashMap::new(),
-            lease,
-            returned: HashMap::new(),
-        }
-    }
-
-    /// Leases up to `max` of the candidates that are free.
-    pub fn take(
-        &mut self,
-        session: u64,
-        candidates: impl IntoIterator<Item = u64>,
-        max: usize,
-        now: Instant,
-    ) -> Vec<u64> {
-        self.leases.retain(|_, (_, until)| *until > now);
-        self.returned.retain(|_, until| *until > now);
-        let mut taken = Vec::new();
-        for segment in candidates {
-            if taken.len() >= max {
-                break;
-            }
-            if let Entry::Vacant(free) = self.leases.entry(segment) {
-                free.insert((session, now + self.lease));
-                taken.push(segment);
-            }
-        }
-        taken
-    }
-
-    /// Number of segments that are leased.
-    pub fn len(&self) -> usize {
-        self.leases.len()
-    }
-
-    /// Number of segments that may be in the way of other candidates: they are leased, or come last.
-    pub fn in_the_way(&self) -> usize {
-        self.leases.len() + self.returned.len()
-    }
-
-    /// Whether others are to be tried before this one.
-    pub fn is_last(&self, segment: u64) -> bool {
-        self.returned.contains_key(&segment)
-    }
-
-    /// Nothing is leased.
-    pub fn is_empty(&self) -> bool {
-        self.leases.is_empty()
-    }
-
-    /// The session is at work on these, and on no others: they are its for as long again, and what else it had is free. What is
-    /// not its own stays as it is.
-    pub fn keep_only(&mut self, session: u64, segments: &[u64], now: Instant) {
-        let until = now + self.lease;
-        self.leases.retain(|segment, (holder, ends)| {
-            if *holder != session {
-                return true;
-            }
-            *ends = until;
-            let is_kept = segments.contains(segment);
-            if !is_kept {
-                self.returned.insert(*segment, now + RETURNED);
-            }
-            is_kept
-        });
-    }
-
-    /// These are deleted.
-    pub fn done<'a>(&mut self, segments: impl IntoIterator<Item = &'a u64>) {
-        for segment in segments {
-            self.leases.remove(segment);
-            self.returned.remove(segment);
-        }
-    }
-
-    /// Sessions that have leases.
-    pub fn holders(&self) -> usize {
-        let holders = self.leases.values().map(|(holder, _)| holder);
-        holders.collect::<std::collections::BTreeSet<_>>().len()
-    }
-
-    /// The session's leases are free again.
-    pub fn end_session(&mut self, session: u64) {
-        self.leases.retain(|_, (holder, _)| *holder != session);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_segment_is_leased_to_one_session_until_done_ended_or_late() {
-        let now = Instant::now();
-        let mut leases = SegmentLeases::new(LEASE);
-        assert_eq!(leases.take(1, [10, 11, 12], 2, now), [10, 11]);
-        assert_eq!(leases.take(2, [10, 11, 12], 2, now), [12]);
-        leases.done(&[10]);
-        assert_eq!(leases.len(), 2);
-        leases.end_session(2);
-        leases.keep_only(1, &[11], now + LEASE / 2);
-        leases.keep_only(2, &[11], now + LEASE);
-        assert_eq!(leases.take(3, [11], 1, now + LEASE), [0u64; 0], "renewed");
-        leases.keep_only(1, &[11], now);
-        assert_eq!(leases.take(3, [11, 12], 2, now), [12]);
-        assert_eq!(leases.take(3, [11, 12], 2, now + LEASE), [11, 12]);
-    }
-
-    #[test]
-    fn what_a_session_does_not_know_of_any_more_is_free_at_once() {
-        let now = Instant::now();
-        let mut leases = SegmentLeases::new(LEASE);
-        // The answer that said so was lost, or one of them could not be dealt with.
-        assert_eq!(leases.take(1, [10, 11], 2, now), [10, 11]);
-        assert_eq!(leases.take(2, [12], 1, now), [12]);
-        leases.keep_only(1, &[11], now);
-        assert!(leases.is_last(10) && !leases.is_last(11));
-        assert_eq!(leases.take(2, [10, 11, 12], 3, now), [10]);
-        leases.done(&[10]);
-        assert!(!leases.is_last(10));
-    }
 }

@@ -1,6 +1,4 @@
-//! What gc, fsck and compaction ask, and who compacts: one session per volume at a time.
-//!
-//! [`CompactionLease`] is pure: time is an argument.
+//! What gc, fsck and compaction ask.
 
 use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
 use std::io::Error;
@@ -11,10 +9,11 @@ use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
 use meta_core::query::{self, Claim, PAGE_MAX};
 use meta_core::records::SegmentRecord;
 use meta_core::{Corruption, View, invariants};
+pub use meta_leader::chores::CompactionLease;
+use meta_leader::{Failed, gather};
 
 use super::Context;
-use super::deletions::{self, Failed, Shown};
-use super::gather;
+use super::deletions::{self, Shown};
 use super::hub::VolumeSessions;
 use super::reads::refusal;
 
@@ -44,7 +43,7 @@ pub(super) async fn serve(
     session: u64,
     ask: v1::Maintain,
 ) -> Result<v1::Response, Failed> {
-    ctx.gate.linearizable().await.map_err(Failed::Read)?;
+    ctx.gate.linearizable().await?;
     let Some(ask) = ask.ask else {
         return Ok(refusal(FsError::Invalid));
     };
@@ -55,8 +54,7 @@ pub(super) async fn serve(
             let after = SegmentId(ask.after);
             let found = ctx
                 .state
-                .snapshot_view(|view| query::segments(view, id, after, max))
-                .map_err(Failed::Corrupt)?;
+                .snapshot_view(|view| query::segments(view, id, after, max))?;
             Answer::Segments(v1::SegmentPage {
                 end: found.len() < max,
                 segments: found.into_iter().map(as_segment).collect(),
@@ -90,9 +88,7 @@ pub(super) async fn serve(
                     Claim::Unknown => v1::SegmentState::Unknown,
                 } as i32)
             });
-            let states = states
-                .collect::<Result<_, Corruption>>()
-                .map_err(Failed::Corrupt)?;
+            let states = states.collect::<Result<_, Corruption>>()?;
             Answer::States(v1::SegmentStates { states })
         }
         Ask::FindExtents(ask) => {
@@ -100,8 +96,7 @@ pub(super) async fn serve(
             let from = (Ino(ask.from_ino), ask.from_offset);
             let placed = ctx
                 .state
-                .snapshot_view(|view| query::extents_of(view, id, from, &wanted))
-                .map_err(Failed::Corrupt)?;
+                .snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
             let next = placed.next.unwrap_or_default();
             Answer::Extents(v1::PlacedExtents {
                 end: placed.next.is_none(),
@@ -128,8 +123,7 @@ pub(super) async fn serve(
             let after = (ask.after_kind(), ask.after_id);
             let quotas = ctx
                 .state
-                .snapshot_view(|view| query::quotas(view, id, after, max))
-                .map_err(Failed::Corrupt)?;
+                .snapshot_view(|view| query::quotas(view, id, after, max))?;
             Answer::Quotas(v1::QuotaPage {
                 end: quotas.len() < max,
                 quotas,
@@ -155,7 +149,7 @@ pub(super) async fn serve(
 fn is_shown(shown: &Shown, volume: VolumeId, segment: SegmentId) -> Result<bool, Corruption> {
     match shown {
         Shown::Latest => Ok(false),
-        Shown::Pinned(pin) => Ok(query::claim(pin.view(), volume, segment)? == Claim::Live),
+        Shown::Pinned(pin) => Ok(query::claim(&pin.view(), volume, segment)? == Claim::Live),
         Shown::Unknown => Ok(true),
     }
 }
@@ -168,10 +162,7 @@ async fn check_records(
     let id = volume.id;
     let parts = match ask.parts {
         0 => {
-            let counters = ctx
-                .state
-                .snapshot_view(|view| query::counters(view, id))
-                .map_err(Failed::Corrupt)?;
+            let counters = ctx.state.snapshot_view(|view| query::counters(view, id))?;
             let held = counters.used_inodes.saturating_add(counters.segments);
             u32::try_from(held.div_ceil(CHECKED_AT_ONCE)).map_or(PARTS_MAX, |parts| parts.max(1))
         }
@@ -222,8 +213,7 @@ async fn take_sparse(
     };
     let (sparse, next) = tokio::task::spawn_blocking(search)
         .await
-        .map_err(|error| broken_off(&error))?
-        .map_err(Failed::Corrupt)?;
+        .map_err(|error| broken_off(&error))??;
     volume.soft().compaction.go_on(session, next);
     Ok(sparse)
 }
@@ -288,62 +278,5 @@ fn as_segment((id, record): (SegmentId, SegmentRecord)) -> v1::Segment {
         checksum: record.checksum,
         live_bytes: record.live_bytes,
         data_bytes: record.data_bytes,
-    }
-}
-
-/// Who compacts has this long to ask again.
-const LEASE: Duration = Duration::from_secs(60);
-
-/// Which session compacts a volume, and how far the search for sparse segments has come.
-#[derive(Debug, Default)]
-pub struct CompactionLease {
-    holder: Option<(u64, Instant)>,
-    after: u64,
-}
-
-impl CompactionLease {
-    /// Takes or renews the lease; where the search goes on. `None`: another session has it.
-    pub fn take(&mut self, session: u64, now: Instant) -> Option<SegmentId> {
-        match self.holder {
-            Some((holder, until)) if holder != session && until > now => None,
-            _ => {
-                self.holder = Some((session, now + LEASE));
-                Some(SegmentId(self.after))
-            }
-        }
-    }
-
-    /// The search of the holder has come so far.
-    pub fn go_on(&mut self, session: u64, after: SegmentId) {
-        if self.holder.is_some_and(|(holder, _)| holder == session) {
-            self.after = after.0;
-        }
-    }
-
-    /// The lease is free again if it was this session's.
-    pub fn end_session(&mut self, session: u64) {
-        if self.holder.is_some_and(|(holder, _)| holder == session) {
-            self.holder = None;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_session_compacts_until_it_ends_or_is_late() {
-        let now = Instant::now();
-        let mut lease = CompactionLease::default();
-        assert_eq!(lease.take(1, now), Some(SegmentId(0)));
-        lease.go_on(1, SegmentId(7));
-        lease.go_on(2, SegmentId(9));
-        assert_eq!(lease.take(2, now), None);
-        assert_eq!(lease.take(1, now + LEASE / 2), Some(SegmentId(7)));
-        assert_eq!(lease.take(2, now + LEASE), None, "renewed");
-        assert_eq!(lease.take(2, now + LEASE * 2), Some(SegmentId(7)));
-        lease.end_session(2);
-        assert_eq!(lease.take(1, now), Some(SegmentId(7)));
     }
 }

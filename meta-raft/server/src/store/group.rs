@@ -28,9 +28,9 @@ use super::state::{Generation, Known, Memory, Reigns, State, without_wal};
 use super::view::LiveView;
 use crate::levels;
 use crate::observer::AppliedItem;
-use crate::proposer::{LocalReply, Proposed};
 use crate::raft::types::{Entry, StoredMembership};
 use crate::raft::wire;
+use crate::replies::{LocalReply, Proposed};
 
 /// A volume's place in the log is recorded at most once in this many entries: a changelog reader that starts in between
 /// skips that many entries at most.

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::v1;
+use meta_core::View;
+use meta_leader::Pinned;
 use self_cell::self_cell;
 
 use super::copy_state::wants_target;
@@ -65,6 +67,16 @@ impl Pin {
     /// The records.
     pub fn view(&self) -> &SnapshotView<'_> {
         self.held.borrow_dependent()
+    }
+}
+
+impl Pinned for Pin {
+    fn position(&self) -> Position {
+        self.position
+    }
+
+    fn view(&self) -> &dyn View {
+        Self::view(self)
     }
 }
 

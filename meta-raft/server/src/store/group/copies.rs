@@ -11,7 +11,7 @@ use meta_core::{Change, Corruption, View};
 use prost::Message;
 
 use super::{ApplyError, Group};
-use crate::proposer::LocalReply;
+use crate::replies::LocalReply;
 use crate::store::copy_state::{self, add_gap, give_up_target, is_needless, name_target, position};
 use crate::store::local;
 use crate::store::objects::store_followed;

@@ -6,7 +6,7 @@ use meta_core::{Applied, keys};
 
 use super::Group;
 use crate::levels::DEPLOYMENTS_AND_WRITEBACK;
-use crate::proposer::LocalReply;
+use crate::replies::LocalReply;
 use crate::store::local;
 
 impl Group<'_, '_> {

@@ -8,11 +8,11 @@ use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, MirrorState};
 use meta_core::records::{HeadRecord, Record};
-use meta_core::{Sums, keys};
+use meta_core::{Sums, keys, query};
 use prost::Message;
 
 use super::{ApplyError, Group, Outcome};
-use crate::proposer::{LocalReply, Proposed};
+use crate::replies::{LocalReply, Proposed};
 use crate::store::digests::Digest;
 use crate::store::local::Place;
 use crate::store::objects::store_followed;
@@ -503,8 +503,7 @@ impl<'e> Group<'_, 'e> {
         };
         // What was shown before is a part of what is shown now.
         let at = before.digest.position;
-        let goes_on =
-            at <= head.position && crate::changelog::other_epoch(&head.epochs, at).is_none();
+        let goes_on = at <= head.position && query::other_epoch(&head.epochs, at).is_none();
         let record = follows(&before.record, &begin, end.load, goes_on);
         let mut slots = before.slots;
         for slot in slots.values_mut() {

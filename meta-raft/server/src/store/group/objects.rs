@@ -5,7 +5,7 @@ use heliofs_proto::v1::{self, admin_object::Is};
 use prost::Message;
 
 use super::Group;
-use crate::proposer::LocalReply;
+use crate::replies::LocalReply;
 use crate::store::local;
 use crate::store::objects::{self, Objects};
 

@@ -4,7 +4,7 @@ use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1;
 
 use super::{Group, mirror};
-use crate::proposer::LocalReply;
+use crate::replies::LocalReply;
 use crate::store::local;
 
 impl Group<'_, '_> {

@@ -5,7 +5,7 @@ use heliofs_proto::v1::{self, slot_change::Change};
 use prost::Message;
 
 use super::Group;
-use crate::proposer::LocalReply;
+use crate::replies::LocalReply;
 use crate::store::local;
 
 /// Log that is kept for a mirror at most, if nobody said how much.

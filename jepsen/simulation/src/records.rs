@@ -1,0 +1,131 @@
+//! What the log has led to, in memory: one volume, changed by the product's core.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use heliofs_proto::ids::{ClusterId, Position, SessionId, UnixNanos, VolumeId};
+use heliofs_proto::v1::{self, command::Op};
+use meta_core::{Corruption, Stamp, View, query};
+use meta_leader::observer::AppliedItem;
+use meta_leader::reads::Answer;
+use meta_leader::{Records, clock};
+use parking_lot::RwLock;
+
+use crate::variant;
+
+pub(crate) const NAME: &str = "simulated";
+pub(crate) const VOLUME: VolumeId = VolumeId(1);
+
+/// All nodes have the same.
+#[derive(Clone, Default)]
+pub(crate) struct Memory(pub(crate) Arc<RwLock<State>>);
+
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) records: BTreeMap<Bytes, Bytes>,
+    /// The command of each position.
+    pub(crate) changelog: Vec<v1::Command>,
+    /// Segments that wait to be deleted.
+    pub(crate) dead: BTreeSet<u64>,
+    /// Terms in which clients have changed something.
+    reigns: BTreeSet<u64>,
+}
+
+impl Memory {
+    /// With an empty volume.
+    pub(crate) fn new() -> Self {
+        let settings = v1::VolumeSettings {
+            core_level: meta_core::limits::CORE_LEVEL_MAX,
+            ..Default::default()
+        };
+        let init = Op::VolumeInit(v1::VolumeInit {
+            settings: Some(settings),
+            root_mode: 0o777,
+            ..Default::default()
+        });
+        let memory = Self::default();
+        memory.apply(1, of_the_system(init));
+        memory
+    }
+
+    /// Applies a command that the leader of `term` has logged.
+    pub(crate) fn apply(&self, term: u64, mut command: v1::Command) -> AppliedItem<'static> {
+        let (mut state, time) = (self.0.write(), UnixNanos(clock::now()));
+        variant::logged(&mut command, &mut state);
+        let applied = meta_core::apply(&state.records, Stamp { time }, &command);
+        let applied = applied.expect("the log can be applied");
+        tracing::info!(
+            "{} of {}: {:?} {:.700}",
+            applied.position,
+            command.session as u32,
+            applied.reply.error(),
+            format!("{:?}", command.op)
+        );
+        for change in applied.changes {
+            match change.new {
+                Some(value) => state.records.insert(change.key, value),
+                None => state.records.remove(&change.key),
+            };
+        }
+        state.dead.extend(applied.freed.iter().map(|dead| dead.0));
+        state.reigns.extend((command.session != 0).then_some(term));
+        state.changelog.push(command.clone());
+        AppliedItem {
+            volume: VOLUME,
+            session: SessionId(command.session),
+            position: applied.position,
+            time: applied.time,
+            command: Cow::Owned(command),
+            reply: applied.reply,
+            touched: applied.touched,
+        }
+    }
+}
+
+/// A command without a session.
+pub(crate) fn of_the_system(op: Op) -> v1::Command {
+    v1::Command {
+        volume: VOLUME.0,
+        op: Some(op),
+        ..Default::default()
+    }
+}
+
+impl Records for Memory {
+    fn read(&self, read: &mut dyn FnMut(&dyn View)) {
+        read(&self.0.read().records);
+    }
+
+    fn cluster_id(&self) -> Option<ClusterId> {
+        Some(ClusterId(1))
+    }
+
+    fn volumes(&self) -> Vec<v1::Volume> {
+        self.volume(VOLUME).into_iter().collect()
+    }
+
+    fn volume(&self, volume: VolumeId) -> Option<v1::Volume> {
+        (volume == VOLUME).then(|| v1::Volume {
+            id: volume.0,
+            name: NAME.to_owned(),
+            storage: Some(v1::StorageConfig::default()),
+            ..Default::default()
+        })
+    }
+
+    fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
+        let head = query::head(&self.0.read().records, volume).expect("records can be read")?;
+        Some((head.position, head.time))
+    }
+
+    fn last_reign(&self, _: VolumeId, term: u64) -> u64 {
+        *self.0.read().reigns.range(..term).next_back().unwrap_or(&0)
+    }
+
+    /// There is one region.
+    fn tell_elsewhere(&self, _: VolumeId, _: &mut [(u64, Answer)]) -> Result<(), Corruption> {
+        Ok(())
+    }
+}

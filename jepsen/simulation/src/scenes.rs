@@ -1,0 +1,78 @@
+//! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
+//! chooses delays and the options of mounts.
+
+use std::sync::Arc;
+
+use fuse_client::FsResult;
+
+use crate::cluster::Cluster;
+use crate::invariants::broken;
+use crate::machine::pause;
+use crate::mount::Mount;
+
+/// See the module.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum Scene {
+    /// The answer to a create is lost, and repeated after another mount has written to the file.
+    RepeatedCreate,
+    /// A mount answers a removal and is cut off; another mount only lists the directory. heliofs still refuses the removal.
+    LateRemoval,
+}
+
+impl Scene {
+    pub(crate) async fn play(self) {
+        let cluster = Cluster::start();
+        let (a, b) = (mount(&cluster, "a").await, mount(&cluster, "b").await);
+        let played = match self {
+            Self::RepeatedCreate => repeated_create(&a, &b).await,
+            Self::LateRemoval => late_removal(&a, &b).await,
+        };
+        if let Err(error) = played {
+            broken("liveness", format!("a call fails with {error:?}"));
+        }
+    }
+}
+
+async fn mount(cluster: &Arc<Cluster>, host: &str) -> Mount {
+    let mount = Mount::start(cluster, host.to_owned()).await;
+    mount.expect("there is a leader in time")
+}
+
+async fn repeated_create(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = b.directory("shared").await?;
+    a.list(place).await?;
+    a.link.set(true, false);
+    let made = a.create(place, "file");
+    let written = async {
+        pause(1_000..1_200).await;
+        let open = b.open(place, "file", true).await?;
+        open.write_at(0, b"written".into()).await?;
+        open.sync().await?;
+        a.link.set(true, true);
+        open.close().await
+    };
+    let (made, ()) = tokio::try_join!(made, written)?;
+    let found = made.read_all().await?;
+    if found != b"written" {
+        broken("histories", format!("the file's maker finds {found:?}"));
+    }
+    Ok(())
+}
+
+async fn late_removal(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = a.directory("own").await?;
+    a.open(place, "file", true).await?.close().await?;
+    pause(1_000..1_200).await;
+    a.link.set(false, false);
+    let listed = async {
+        b.list(place).await?;
+        a.link.set(true, true);
+        Ok(())
+    };
+    tokio::try_join!(a.unlink(place, "file"), listed)?;
+    let stored = a.fs.settled_all(Some(place)).await;
+    if stored.is_err() || !b.list(place).await?.is_empty() {
+        broken("refusals", format!("the removal is lost: {stored:?}"));
+    }
+    Ok(())
+}

@@ -1,0 +1,384 @@
+//! A session begins or comes back, and its stream is set up.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::ids::{Position, SessionId, VolumeId};
+use heliofs_proto::limits::WIRE_VERSION;
+use heliofs_proto::v1::{self, FsError, command::Op};
+use meta_core::query;
+use tonic::Status;
+
+use crate::confined::Confined;
+use crate::hub::VolumeSessions;
+use crate::outbox::{Frames, Outbox, Outgoing, outbox};
+use crate::soft::ClientFacts;
+use crate::stream::SessionStream;
+use crate::{Caller, Leader, ProposeError, status};
+
+/// What a client sends; an error: the stream broke.
+pub type Inbound = BoxStream<'static, Result<v1::ClientFrame, Status>>;
+
+/// A client says hello at once.
+const HELLO_WAIT: Duration = Duration::from_secs(10);
+
+/// A new leader applies what it has before it serves; clients would only come back to it if it sent them away.
+const REIGN_WAIT: Duration = Duration::from_secs(5);
+
+impl Leader {
+    /// Waits until this node leads with its soft state in place; returns the term.
+    async fn term(&self) -> Result<u64, Status> {
+        let mut leadership = self.leadership.clone();
+        let mut reign = self.hub.reign();
+        let leads = async {
+            loop {
+                let now = leadership.borrow_and_update().clone();
+                let Some(leading) = now.leading() else {
+                    return Err(status::not_leader(now.other_leader()));
+                };
+                if *reign.borrow_and_update() == Some(leading) {
+                    return Ok(leading);
+                }
+                let gone = tokio::select! {
+                    changed = leadership.changed() => changed.is_err(),
+                    changed = reign.changed() => changed.is_err(),
+                };
+                if gone {
+                    return Err(Status::unavailable("the node is stopping"));
+                }
+            }
+        };
+        let late = "this node was just elected and is not ready yet; try again";
+        let waited = tokio::time::timeout(REIGN_WAIT, leads).await;
+        waited.unwrap_or_else(|_| Err(Status::unavailable(late)))
+    }
+
+    /// Begins a session: it exists in the records before the client hears of it.
+    async fn begin(&self, volume: &VolumeSessions, cluster_id: u32) -> Result<u64, Status> {
+        let begin = Op::SessionBegin(v1::SessionBegin { cluster_id });
+        let reply = self
+            .node
+            .propose(volume.id, begin)
+            .await
+            .map_err(|error| match error {
+                // A session that nobody heard of expires, so another try is safe.
+                ProposeError::Unknown => Status::unavailable(error.to_string()),
+                ProposeError::NotLeader { .. }
+                | ProposeError::Fatal(_)
+                | ProposeError::Fenced(_) => status::propose(error),
+            })?;
+        match reply.error() {
+            FsError::None => Ok(reply.value),
+            error => Err(Status::unavailable(format!(
+                "the session can't begin: {error:?}"
+            ))),
+        }
+    }
+
+    /// Does the session exist?
+    async fn exists(&self, volume: VolumeId, session: u64) -> Result<bool, Status> {
+        self.node.linearizable().await.map_err(status::read)?;
+        let Some(before) = session.checked_sub(1) else {
+            return Ok(false);
+        };
+        let found = self
+            .records()
+            .snapshot_view(|view| query::sessions(view, volume, SessionId(before), 1))
+            .map_err(|found| status::corrupt(&self.damage, "a session", &found))?;
+        Ok(found.first().is_some_and(|(id, _)| id.0 == session))
+    }
+
+    /// Whether a later epoch began without what was there up to `seen`.
+    fn has_lost(&self, volume: VolumeId, seen: Position) -> Result<bool, Status> {
+        let head = self
+            .records()
+            .snapshot_view(|view| query::head(view, volume));
+        let head =
+            head.map_err(|found| status::corrupt(&self.damage, "a volume's epochs", &found))?;
+        Ok(head.is_some_and(|head| query::other_epoch(&head.epochs, seen).is_some()))
+    }
+
+    /// Without `peers`.
+    fn welcome(
+        &self,
+        volume: &v1::Volume,
+        session: u64,
+        term: u64,
+        caller: &dyn Caller,
+    ) -> Result<v1::Welcome, Status> {
+        let id = VolumeId(volume.id);
+        let settings = self
+            .records()
+            .snapshot_view(|view| query::settings(view, id))
+            .map_err(|found| status::corrupt(&self.damage, "a volume's settings", &found))?;
+        let timings = self.hub.timings();
+        Ok(v1::Welcome {
+            session,
+            volume_id: volume.id,
+            storage: volume.storage.clone(),
+            settings,
+            lease_ms: timings.lease.as_millis() as u64,
+            session_timeout_ms: timings.timeout.as_millis() as u64,
+            cluster_id: self.records().cluster_id().map_or(0, |id| id.0),
+            peers: Vec::new(),
+            node: self.id.0,
+            term,
+            // Known when its stream is tied to it.
+            late: false,
+            mirror: volume.mirror.is_some(),
+            prefix: match &volume.mirror {
+                Some(mirror) => mirror.prefix.clone(),
+                None if volume.prefix.is_empty() => volume.name.clone(),
+                None => volume.prefix.clone(),
+            },
+            second: volume.second.clone(),
+            read_only: caller.rights().read_only,
+            flags: Some(caller.rights().flags),
+            proof: caller.proof(id, session),
+            directory: caller.rights().directory.map_or(0, |directory| directory.0),
+        })
+    }
+}
+
+/// The first frame must say hello, in our version.
+async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
+    let first = tokio::time::timeout(HELLO_WAIT, inbound.try_next())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no hello came"))??;
+    let hello = first
+        .and_then(|frame| frame.hello)
+        .ok_or_else(|| Status::invalid_argument("the first frame must hold a hello"))?;
+    if hello.wire_version == WIRE_VERSION {
+        Ok(hello)
+    } else {
+        Err(Status::invalid_argument(format!(
+            "the client speaks wire version {}, this node speaks {WIRE_VERSION}: install the same release on both",
+            hello.wire_version
+        )))
+    }
+}
+
+/// A stream whose only word is that the session is over.
+fn ended() -> Frames {
+    let (outbox, frames) = outbox();
+    outbox.send(Outgoing::SessionEnded);
+    frames
+}
+
+impl Leader {
+    /// Serves a client's stream, which begins with a hello, until either side ends it. Returns what is sent back.
+    ///
+    /// Errors: this node does not lead, or the caller can't have that volume.
+    pub async fn attach(
+        self: &Arc<Self>,
+        caller: Box<dyn Caller>,
+        mut inbound: Inbound,
+    ) -> Result<Frames, Status> {
+        let rights = caller.rights();
+        let mut hello = hello(&mut inbound).await?;
+        let term = self.term().await?;
+        let record = self
+            .records()
+            .volumes()
+            .into_iter()
+            .find(|it| it.name == hello.volume);
+        // What the caller may not see is not there for him.
+        let record = record.filter(|record| rights.sees(VolumeId(record.id)));
+        let record = record.ok_or_else(|| {
+            Status::not_found(format!("no volume `{}` in this cluster", hello.volume))
+        })?;
+        if let Some(mirror) = &record.mirror
+            && mirror.state() == v1::MirrorState::Loading
+        {
+            return Err(Status::unavailable(format!(
+                "volume `{}` is a mirror that is being loaded",
+                hello.volume
+            )));
+        }
+        let asks = rights.read_only || rights.flags != v1::MountFlags::default();
+        if asks && !hello.heeds_flags && !hello.short_lived {
+            return Err(Status::invalid_argument(format!(
+                "the token `{}` asks for a read-only mount, noexec, nosuid or nodev, which this mount's release does not know: upgrade it",
+                caller.name()
+            )));
+        }
+        caller.check_directory(&hello)?;
+        if rights.read_only {
+            // It was never granted any.
+            hello.leases.clear();
+            hello.directories.clear();
+        }
+        let volume = self
+            .hub
+            .volume(VolumeId(record.id))
+            .map_err(|found| status::corrupt(&self.damage, "a volume's sessions", &found))?
+            .ok_or_else(|| status::not_leader(self.leadership.borrow().other_leader()))?;
+        if !volume.is_of(&record) {
+            // In what is about to go, those who come back with the volume are not known.
+            return Err(Status::unavailable(format!(
+                "the sessions of volume `{}` begin anew; try again",
+                hello.volume
+            )));
+        }
+        let cluster = self
+            .records()
+            .cluster_id()
+            .ok_or_else(|| Status::unavailable("the cluster was not formed yet"))?;
+        let mirror = record.mirror.is_some();
+        // Once the volume is written here, what others wrote here is to be seen, whatever its source's bucket alone has.
+        let is_pinned = hello.complete && mirror && record.second.is_some();
+        let confined = rights.directory.map(|directory| {
+            let (records, damage) = (Arc::clone(self.hub.records()), self.damage.clone());
+            let pins = is_pinned.then(|| Arc::clone(&volume));
+            Confined::new(records, damage, volume.id, directory).pinned(pins)
+        });
+        if let Some(confined) = &confined {
+            confined.greet(&mut hello);
+        }
+        let session = match hello.session {
+            resumed if resumed != 0 && !caller.may_resume(volume.id, resumed, &hello.proof) => {
+                return Ok(ended());
+            }
+            new_or_known if mirror => {
+                let id = SessionId(new_or_known);
+                // Of those who came along with an earlier promotion and wait for the next one the session goes on.
+                let handed_over = record
+                    .mirror
+                    .as_ref()
+                    .is_some_and(v1::MirrorOf::was_handed_over);
+                if new_or_known != 0 && id.cluster() != cluster && !handed_over {
+                    return Ok(ended());
+                }
+                volume.admit_to_mirror(cluster, term, new_or_known)
+            }
+            0 => self.begin(&volume, cluster.0).await?,
+            resumed if self.exists(volume.id, resumed).await? => {
+                let seen = hello.seen.map(Position::from).unwrap_or_default();
+                if self.has_lost(volume.id, seen)? {
+                    tracing::warn!(
+                        session = resumed, volume = hello.volume, host = hello.host, mount_point = hello.mount_point, %seen,
+                        "a mount comes back that saw what the volume has lost: it begins a new session"
+                    );
+                    if volume.soft().begin_end(resumed) {
+                        let leader = Arc::clone(self);
+                        tokio::spawn(async move {
+                            leader.end_session(&volume, resumed).await;
+                        });
+                    }
+                    return Ok(ended());
+                }
+                resumed
+            }
+            _ => return Ok(ended()),
+        };
+        let mut peers = self.node.peers();
+        let welcome = v1::Welcome {
+            peers: peers.next().await.unwrap_or_default(),
+            ..self.welcome(&record, session, term, &*caller)?
+        };
+        let (mut outbox, frames) = outbox();
+        let frames = frames.confined(confined.clone());
+        if is_pinned {
+            let pin = volume.soft().pin().ok_or_else(|| {
+                Status::unavailable(format!(
+                    "the mirror's own bucket is not complete up to any position of `{}` yet; see `heliofs mirror status`, \
+                     or mount with --mirror-read latest",
+                    hello.volume
+                ))
+            })?;
+            outbox = outbox.pinned(pin.position());
+        }
+        let Some(stream) = self.attach_stream(&volume, &hello, welcome, &outbox, caller.name())?
+        else {
+            return Ok(ended());
+        };
+        let stream = SessionStream {
+            leader: Arc::clone(self),
+            volume,
+            session,
+            stream,
+            outbox,
+            read_only: hello.read_only || mirror || rights.read_only,
+            asks_again: hello.asks_again,
+            rights: rights.clone(),
+            confined,
+        };
+        tracing::debug!(session, volume = %hello.volume, host = %hello.host, "a session attached");
+        tokio::spawn(stream.run(inbound, peers, caller));
+        Ok(frames)
+    }
+
+    /// Welcomes the session, ties the stream to it and takes over what it re-asserts. `None`: the session ended meanwhile.
+    ///
+    /// Errors: the session has attached since it said this hello.
+    fn attach_stream(
+        self: &Arc<Self>,
+        volume: &Arc<VolumeSessions>,
+        hello: &v1::Hello,
+        mut welcome: v1::Welcome,
+        outbox: &Outbox,
+        token: &str,
+    ) -> Result<Option<u64>, Status> {
+        let session = welcome.session;
+        // There was a leader since the one that it was attached to.
+        let last_reign = self.records().last_reign(volume.id, welcome.term);
+        let missed = hello.last_term != 0 && hello.last_term < last_reign;
+        let silence = Duration::from_millis(hello.silent_ms);
+        let passed_over = hello.last_term != welcome.term && volume.was_changed_within(silence);
+        let lease = self.hub.timings().lease;
+        let facts = ClientFacts {
+            host: hello.host.clone(),
+            mount_point: hello.mount_point.clone(),
+            build: hello.build.clone(),
+            pid: hello.pid,
+            takes_leases: hello.takes_leases,
+            takes_directories: hello.takes_directories,
+            attempt: hello.attempt,
+            stores_when_asked: hello.stores_when_asked,
+            token: token.to_owned(),
+            proxies: hello.proxies.clone(),
+        };
+        let locks: Vec<v1::Lock> = hello.locks.iter().filter_map(|held| held.lock).collect();
+        let stream = self.hub.next_stream();
+        let now = Instant::now();
+        let wake = {
+            let mut soft = volume.soft();
+            if soft.is_outdated(session, hello.attempt) {
+                return Err(Status::unavailable("the session has attached since"));
+            }
+            // Of an earlier release it may name what it has just unlocked.
+            if hello.attempt != 0 && soft.has_lost(session, &locks) {
+                // Only a session's end tells its programs that they have lost their locks.
+                tracing::warn!(
+                    session, volume = hello.volume, mount = %facts,
+                    "a mount comes back after others got its locks: it begins a new session"
+                );
+                if soft.begin_end(session) {
+                    let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
+                    tokio::spawn(async move { leader.end_session(&volume, session).await });
+                }
+                return Ok(None);
+            }
+            let late = !hello.directories.is_empty()
+                && (passed_over
+                    || soft.is_late(session)
+                    || soft.comes_late(session, missed, lease, now));
+            welcome.late = late;
+            outbox.send(Outgoing::Welcome(Box::new(welcome)));
+            if !soft.attach(session, stream, outbox.clone(), facts, now) {
+                return Ok(None);
+            }
+            if hello.session != 0 {
+                soft.follow_all(stream, now + lease);
+            }
+            soft.reassert_directories(session, &hello.directories, late);
+            soft.reassert(session, &hello.opens, &hello.leases, &locks)
+                .and(soft.settle(session, now))
+        };
+        volume.returned();
+        self.hub.wake(volume, wake);
+        Ok(Some(stream))
+    }
+}

@@ -1,0 +1,391 @@
+//! What a token shows that opens one directory: that is inode 1, and there is nothing outside.
+//!
+//! The directory is an enclosure: nothing in it ever leaves it, so that an inode's own record says for good whether it lies inside.
+//! Everything that comes in passes [`Confined::enter`] or [`Confined::greet`], everything that leaves [`Confined::show`]; what is
+//! between them knows real numbers only. An inode outside is asked for as one that was never there, which is answered as such.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use heliofs_proto::ids::{Ino, VolumeId};
+use heliofs_proto::v1::{self, FsError, command::Op, request::Body, response};
+use meta_core::query::{self, QueryError};
+
+use crate::Records;
+use crate::damage::Damage;
+use crate::hub::VolumeSessions;
+
+/// No inode has this number or one of the next thousands below it: each number that a request names gets another one of them, since a
+/// commit may not name a file twice. (That above them marks snapshots.)
+const NOWHERE: u64 = u64::MAX - 1;
+
+/// The inode numbers that a request names.
+enum Numbers<'a> {
+    /// What it looks at or changes.
+    Of(Vec<&'a mut u64>),
+    /// What its own session has, which it gives back. The inode may be gone.
+    Held(Option<&'a mut u64>),
+}
+
+/// One directory of a volume, for those who may see no more. Cheap to clone.
+#[derive(Clone)]
+pub struct Confined {
+    records: Arc<dyn Records>,
+    damage: Damage,
+    volume: VolumeId,
+    directory: Ino,
+    /// Of a client that is shown a pinned position.
+    pins: Option<Arc<VolumeSessions>>,
+}
+
+impl fmt::Debug for Confined {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "directory {} of volume {}", self.directory, self.volume)
+    }
+}
+
+impl Confined {
+    /// `directory`: an enclosure.
+    pub fn new(
+        records: Arc<dyn Records>,
+        damage: Damage,
+        volume: VolumeId,
+        directory: Ino,
+    ) -> Self {
+        Self {
+            records,
+            damage,
+            volume,
+            directory,
+            pins: None,
+        }
+    }
+
+    /// The same, for a client that is shown what is pinned of the volume, if it is.
+    #[must_use]
+    pub fn pinned(self, pins: Option<Arc<VolumeSessions>>) -> Self {
+        Self { pins, ..self }
+    }
+
+    /// Whether an inode exists and lies inside.
+    fn holds(&self, ino: u64) -> bool {
+        let mut found = self
+            .records
+            .snapshot_view(|view| query::enclosure(view, self.volume, Ino(ino)));
+        if let (Err(QueryError::Refused(_)), Some(pins)) = (&found, &self.pins)
+            && let Some(pin) = pins.soft().pin()
+        {
+            // It was removed since.
+            found = query::enclosure(&pin.view(), self.volume, Ino(ino));
+        }
+        match found {
+            Ok(enclosure) => enclosure == self.directory,
+            Err(QueryError::Refused(_)) => false,
+            Err(QueryError::Corrupt(corruption)) => {
+                self.damage.report("for a session", &corruption);
+                false
+            }
+        }
+    }
+
+    /// The real number of an inode; `None`: it does not lie inside.
+    fn real(&self, ino: u64) -> Option<u64> {
+        match Ino(ino) {
+            Ino::ROOT => Some(self.directory.0),
+            _ => self.holds(ino).then_some(ino),
+        }
+    }
+
+    /// A request as it is served. Errors: it can't be limited to a directory.
+    pub fn enter(&self, body: &mut Body) -> Result<(), FsError> {
+        match numbers(body)? {
+            Numbers::Of(named) => {
+                for (number, nowhere) in named.into_iter().zip((0..=NOWHERE).rev()) {
+                    *number = self.real(*number).unwrap_or(nowhere);
+                }
+            }
+            Numbers::Held(Some(number)) if Ino(*number) == Ino::ROOT => *number = self.directory.0,
+            Numbers::Held(_) => {}
+        }
+        match body {
+            // Nothing is above.
+            Body::Lookup(ask) if ask.parent == self.directory.0 && &ask.name[..] == b".." => {
+                ask.name = Bytes::from_static(b".");
+            }
+            Body::StatFs(ask) if ask.ino == 0 => ask.ino = self.directory.0,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// What a session says that it has: as far as it lies inside. It is granted no directories, so that it never answers changes ahead,
+    /// under numbers that nobody knows yet.
+    pub fn greet(&self, hello: &mut v1::Hello) {
+        hello.takes_directories = false;
+        hello.directories.clear();
+        let keep = |ino: &mut u64| match self.real(*ino) {
+            Some(real) => {
+                *ino = real;
+                true
+            }
+            None => false,
+        };
+        hello.opens.retain_mut(keep);
+        hello.leases.retain_mut(|lease| keep(&mut lease.ino));
+        hello
+            .locks
+            .retain_mut(|held| held.lock.as_mut().is_some_and(|lock| keep(&mut lock.ino)));
+    }
+
+    /// Who changed something in the volume's history, and what, if that lies inside.
+    pub fn recount(&self, entry: &mut v1::ChangelogEntry) {
+        let Some(command) = &mut entry.command else {
+            return;
+        };
+        let op = command.op.take();
+        let mut body = Body::Command(v1::Command {
+            op,
+            ..v1::Command::default()
+        });
+        let lies_inside = match numbers(&mut body) {
+            Ok(Numbers::Of(named)) => {
+                !named.is_empty() && named.into_iter().all(|number| self.holds(*number))
+            }
+            Ok(Numbers::Held(_)) | Err(_) => false,
+        };
+        let whole = match body {
+            Body::Command(whole) if lies_inside => whole.op,
+            _ => None,
+        };
+        *command = v1::Command {
+            volume: command.volume,
+            session: command.session,
+            op: whole,
+            ..v1::Command::default()
+        };
+    }
+
+    /// A frame as the client gets it.
+    pub fn show(&self, frame: &mut v1::ServerFrame) {
+        // Written out, so that a new field needs a decision here.
+        let v1::ServerFrame {
+            welcome: _,
+            responses,
+            invalidations,
+            pong: _,
+            moved: _,
+            session_ended: _,
+            recalls,
+            store: _,
+            peers: _,
+        } = frame;
+        for response in responses {
+            self.show_response(response);
+        }
+        // For a while after it came back, a session is told of everything that changes. Of what is gone it has nothing that matters.
+        invalidations.retain_mut(|message| {
+            let lies_inside = self.holds(message.ino);
+            self.show_ino(&mut message.ino);
+            lies_inside
+        });
+        for lease in recalls {
+            self.show_ino(&mut lease.ino);
+        }
+    }
+
+    fn show_ino(&self, ino: &mut u64) {
+        if *ino == self.directory.0 {
+            *ino = Ino::ROOT.0;
+        }
+    }
+
+    fn show_attr(&self, attr: &mut v1::Attr) {
+        if attr.ino == self.directory.0 {
+            attr.parent = Ino::ROOT.0;
+        }
+        self.show_ino(&mut attr.ino);
+        self.show_ino(&mut attr.parent);
+    }
+
+    fn show_attrs<'a>(&self, attrs: impl IntoIterator<Item = &'a mut v1::Attr>) {
+        attrs.into_iter().for_each(|attr| self.show_attr(attr));
+    }
+
+    fn show_response(&self, response: &mut v1::Response) {
+        let v1::Response {
+            id: _,
+            error: _,
+            position: _,
+            write_lease: _,
+            write_leases,
+            registration: _,
+            leased,
+            body,
+        } = response;
+        for lease in write_leases {
+            self.show_ino(&mut lease.ino);
+        }
+        for ino in leased {
+            self.show_ino(ino);
+        }
+        match body {
+            Some(response::Body::Reply(reply)) => self.show_reply(reply),
+            Some(response::Body::Attr(attr)) => self.show_attr(attr),
+            Some(response::Body::Opened(opened)) => {
+                let extents = opened.extents.as_mut().and_then(|page| page.attr.as_mut());
+                self.show_attrs(opened.attr.iter_mut().chain(extents));
+            }
+            Some(response::Body::DirPage(page)) => {
+                for entry in &mut page.entries {
+                    self.show_attrs(&mut entry.attr);
+                }
+                self.show_attrs(&mut page.dir);
+            }
+            Some(response::Body::Extents(page)) => self.show_attrs(&mut page.attr),
+            Some(response::Body::Walk(walk)) => self.show_attrs(&mut walk.attrs),
+            Some(response::Body::Found(found)) => {
+                let extents = found.extents.as_mut().and_then(|page| page.attr.as_mut());
+                self.show_attrs(found.attrs.iter_mut().chain(extents));
+            }
+            Some(response::Body::Keys(page)) => {
+                self.show_attrs(page.keys.iter_mut().filter_map(|key| key.attr.as_mut()));
+            }
+            Some(response::Body::Lock(found)) => {
+                if let Some(lock) = &mut found.conflict {
+                    self.show_ino(&mut lock.ino);
+                }
+            }
+            Some(
+                response::Body::Bytes(_)
+                | response::Body::Names(_)
+                | response::Body::StatFs(_)
+                | response::Body::Summary(_),
+            )
+            | None => {}
+            // Of the whole volume. Whoever asks is refused before.
+            Some(
+                response::Body::Deletions(_)
+                | response::Body::Maintained(_)
+                | response::Body::Copies(_),
+            ) => *body = None,
+        }
+    }
+
+    fn show_reply(&self, reply: &mut v1::Reply) {
+        let v1::Reply {
+            position: _,
+            error: _,
+            attr,
+            parent,
+            new_parent,
+            replaced,
+            value: _,
+            done: _,
+            created: _,
+            orphaned: _,
+            files,
+            forget,
+            quota_room: _,
+            deferrable: _,
+            applied: _,
+            refused: _,
+            orphans: _,
+        } = reply;
+        let attrs = [attr, parent, new_parent, replaced];
+        self.show_attrs(attrs.into_iter().flatten());
+        self.show_attrs(files.iter_mut().filter_map(|file| file.attr.as_mut()));
+        // Directories of the trash, which lies outside.
+        forget.clear();
+    }
+}
+
+/// The inodes that a request names. Errors: it concerns the whole volume.
+fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
+    let one = match body {
+        Body::Command(command) => return numbers_of_command(command).map(Numbers::Of),
+        Body::Lookup(ask) => &mut ask.parent,
+        Body::GetAttr(ask) => &mut ask.ino,
+        Body::Open(ask) => &mut ask.ino,
+        Body::ReadDir(ask) => &mut ask.ino,
+        Body::ReadLink(ask) => &mut ask.ino,
+        Body::GetXattr(ask) => &mut ask.ino,
+        Body::ListXattr(ask) => &mut ask.ino,
+        Body::GetExtents(ask) => &mut ask.ino,
+        Body::Find(ask) => &mut ask.directory,
+        Body::ListKeys(ask) => &mut ask.directory,
+        Body::Lock(lock) => &mut lock.ino,
+        Body::Summary(ask) => &mut ask.ino,
+        // 0 is the whole file system.
+        Body::StatFs(ask) if ask.ino == 0 => return Ok(Numbers::Held(None)),
+        Body::StatFs(ask) => &mut ask.ino,
+        Body::TestLock(test) => {
+            let lock = test.lock.as_mut().map(|lock| &mut lock.ino);
+            return Ok(Numbers::Of(lock.into_iter().collect()));
+        }
+        Body::Release(release) => return Ok(Numbers::Held(Some(&mut release.ino))),
+        Body::ReleaseLocks(release) => return Ok(Numbers::Held(Some(&mut release.ino))),
+        Body::ReturnLease(returned) => {
+            let lease = returned.lease.as_mut();
+            return Ok(Numbers::Held(lease.map(|lease| &mut lease.ino)));
+        }
+        // The path begins at the directory: see `reads::answer`.
+        Body::Walk(_) | Body::Stored(_) => return Ok(Numbers::Held(None)),
+        Body::TakeDeletions(_) | Body::TakeCopies(_) | Body::Maintain(_) => {
+            return Err(FsError::NotPermitted);
+        }
+    };
+    Ok(Numbers::Of(vec![one]))
+}
+
+fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u64>, FsError> {
+    if command.caller.is_some_and(|caller| caller.snapshot) {
+        // They lie outside.
+        return Err(FsError::NotPermitted);
+    }
+    let Some(op) = &mut command.op else {
+        return Err(FsError::NotSupported);
+    };
+    Ok(match op {
+        // Numbers are reserved for changes that are answered ahead.
+        Op::Create(op) if op.enclosure || op.ino != 0 => return Err(FsError::NotPermitted),
+        Op::Create(op) => vec![&mut op.parent],
+        Op::Link(op) => vec![&mut op.ino, &mut op.parent],
+        Op::Unlink(op) => vec![&mut op.parent],
+        Op::Rename(op) => vec![&mut op.parent, &mut op.new_parent],
+        Op::Put(v1::Put {
+            directory,
+            from_parent,
+            source,
+            ..
+        }) => {
+            let from = (*from_parent != 0).then_some(from_parent);
+            let source = source.as_mut().map(|source| &mut source.ino);
+            let named = std::iter::once(directory).chain(from).chain(source);
+            named.collect()
+        }
+        Op::SetAttr(op) => vec![&mut op.ino],
+        Op::SetXattr(op) => vec![&mut op.ino],
+        Op::RemoveXattr(op) => vec![&mut op.ino],
+        Op::Commit(op) => op.files.iter_mut().map(|file| &mut file.ino).collect(),
+        Op::Fallocate(op) => vec![&mut op.ino],
+        Op::CopyRange(op) => vec![&mut op.source, &mut op.target],
+        Op::RemoveTree(op) => vec![&mut op.parent],
+        // Ids for its own segments.
+        Op::SegmentsAllocate(_) => Vec::new(),
+        Op::Batch(_)
+        | Op::InosReserve(_)
+        | Op::Relocate(_)
+        | Op::QuotaSet(_)
+        | Op::QuotaRemove(_)
+        | Op::QuotaStep(_)
+        | Op::VolumeInit(_)
+        | Op::SettingsUpdate(_)
+        | Op::SessionBegin(_)
+        | Op::SessionEnd(_)
+        | Op::Reap(_)
+        | Op::EraseStep(_)
+        | Op::RemoveTreeStep(_)
+        | Op::EpochBegin(_) => return Err(FsError::NotPermitted),
+    })
+}

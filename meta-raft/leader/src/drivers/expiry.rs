@@ -1,0 +1,83 @@
+//! Ends sessions that were silent for longer than the session time-out, and grace periods. Lets others in past the leases of those
+//! that are silent while somebody waits.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::VolumeId;
+use meta_core::limits::CORE_LEVEL_CONDITIONS;
+use meta_core::query;
+
+use crate::Leader;
+
+/// Looks this often, or twenty times per time-out if that is more often.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// A tick that is this late says that the process did not run, rather than that the clients were silent.
+const STALL: Duration = Duration::from_secs(1);
+
+/// Runs until dropped.
+pub(super) async fn run(leader: Arc<Leader>) {
+    let timeout = leader.hub.timings().timeout;
+    let every = LOOK_EVERY.min(timeout / 20).max(Duration::from_millis(1));
+    let mut ticks = tokio::time::interval(every);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut looked = Instant::now();
+    loop {
+        ticks.tick().await;
+        let stalled = looked.elapsed() > 2 * every + STALL;
+        looked = Instant::now();
+        if stalled {
+            tracing::warn!("this process stood still; sessions get their time-out anew");
+            leader
+                .hub
+                .volumes()
+                .iter()
+                .for_each(|volume| volume.soft().excuse(looked));
+        }
+        for volume in leader.hub.volumes() {
+            let (wake, mut expired, overdue) = {
+                let now = Instant::now();
+                let mut soft = volume.soft();
+                let (wake, expired) = (soft.look(now), soft.expired(now, timeout));
+                (wake, expired, soft.overdue(now))
+            };
+            leader.hub.wake(&volume, wake);
+            for session in overdue {
+                if knows_conditions(&leader, volume.id) {
+                    let (name, mount) = (
+                        leader.records().name(volume.id),
+                        volume.soft().facts(session),
+                    );
+                    tracing::info!(session, volume = name, %mount, "a mount is silent: others are let in past its leases");
+                    volume.soft().pass_over(session);
+                } else if volume.soft().begin_end(session) {
+                    // What it has not committed yet would lie over what others write now.
+                    expired.push(session);
+                }
+            }
+            for session in expired {
+                let (name, mount) = (
+                    leader.records().name(volume.id),
+                    volume.soft().facts(session),
+                );
+                tracing::info!(session, volume = name, %mount, "a mount was silent for too long: its locks and open files are given up");
+                leader.end_session(&volume, session).await;
+            }
+        }
+    }
+}
+
+/// Whether the volume's core refuses a commit that comes after others were let in, and changed the file.
+fn knows_conditions(leader: &Leader, volume: VolumeId) -> bool {
+    let settings = leader
+        .records()
+        .snapshot_view(|view| query::settings(view, volume));
+    match settings {
+        Ok(settings) => settings.is_some_and(|it| it.core_level >= CORE_LEVEL_CONDITIONS),
+        Err(corruption) => {
+            leader.damage.report("a volume's settings", &corruption);
+            false
+        }
+    }
+}

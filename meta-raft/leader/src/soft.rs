@@ -1,0 +1,570 @@
+//! One volume's soft state on the leader: sessions and their streams, opens, locks, who was told what.
+//!
+//! It lies under one mutex per volume, so that "what was told" and "what changed" have one order. No I/O, no waiting: time
+//! is an argument, and what has to be sent goes into the streams' queues.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1;
+
+use crate::Pinned;
+use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
+use crate::claims::Claims;
+use crate::grace::Grace;
+use crate::interest::{Effects, Interest, StreamId};
+use crate::locks::{LockTable, Ticket};
+use crate::opens::Opens;
+use crate::orphans::Orphans;
+use crate::outbox::{Outbox, Outgoing};
+use crate::write_leases::WriteLeases;
+
+mod holders;
+mod leases;
+mod locking;
+mod storing;
+mod telling;
+#[cfg(test)]
+mod tests;
+
+/// Commands whose effects are remembered for answers that were read before them and are told after.
+const RECENT_MAX: usize = 4096;
+
+/// Lock requests of one session that wait; above it, they are refused.
+const LOCK_WAITS_MAX: usize = 4096;
+
+/// What a client said about itself.
+#[derive(Clone, Debug, Default)]
+pub struct ClientFacts {
+    /// This machine's name.
+    pub host: String,
+    /// Where the volume is mounted.
+    pub mount_point: String,
+    /// The client's build.
+    pub build: String,
+    /// The client's process.
+    pub pid: u32,
+    /// It takes write leases.
+    pub takes_leases: bool,
+    /// It takes those of directories.
+    pub takes_directories: bool,
+    /// Which of its hellos said so; 0: it does not number them.
+    pub attempt: u64,
+    /// It stores what it holds back when it is asked to.
+    pub stores_when_asked: bool,
+    /// The name of the token that it came with.
+    pub token: String,
+    /// Which proxies it reads through.
+    pub proxies: Option<v1::ProxyUse>,
+}
+
+impl std::fmt::Display for ClientFacts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.host, self.mount_point)
+    }
+}
+
+struct Attached {
+    stream: StreamId,
+    outbox: Outbox,
+}
+
+struct Session {
+    facts: ClientFacts,
+    /// When a frame last came.
+    heard: Instant,
+    attached: Option<Attached>,
+    /// It was attached, and its stream ended.
+    left: bool,
+    /// A SessionEnd is proposed.
+    ending: bool,
+    lock_waits: usize,
+    storing: storing::Storing,
+}
+
+impl Session {
+    fn silent_since(heard: Instant) -> Self {
+        Self {
+            facts: ClientFacts::default(),
+            heard,
+            attached: None,
+            left: false,
+            ending: false,
+            lock_waits: 0,
+            storing: storing::Storing::default(),
+        }
+    }
+}
+
+/// A lock request that waits for the end of the grace period.
+struct Deferred {
+    ticket: Ticket,
+    lock: v1::Lock,
+    test: bool,
+}
+
+/// What a change of the soft state makes worth doing.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+#[must_use]
+pub struct Wake {
+    /// An orphan may be free to go.
+    pub reap: bool,
+    /// Erase records or tree removals may be there.
+    pub work: bool,
+}
+
+impl Wake {
+    /// Either.
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            reap: self.reap || other.reap,
+            work: self.work || other.work,
+        }
+    }
+}
+
+/// How much soft state there is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sizes {
+    /// Sessions.
+    pub sessions: usize,
+    /// Sessions with a stream.
+    pub streams: usize,
+    /// Inodes held open.
+    pub opens: usize,
+    /// Inodes that somebody was told about.
+    pub told: usize,
+}
+
+/// What a read's answer needs before it can be told.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Telling {
+    /// It was queued.
+    Told,
+    /// The effects of its position are not known here yet: wait until [`Soft::seen`] reaches it.
+    TooEarly,
+    /// Another session holds the lease of something that it tells of, perhaps granted since it was read: recall that, wait until it
+    /// is returned, and read again.
+    Leased,
+}
+
+/// A volume's soft state.
+pub struct Soft {
+    sessions: HashMap<u64, Session>,
+    streams: HashMap<StreamId, (u64, Outbox)>,
+    opens: Opens,
+    leases: WriteLeases,
+    claims: Claims,
+    /// The volume is about to be written elsewhere: no leases of directories are granted.
+    stopped: bool,
+    /// The metadata's disks are nearly full: no leases of directories are granted, as what is answered ahead can't be refused.
+    full: bool,
+    /// See [`Soft::begin_stop`].
+    stops: usize,
+    /// Sessions with changes of names that they answered before others were let in: by an earlier leader, or past their leases.
+    late: HashSet<u64>,
+    locks: LockTable,
+    interest: Interest,
+    grace: Grace,
+    /// Orphans still rest: see [`Soft::look`].
+    resting: bool,
+    deferred: Vec<Deferred>,
+    recent: VecDeque<(u64, Effects)>,
+    seen: Position,
+    orphans: Orphans,
+    /// The volume is a mirror: commands are of the source's sessions.
+    mirror: bool,
+    /// Which dead segments are leased to whom.
+    pub deletions: SegmentLeases,
+    /// Which session compacts.
+    pub compaction: CompactionLease,
+    /// Which copy tasks are leased to whom.
+    pub copies: CopyLeases,
+    /// What streams are shown that read only what the region's own bucket has all of.
+    pin: Option<Arc<dyn Pinned>>,
+    /// This state is nobody's any more, and where the leader is now, if known.
+    moved: Option<String>,
+}
+
+impl Soft {
+    /// The state of a volume for a term that began at `grace.began()`; `known` are the sessions of the records.
+    pub fn new(known: &[u64], grace: Grace, inodes_told_max: NonZeroUsize) -> Self {
+        let silent = |id: &u64| (*id, Session::silent_since(grace.began()));
+        Self {
+            sessions: known.iter().map(silent).collect(),
+            streams: HashMap::new(),
+            opens: Opens::default(),
+            leases: WriteLeases::default(),
+            claims: Claims::default(),
+            stopped: false,
+            full: false,
+            stops: 0,
+            late: HashSet::new(),
+            locks: LockTable::default(),
+            interest: Interest::new(inodes_told_max),
+            grace,
+            resting: true,
+            deferred: Vec::new(),
+            recent: VecDeque::new(),
+            seen: Position::START,
+            orphans: Orphans::default(),
+            mirror: false,
+            deletions: SegmentLeases::new(DELETION_LEASE),
+            compaction: CompactionLease::default(),
+            copies: CopyLeases::default(),
+            pin: None,
+            moved: None,
+        }
+    }
+
+    /// Of a mirror, commands change what is told and nothing else: whom they are of lives elsewhere.
+    pub fn of_mirror(&mut self, mirror: bool) {
+        self.mirror = mirror;
+    }
+
+    /// Whether there is such a session.
+    pub fn knows(&self, session: u64) -> bool {
+        self.sessions.contains_key(&session)
+    }
+
+    /// A session of a mirror, of which no record tells.
+    pub fn admit(&mut self, session: u64, now: Instant) {
+        self.sessions
+            .entry(session)
+            .or_insert_with(|| Session::silent_since(now));
+    }
+
+    /// The effects of all positions up to this one are known here.
+    pub fn seen(&self) -> Position {
+        self.seen
+    }
+
+    /// The records were read at `position` after this state could see every command: nothing at or below it will come.
+    pub fn start_at(&mut self, position: Position) {
+        self.seen = self.seen.max(position);
+    }
+
+    /// Whether others have locks by now that conflict with these, which a session names when it comes back: its time was over.
+    pub fn has_lost(&self, session: u64, locks: &[v1::Lock]) -> bool {
+        let mut locks = locks.iter();
+        locks.any(|lock| self.locks.is_lost(session, lock))
+    }
+
+    /// Whether the session has attached with a later hello than this one, which was under way for long.
+    pub fn is_outdated(&self, session: u64, attempt: u64) -> bool {
+        let known = self.sessions.get(&session);
+        attempt != 0 && known.is_some_and(|known| attempt < known.facts.attempt)
+    }
+
+    /// Whether the stream is its session's, and was not replaced.
+    pub fn has(&self, stream: StreamId) -> bool {
+        self.streams.contains_key(&stream)
+    }
+
+    /// A stream of `session` begins. A stream that it had before is told to go. `false`: the session ended or is about to.
+    pub fn attach(
+        &mut self,
+        session: u64,
+        stream: StreamId,
+        outbox: Outbox,
+        facts: ClientFacts,
+        now: Instant,
+    ) -> bool {
+        if self.sessions.get(&session).is_none_or(|known| known.ending) {
+            return false;
+        }
+        if let Some(before) = self
+            .sessions
+            .get(&session)
+            .and_then(|known| known.attached.as_ref())
+        {
+            before.outbox.send(Outgoing::Close);
+            let before = before.stream;
+            self.detach(session, before, now);
+        }
+        if let Some(leader) = &self.moved {
+            // The others were told before this one came.
+            outbox.send(Outgoing::Moved(leader.clone()));
+        }
+        self.interest.begin(stream);
+        self.streams.insert(stream, (session, outbox.clone()));
+        self.sessions.insert(
+            session,
+            Session {
+                facts,
+                heard: now,
+                attached: Some(Attached { stream, outbox }),
+                left: false,
+                ending: false,
+                lock_waits: 0,
+                storing: storing::Storing::met(),
+            },
+        );
+        true
+    }
+
+    /// A resumed stream hears of every change until `until`: what its session was told before is not known here.
+    pub fn follow_all(&mut self, stream: StreamId, until: Instant) {
+        self.interest.follow_all(stream, until);
+    }
+
+    /// A resumed session says what it has open, leased and locked. Locks that conflict with others' are lost: somebody got them
+    /// after this session's time was over.
+    pub fn reassert(
+        &mut self,
+        session: u64,
+        opens: &[u64],
+        leases: &[v1::WriteLease],
+        locks: &[v1::Lock],
+    ) -> Wake {
+        let freed = self.opens.reassert(session, opens);
+        let is_alone =
+            |ino| self.opens.is_alone(session, ino) && !self.claims.are_against(session, ino);
+        let (held, recalled) = self.leases.reassert(session, leases, is_alone);
+        for ino in held {
+            self.outdate(session, ino);
+        }
+        for lease in recalled {
+            self.send(session, Outgoing::Recall(lease));
+        }
+        // What it does not name it does not hold: an unlock may have been lost with the stream.
+        let (granted, lost) = self.locks.resume(session, locks);
+        for (lock, verdict) in lost {
+            let mount = self.facts(session);
+            let ino = lock.ino;
+            tracing::warn!(session, %mount, ino, ?verdict, "a mount that came back has lost a lock");
+        }
+        self.granted(granted);
+        self.freed(&freed)
+    }
+
+    /// A resumed session says which leases of directories it did not return: it is asked to. `late`: see [`Soft::comes_late`].
+    pub fn reassert_directories(&mut self, session: u64, named: &[v1::WriteLease], late: bool) {
+        if late {
+            self.late.insert(session);
+        }
+        self.leases.reassert_directories(session, named);
+        for lease in named {
+            self.send(session, Outgoing::Recall(*lease));
+        }
+    }
+
+    /// The session is complete: it is no longer waited for.
+    pub fn settle(&mut self, session: u64, now: Instant) -> Wake {
+        self.resting |= self.grace.settle(session, now);
+        self.end_grace(now)
+    }
+
+    /// See [`Grace::caches_until`].
+    pub fn caches_until(&self, lease: Duration, now: Instant) -> Option<Instant> {
+        self.grace.caches_until(lease, now)
+    }
+
+    /// When the grace period is over, the locks that waited for it are decided.
+    pub fn end_grace(&mut self, now: Instant) -> Wake {
+        if !self.grace.is_over(now) {
+            return Wake::default();
+        }
+        for Deferred { ticket, lock, test } in std::mem::take(&mut self.deferred) {
+            let response = if test {
+                Some(self.test_lock(ticket, &lock))
+            } else {
+                self.decide_lock(ticket, &lock)
+            };
+            if let (Some(response), Some(known)) =
+                (response, self.sessions.get_mut(&ticket.session))
+            {
+                known.lock_waits = known.lock_waits.saturating_sub(1);
+                self.respond(ticket.session, response);
+            }
+        }
+        Wake {
+            reap: true,
+            work: false,
+        }
+    }
+
+    /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
+    pub fn look(&mut self, now: Instant) -> Wake {
+        let rested = self.resting && self.grace.may_reap(now);
+        if rested {
+            self.resting = false;
+        }
+        let ended = if self.deferred.is_empty() {
+            Wake::default()
+        } else {
+            self.end_grace(now)
+        };
+        ended.and(Wake {
+            reap: rested,
+            work: false,
+        })
+    }
+
+    /// A stream ended. The session lives on until it is back or its time is over.
+    pub fn detach(&mut self, session: u64, stream: StreamId, now: Instant) {
+        self.interest.end(stream);
+        self.streams.remove(&stream);
+        let Some(known) = self.sessions.get_mut(&session) else {
+            return;
+        };
+        if known
+            .attached
+            .as_ref()
+            .is_some_and(|attached| attached.stream == stream)
+        {
+            known.attached = None;
+            known.left = true;
+            known.heard = now;
+            known.lock_waits = 0;
+            // Nobody could be told of a grant; the client asks again on its next stream.
+            self.locks.forget_waits(session);
+            self.deferred
+                .retain(|deferred| deferred.ticket.session != session);
+        }
+    }
+
+    /// A frame came.
+    pub fn heard(&mut self, session: u64, now: Instant) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.heard = now;
+        }
+    }
+
+    /// The session reads through other proxies.
+    pub fn use_proxies(&mut self, session: u64, proxies: v1::ProxyUse) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.facts.proxies = Some(proxies);
+        }
+    }
+
+    /// This process stood still: whatever sessions said meanwhile was not read, so their silence begins anew.
+    pub fn excuse(&mut self, now: Instant) {
+        for known in self.sessions.values_mut() {
+            known.heard = now;
+        }
+    }
+
+    /// Sessions that were silent for longer than `timeout`, once each; none during the grace period.
+    pub fn expired(&mut self, now: Instant, timeout: Duration) -> Vec<u64> {
+        if !self.grace.is_over(now) {
+            return Vec::new();
+        }
+        let mut expired = Vec::new();
+        for (id, known) in &mut self.sessions {
+            let silent = now.saturating_duration_since(known.heard);
+            if !known.ending && silent >= timeout {
+                known.ending = true;
+                expired.push(*id);
+            }
+        }
+        expired
+    }
+
+    /// The session is about to be ended by a command; `false`: unknown, or already.
+    pub fn begin_end(&mut self, session: u64) -> bool {
+        self.sessions
+            .get_mut(&session)
+            .is_some_and(|known| !std::mem::replace(&mut known.ending, true))
+    }
+
+    /// What the client said about itself; nothing if it has not come to this leader.
+    pub fn facts(&self, session: u64) -> ClientFacts {
+        let known = self.sessions.get(&session);
+        known.map(|known| known.facts.clone()).unwrap_or_default()
+    }
+
+    /// The SessionEnd could not be proposed: the session may be tried again.
+    pub fn cancel_end(&mut self, session: u64) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.ending = false;
+        }
+    }
+
+    /// All of a session is dropped, and what it held up is granted. Its stream is told.
+    pub fn end_session(&mut self, session: u64, now: Instant) -> Wake {
+        if let Some(known) = self.sessions.remove(&session)
+            && let Some(attached) = known.attached
+        {
+            self.interest.end(attached.stream);
+            self.streams.remove(&attached.stream);
+            attached.outbox.send(Outgoing::SessionEnded);
+        }
+        self.deferred
+            .retain(|deferred| deferred.ticket.session != session);
+        let granted = self.locks.end_session(session);
+        self.granted(granted);
+        self.deletions.end_session(session);
+        self.copies.end_session(session);
+        self.compaction.end_session(session);
+        self.leases.end_session(session);
+        let freed = self.opens.end_session(session);
+        let wake = self.freed(&freed);
+        wake.and(self.settle(session, now))
+    }
+
+    /// All streams are told to go; `leader` is whom they may ask.
+    pub fn move_all(&mut self, leader: &str) {
+        self.moved = Some(leader.to_owned());
+        for (_, outbox) in self.streams.values() {
+            outbox.send(Outgoing::Moved(leader.to_owned()));
+        }
+    }
+
+    /// The volume is gone, and with it all sessions.
+    pub fn end_all(&mut self) {
+        self.moved = Some(String::new());
+        for (_, outbox) in self.streams.values() {
+            outbox.send(Outgoing::SessionEnded);
+        }
+    }
+
+    fn respond(&self, session: u64, response: v1::Response) {
+        self.send(session, Outgoing::Response(response));
+    }
+
+    /// Nothing happens when the session is away.
+    fn send(&self, session: u64, outgoing: Outgoing) {
+        let attached = self
+            .sessions
+            .get(&session)
+            .and_then(|known| known.attached.as_ref());
+        if let Some(attached) = attached {
+            attached.outbox.send(outgoing);
+        }
+    }
+
+    /// What `heliofs status` shows.
+    pub fn status(&self, volume: u32, now: Instant) -> Vec<v1::SessionStatus> {
+        let status = |(id, known): (&u64, &Session)| v1::SessionStatus {
+            session: *id,
+            volume,
+            host: known.facts.host.clone(),
+            mount_point: known.facts.mount_point.clone(),
+            build: known.facts.build.clone(),
+            pid: known.facts.pid,
+            opens: self.opens.count(*id) as u64,
+            locks: self.locks.held(*id) as u64,
+            silent_ms: now.saturating_duration_since(known.heard).as_millis() as u64,
+            connected: known.attached.is_some(),
+            token: known.facts.token.clone(),
+            proxies: known.facts.proxies.clone(),
+        };
+        let mut all: Vec<_> = self.sessions.iter().map(status).collect();
+        all.sort_unstable_by_key(|status| status.session);
+        all
+    }
+
+    /// How much there is.
+    pub fn sizes(&self) -> Sizes {
+        Sizes {
+            sessions: self.sessions.len(),
+            streams: self.streams.len(),
+            opens: self.opens.held(),
+            told: self.interest.len(),
+        }
+    }
+}

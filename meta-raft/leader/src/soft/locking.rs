@@ -1,0 +1,128 @@
+//! Requests for locks: decided, deferred until the grace period is over, answered.
+
+use std::time::Instant;
+
+use heliofs_proto::v1::{self, FsError, LockKind};
+
+use super::{Deferred, LOCK_WAITS_MAX, Soft};
+use crate::locks::{Owner, Ticket, Verdict};
+use crate::reads;
+
+impl Soft {
+    /// Places, queues, defers or refuses a lock. `None`: the answer comes later.
+    pub fn lock(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
+        if lock.kind == LockKind::Unlock as i32 || self.grace.is_over(now) {
+            return self.decide_lock(ticket, lock);
+        }
+        self.defer(ticket, lock, false)
+    }
+
+    /// Which lock is in the way. `None`: the answer comes later.
+    pub fn test(&mut self, ticket: Ticket, lock: &v1::Lock, now: Instant) -> Option<v1::Response> {
+        if self.grace.is_over(now) {
+            return Some(self.test_lock(ticket, lock));
+        }
+        self.defer(ticket, lock, true)
+    }
+
+    /// Drops an owner's locks on an inode.
+    pub fn release_locks(&mut self, session: u64, release: &v1::ReleaseLocks) {
+        let holder = Owner {
+            session,
+            owner: release.owner,
+        };
+        let granted = self.locks.release_owner(release.ino, holder, release.flock);
+        self.granted(granted);
+    }
+
+    /// Gives up a waiting lock request; it is answered with `INTERRUPTED`. Nothing happens when it does not wait.
+    pub fn cancel(&mut self, ticket: Ticket) {
+        let before = self.deferred.len();
+        self.deferred.retain(|deferred| deferred.ticket != ticket);
+        if self.deferred.len() < before || self.locks.cancel(ticket) {
+            self.waits(ticket.session, -1);
+            self.respond(
+                ticket.session,
+                v1::Response {
+                    id: ticket.request,
+                    ..reads::refusal(FsError::Interrupted)
+                },
+            );
+        }
+    }
+
+    fn defer(&mut self, ticket: Ticket, lock: &v1::Lock, test: bool) -> Option<v1::Response> {
+        if self.too_many_waits(ticket.session) {
+            return Some(lock_refusal(ticket, FsError::NoSpace));
+        }
+        self.waits(ticket.session, 1);
+        self.deferred.push(Deferred {
+            ticket,
+            lock: *lock,
+            test,
+        });
+        None
+    }
+
+    pub(super) fn decide_lock(&mut self, ticket: Ticket, lock: &v1::Lock) -> Option<v1::Response> {
+        if lock.wait && self.too_many_waits(ticket.session) {
+            return Some(lock_refusal(ticket, FsError::NoSpace));
+        }
+        let (verdict, granted) = self.locks.request(ticket, lock);
+        self.granted(granted);
+        match verdict {
+            Verdict::Granted => Some(lock_granted(ticket)),
+            Verdict::Waits => {
+                self.waits(ticket.session, 1);
+                None
+            }
+            Verdict::Conflict(_) => Some(lock_refusal(ticket, FsError::WouldBlock)),
+            Verdict::Deadlock => Some(lock_refusal(ticket, FsError::Deadlock)),
+            Verdict::Invalid => Some(lock_refusal(ticket, FsError::Invalid)),
+            // Linux would say ENOLCK, which the wire does not have.
+            Verdict::TooMany => Some(lock_refusal(ticket, FsError::NoSpace)),
+        }
+    }
+
+    pub(super) fn test_lock(&self, ticket: Ticket, lock: &v1::Lock) -> v1::Response {
+        let conflict = self.locks.test(ticket.session, lock);
+        v1::Response {
+            body: Some(v1::response::Body::Lock(v1::LockReply { conflict })),
+            ..lock_granted(ticket)
+        }
+    }
+
+    fn too_many_waits(&self, session: u64) -> bool {
+        self.sessions
+            .get(&session)
+            .is_some_and(|known| known.lock_waits >= LOCK_WAITS_MAX)
+    }
+
+    fn waits(&mut self, session: u64, change: isize) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.lock_waits = known.lock_waits.saturating_add_signed(change);
+        }
+    }
+
+    pub(super) fn granted(&mut self, tickets: Vec<Ticket>) {
+        for ticket in tickets {
+            self.waits(ticket.session, -1);
+            self.respond(ticket.session, lock_granted(ticket));
+        }
+    }
+}
+
+fn lock_granted(ticket: Ticket) -> v1::Response {
+    v1::Response {
+        id: ticket.request,
+        body: Some(v1::response::Body::Lock(v1::LockReply { conflict: None })),
+        ..Default::default()
+    }
+}
+
+fn lock_refusal(ticket: Ticket, error: FsError) -> v1::Response {
+    v1::Response {
+        id: ticket.request,
+        ..reads::refusal(error)
+    }
+}

@@ -1,0 +1,238 @@
+//! What mounts hold back: they have answered programs, and the cluster does not know of it yet. It is asked for before the volume
+//! changes hands, and before it is copied.
+
+use std::collections::HashSet;
+use std::time::Instant;
+
+use heliofs_proto::v1;
+
+use super::{Session, Soft};
+use crate::outbox::Outgoing;
+
+/// What a session was asked to store, and what it answered.
+#[derive(Default)]
+pub(super) struct Storing {
+    /// It is known whether it may hold anything back: it has attached in this term.
+    met: bool,
+    /// On its stream of now.
+    asked: u64,
+    answer: v1::Stored,
+}
+
+impl Storing {
+    /// Of a session that attaches.
+    pub(super) fn met() -> Self {
+        Self {
+            met: true,
+            ..Self::default()
+        }
+    }
+}
+
+impl Session {
+    fn may_hold_back(&self) -> bool {
+        !self.storing.met || self.facts.takes_leases || self.facts.takes_directories
+    }
+
+    /// Of an earlier release: what it has is known to be stored only as far as it returns leases.
+    fn only_returns(&self) -> bool {
+        self.storing.met && self.may_hold_back() && !self.facts.stores_when_asked
+    }
+
+    fn unstored(&self, files: u64, why: String) -> v1::Unstored {
+        v1::Unstored {
+            host: self.facts.host.clone(),
+            mount_point: self.facts.mount_point.clone(),
+            files,
+            why,
+        }
+    }
+}
+
+impl Soft {
+    /// Sessions of the records that have yet to attach here hold nothing back.
+    pub fn expect_nothing(&mut self) {
+        for known in self.sessions.values_mut() {
+            known.storing.met = true;
+        }
+    }
+
+    /// Begins to ask for what was held back until now; the number to go on with. `call`: one to go on with, perhaps of an earlier
+    /// leader: what was answered to a later one here came after it.
+    pub fn begin_call(&mut self, call: u64) -> u64 {
+        self.leases.mark(call)
+    }
+
+    /// Mounts that have yet to store what they held back when `call` began, or can't. Asks those that were not asked yet; while no
+    /// leases are granted, once they have returned theirs, so that nothing is held back behind their answer.
+    pub fn unstored(&mut self, call: u64, now: Instant) -> Vec<v1::Unstored> {
+        let stopped = self.stops > 0;
+        let holders = if stopped || self.sessions.values().any(Session::only_returns) {
+            // Nobody waits for these in the way that ends a silent session, and what it holds back with it.
+            drop(self.recall_all(0));
+            let before = if stopped { u64::MAX } else { call };
+            self.leases.holders(before)
+        } else {
+            HashSet::new()
+        };
+        let mut unstored = Vec::new();
+        for (id, known) in &mut self.sessions {
+            if !known.may_hold_back() {
+                continue;
+            }
+            let Some(attached) = &known.attached else {
+                let silent = now.saturating_duration_since(known.heard).as_secs();
+                unstored.push(known.unstored(0, format!("not heard of for {silent} s")));
+                continue;
+            };
+            if !holders.contains(id) {
+                if !known.facts.stores_when_asked {
+                    continue;
+                }
+                if known.storing.asked < call {
+                    known.storing.asked = call;
+                    attached.outbox.send(Outgoing::Store(call));
+                }
+                let answer = &known.storing.answer;
+                if answer.call >= call {
+                    if answer.files > 0 {
+                        unstored.push(known.unstored(answer.files, answer.why.clone()));
+                    }
+                    continue;
+                }
+            }
+            unstored.push(known.unstored(0, "it is still storing".to_owned()));
+        }
+        unstored.sort_by(|a, b| (&a.host, &a.mount_point).cmp(&(&b.host, &b.mount_point)));
+        unstored
+    }
+
+    /// A mount has stored what it held back when it was asked, or can't.
+    pub fn stored(&mut self, session: u64, answer: v1::Stored) {
+        if let Some(known) = self.sessions.get_mut(&session)
+            && known.storing.answer.call <= answer.call
+        {
+            known.storing.answer = answer;
+        }
+    }
+
+    /// Until [`Soft::end_stop`] no lease is granted, of a file or a directory: programs are answered when the cluster knows.
+    pub fn begin_stop(&mut self) {
+        self.stops += 1;
+    }
+
+    /// See [`Soft::begin_stop`].
+    pub fn end_stop(&mut self) {
+        self.stops = self.stops.saturating_sub(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroUsize;
+    use std::time::Duration;
+
+    use futures::StreamExt;
+
+    use super::*;
+    use crate::grace::Grace;
+    use crate::outbox::{Frames, outbox};
+    use crate::soft::ClientFacts;
+
+    fn soft(known: &[u64], now: Instant) -> Soft {
+        let grace = Grace::new(known.iter().copied(), now, Duration::from_secs(30));
+        Soft::new(known, grace, NonZeroUsize::new(100).unwrap())
+    }
+
+    fn attach(soft: &mut Soft, session: u64, stores_when_asked: bool, now: Instant) -> Frames {
+        let (outbox, frames) = outbox();
+        let facts = ClientFacts {
+            host: format!("host-{session}"),
+            takes_leases: true,
+            stores_when_asked,
+            ..ClientFacts::default()
+        };
+        assert!(soft.attach(session, session + 100, outbox, facts, now));
+        frames
+    }
+
+    fn holders(unstored: &[v1::Unstored]) -> Vec<&str> {
+        unstored.iter().map(|mount| mount.host.as_str()).collect()
+    }
+
+    fn answer(call: u64, files: u64) -> v1::Stored {
+        v1::Stored {
+            call,
+            files,
+            why: String::new(),
+        }
+    }
+
+    #[tokio::test]
+    async fn every_mount_is_asked_once_a_stream_and_waited_for() {
+        let now = Instant::now();
+        let mut soft = soft(&[1, 2], now);
+        let mut first = attach(&mut soft, 1, true, now);
+        let call = soft.begin_call(0);
+        assert_eq!(holders(&soft.unstored(call, now)), ["", "host-1"]);
+        assert_eq!(first.next().await.unwrap().unwrap().store, call);
+        soft.stored(1, answer(call, 0));
+        assert_eq!(holders(&soft.unstored(call, now)), [""]);
+        // It was away, and may have written meanwhile; nobody knows what its answer was for.
+        let mut second = attach(&mut soft, 2, true, now);
+        let mut first = attach(&mut soft, 1, true, now);
+        assert_eq!(holders(&soft.unstored(call, now)), ["host-1", "host-2"]);
+        assert_eq!(first.next().await.unwrap().unwrap().store, call);
+        assert_eq!(second.next().await.unwrap().unwrap().store, call);
+        soft.stored(1, answer(call, 0));
+        soft.stored(2, answer(call, 3));
+        let unstored = soft.unstored(call, now);
+        assert_eq!((holders(&unstored), unstored[0].files), (vec!["host-2"], 3));
+        // The next call is another question.
+        let next = soft.begin_call(0);
+        assert!(next > call && soft.begin_call(call) == call);
+        assert_eq!(holders(&soft.unstored(next, now)), ["host-1", "host-2"]);
+    }
+
+    #[tokio::test]
+    async fn without_leases_nothing_is_held_back_behind_the_answer() {
+        let now = Instant::now();
+        let mut soft = soft(&[1], now);
+        let mut mount = attach(&mut soft, 1, true, now);
+        soft.open(1, 7).unwrap();
+        soft.grant_lease(1, 7);
+        soft.begin_stop();
+        let call = soft.begin_call(0);
+        assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
+        let frame = mount.next().await.unwrap().unwrap();
+        assert_eq!((frame.recalls[0].ino, frame.store), (7, 0));
+        soft.return_lease(1, frame.recalls[0]);
+        soft.open(1, 8).unwrap();
+        soft.grant_lease(1, 8);
+        assert!(soft.no_leases());
+        assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
+        assert_eq!(mount.next().await.unwrap().unwrap().store, call);
+        soft.stored(1, answer(call, 0));
+        assert!(soft.unstored(call, now).is_empty());
+        soft.end_stop();
+        soft.grant_lease(1, 8);
+        assert!(!soft.no_leases());
+    }
+
+    #[tokio::test]
+    async fn a_mount_of_an_earlier_release_returns_the_leases_that_it_had() {
+        let now = Instant::now();
+        let mut soft = soft(&[1], now);
+        let mut mount = attach(&mut soft, 1, false, now);
+        soft.open(1, 7).unwrap();
+        soft.grant_lease(1, 7);
+        let call = soft.begin_call(0);
+        soft.open(1, 8).unwrap();
+        soft.grant_lease(1, 8);
+        assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
+        let recalls = mount.next().await.unwrap().unwrap().recalls;
+        let before = recalls.iter().find(|lease| lease.ino == 7).unwrap();
+        soft.return_lease(1, *before);
+        assert!(soft.unstored(call, now).is_empty());
+    }
+}

@@ -1,0 +1,466 @@
+//! One session's stream: takes requests from frames, answers them out of order.
+//!
+//! One task per stream and none per request: mutations go straight to the proposer, reads of a frame share one linearizable
+//! round and are answered from one view. What is under way is bounded; beyond it no further frame is read.
+
+mod mutation;
+mod round;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, FuturesUnordered};
+use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::v1::{self, FsError, request::Body};
+use parking_lot::MutexGuard;
+
+use self::mutation::Makes;
+use self::round::{Read, Round};
+use crate::chores::Chore;
+use crate::confined::Confined;
+use crate::hub::VolumeSessions;
+use crate::interest::StreamId;
+use crate::locks::Ticket;
+use crate::outbox::{Outbox, Outgoing};
+use crate::reads::refusal;
+use crate::soft::{Soft, Wake};
+use crate::write_leases::Returned;
+use crate::{Caller, Failed, Inbound, Leader, ProposeError, Rights, summary};
+
+/// Requests under way on one stream, by weight (see [`weight`]): four times what a client may have unanswered mutations.
+const IN_FLIGHT_MAX: usize = 4 * heliofs_proto::limits::IN_FLIGHT_MAX;
+
+/// Reads of one stream that wait for others to return leases. They count for nothing else: with the stream blocked by them, its session
+/// could not even return its own. More are refused.
+const HELD_MAX: usize = 16_384;
+
+/// The stream of an attached session.
+pub(crate) struct SessionStream {
+    pub leader: Arc<Leader>,
+    pub volume: Arc<VolumeSessions>,
+    pub session: u64,
+    pub stream: StreamId,
+    pub outbox: Outbox,
+    pub read_only: bool,
+    /// See `Hello::asks_again`.
+    pub asks_again: bool,
+    /// Of the token that the client came with.
+    pub rights: Rights,
+    /// Of one that opens a directory.
+    pub confined: Option<Confined>,
+}
+
+/// What ended, of what was under way.
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most are mutations, and a box each would cost more than the room"
+)]
+enum Done {
+    /// Answered, or about to be without us; this much weight is free again.
+    Answered(usize),
+    /// A mutation.
+    Mutation {
+        id: u64,
+        makes: Makes,
+        outcome: Result<v1::Reply, ProposeError>,
+    },
+    /// All of a round's reads are answered but these, which wait for leases to be returned.
+    Held(Round, Vec<(Read, Vec<Returned>)>),
+    /// … and that is over: they take another round.
+    Returned(Round),
+    /// The stream can't go on here.
+    Leave(Failed),
+}
+
+/// What is under way.
+#[derive(Default)]
+struct Load {
+    /// See [`weight`].
+    weight: usize,
+    /// Reads that wait for leases.
+    held: usize,
+}
+
+type Work = FuturesUnordered<BoxFuture<'static, Done>>;
+
+impl SessionStream {
+    /// Runs until either side ends the stream. Afterwards the session goes on without a stream, or has ended. `peers`: where the
+    /// nodes are after the client's welcome.
+    pub(crate) async fn run(
+        self,
+        mut inbound: Inbound,
+        mut peers: BoxStream<'static, Vec<String>>,
+        caller: Box<dyn Caller>,
+    ) {
+        let mut work = Work::new();
+        let mut backlog = VecDeque::new();
+        let mut load = Load::default();
+        let mut bye = false;
+        let mut lapsed = caller.lapsed();
+        loop {
+            self.admit(&mut backlog, &mut work, &mut load.weight);
+            if bye && work.is_empty() && backlog.is_empty() {
+                self.leave_for_good().await;
+                return;
+            }
+            let may_read = !bye && backlog.is_empty() && load.weight < IN_FLIGHT_MAX;
+            let has_room = self.outbox.has_room();
+            tokio::select! {
+                status = &mut lapsed => {
+                    // When it comes back, the client is told why.
+                    let (session, token) = (self.session, caller.name());
+                    tracing::info!(session, token, why = status.message(), "a session's stream ends");
+                    self.leave(Failed::MOVED);
+                    break;
+                }
+                Some(done) = work.next(), if !work.is_empty() => {
+                    if let Err(leave) = self.finish(done, &mut load, &work) {
+                        self.leave(leave);
+                        break;
+                    }
+                }
+                frame = inbound.try_next(), if may_read && has_room => match frame {
+                    Ok(Some(frame)) => {
+                        bye = frame.bye;
+                        self.take(frame, &mut backlog, &mut work);
+                    }
+                    Ok(None) => break,
+                    Err(status) => {
+                        tracing::debug!(session = self.session, %status, "a session's stream broke");
+                        break;
+                    }
+                },
+                () = self.outbox.room(), if !has_room => {}
+                Some(peers) = peers.next() => self.outbox.send(Outgoing::Peers(peers)),
+                () = self.outbox.closed() => break,
+            }
+        }
+        self.volume
+            .soft()
+            .detach(self.session, self.stream, Instant::now());
+        if !work.is_empty() {
+            // Proposals must not be dropped half-way: they carry other sessions' commands, too.
+            tokio::spawn(async move { while work.next().await.is_some() {} });
+        }
+    }
+
+    /// A frame's parts: what needs no answer at once, requests to the backlog.
+    fn take(&self, frame: v1::ClientFrame, backlog: &mut VecDeque<v1::Request>, work: &mut Work) {
+        {
+            let Some(mut soft) = self.soft() else {
+                return;
+            };
+            soft.heard(self.session, Instant::now());
+            if let Some(proxies) = frame.proxies {
+                soft.use_proxies(self.session, proxies);
+            }
+            for request in &frame.cancels {
+                soft.cancel(Ticket {
+                    session: self.session,
+                    request: *request,
+                });
+            }
+        }
+        backlog.extend(frame.requests);
+        if frame.ping != 0 {
+            let round = Round {
+                ping: frame.ping,
+                ..Round::default()
+            };
+            work.push(Box::pin(self.round(round)));
+        }
+    }
+
+    /// Begins requests of the backlog, as many as may be under way.
+    fn admit(&self, backlog: &mut VecDeque<v1::Request>, work: &mut Work, in_flight: &mut usize) {
+        let mut round = Round::default();
+        while *in_flight < IN_FLIGHT_MAX
+            && let Some(request) = backlog.pop_front()
+        {
+            let Some(mut body) = request.body else {
+                // From a newer client; the version check of Hello lets only compatible ones in.
+                self.respond(request.id, refusal(FsError::NotSupported));
+                continue;
+            };
+            let weight = weight(&body);
+            let id = request.id;
+            let confined = self.confined.as_ref();
+            let entered = confined.map_or(Ok(()), |confined| confined.enter(&mut body));
+            let refused = self.rights.refuse(&body).or(entered.err());
+            if let Some(error) = refused
+                && !matches!(body, Body::Command(_))
+            {
+                self.respond(id, refusal(error));
+                continue;
+            }
+            match body {
+                Body::Command(command) => {
+                    if let Some(future) = self.mutation(id, command, refused) {
+                        *in_flight += 1;
+                        work.push(Box::pin(future));
+                    }
+                }
+                Body::ReturnLease(returned) => {
+                    let lease = returned.lease.unwrap_or_default();
+                    if let Some(mut soft) = self.soft() {
+                        soft.return_lease(self.session, lease);
+                    }
+                }
+                Body::Release(release) => {
+                    // Mounts of earlier releases say nothing of numbers.
+                    let last = release.registration.unwrap_or(u64::MAX);
+                    if let Some(mut soft) = self.soft() {
+                        let wake = soft.release(self.session, release.ino, last);
+                        self.wake(wake);
+                    }
+                }
+                Body::ReleaseLocks(release) => {
+                    if let Some(mut soft) = self.soft() {
+                        soft.release_locks(self.session, &release);
+                    }
+                    self.respond(id, v1::Response::default());
+                }
+                Body::Stored(stored) => {
+                    self.volume.soft().stored(self.session, stored);
+                    self.respond(id, v1::Response::default());
+                }
+                Body::Lock(lock) => {
+                    let ticket = Ticket {
+                        session: self.session,
+                        request: id,
+                    };
+                    if let Some(mut soft) = self.soft() {
+                        let decided = soft.lock(ticket, &lock, Instant::now());
+                        round.confirmed.extend(decided);
+                    }
+                }
+                Body::TestLock(test) => {
+                    let ticket = Ticket {
+                        session: self.session,
+                        request: id,
+                    };
+                    let lock = test.lock.unwrap_or_default();
+                    if let Some(mut soft) = self.soft() {
+                        let decided = soft.test(ticket, &lock, Instant::now());
+                        round.confirmed.extend(decided);
+                    }
+                }
+                Body::Open(open) => {
+                    let registered = match self.soft() {
+                        Some(mut soft) => soft.open(self.session, open.ino),
+                        None => continue,
+                    };
+                    match registered {
+                        Ok(registered) => {
+                            round.weight += weight;
+                            *in_flight += weight;
+                            let opened = Some(registered);
+                            round.reads.push(Read {
+                                id,
+                                body: Body::Open(open),
+                                opened,
+                            });
+                        }
+                        Err(error) => self.respond(id, refusal(error)),
+                    }
+                }
+                Body::TakeDeletions(ask) => {
+                    *in_flight += weight;
+                    work.push(self.chore(id, weight, Chore::Deletions(ask)));
+                }
+                Body::TakeCopies(ask) => {
+                    *in_flight += weight;
+                    work.push(self.chore(id, weight, Chore::Copies(Box::new(ask))));
+                }
+                Body::Maintain(ask) => {
+                    *in_flight += weight;
+                    work.push(self.chore(id, weight, Chore::Maintain(ask)));
+                }
+                Body::Summary(ask) => {
+                    *in_flight += weight;
+                    work.push(Box::pin(self.summary(id, ask.ino)));
+                }
+                body @ (Body::Lookup(_)
+                | Body::GetAttr(_)
+                | Body::ReadDir(_)
+                | Body::ReadLink(_)
+                | Body::GetXattr(_)
+                | Body::ListXattr(_)
+                | Body::GetExtents(_)
+                | Body::StatFs(_)
+                | Body::Walk(_)
+                | Body::Find(_)
+                | Body::ListKeys(_)) => {
+                    round.weight += weight;
+                    *in_flight += weight;
+                    round.reads.push(Read {
+                        id,
+                        body,
+                        opened: None,
+                    });
+                }
+            }
+        }
+        if !round.reads.is_empty() || !round.confirmed.is_empty() {
+            work.push(Box::pin(self.round(round)));
+        }
+    }
+
+    /// The soft state, for as long as the session has no later stream: what still comes on this one then was given up, or is said anew
+    /// there.
+    fn soft(&self) -> Option<MutexGuard<'_, Soft>> {
+        let soft = self.volume.soft();
+        soft.has(self.stream).then_some(soft)
+    }
+
+    fn respond(&self, id: u64, response: v1::Response) {
+        self.outbox
+            .send(Outgoing::Response(v1::Response { id, ..response }));
+    }
+
+    fn wake(&self, wake: Wake) {
+        self.leader.hub.wake(&self.volume, wake);
+    }
+
+    fn finish(&self, done: Done, load: &mut Load, work: &Work) -> Result<(), Failed> {
+        match done {
+            Done::Answered(weight) => load.weight -= weight,
+            Done::Held(mut round, waits) => {
+                load.weight -= std::mem::take(&mut round.weight);
+                if load.held + waits.len() > HELD_MAX {
+                    for (read, _) in waits {
+                        self.refuse_read(&read, FsError::Busy);
+                    }
+                    return Ok(());
+                }
+                load.held += waits.len();
+                let outbox = self.outbox.clone();
+                work.push(Box::pin(async move {
+                    for (read, recalled) in waits {
+                        if !all_returned(recalled, &outbox).await {
+                            return Done::Leave(Failed::MOVED);
+                        }
+                        round.reads.push(read);
+                    }
+                    Done::Returned(round)
+                }));
+            }
+            Done::Returned(mut round) => {
+                load.held -= round.reads.len();
+                round.attempt += 1;
+                round.weight = round.reads.iter().map(|read| weight(&read.body)).sum();
+                load.weight += round.weight;
+                work.push(Box::pin(self.round(round)));
+            }
+            Done::Leave(leave) => return Err(leave),
+            Done::Mutation { id, makes, outcome } => {
+                load.weight -= 1;
+                // No reply: the client sends it again elsewhere, under the same sequence.
+                self.answer_mutation(id, makes, outcome?)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn chore(&self, id: u64, weight: usize, chore: Chore) -> BoxFuture<'static, Done> {
+        let (leader, volume) = (Arc::clone(&self.leader), Arc::clone(&self.volume));
+        let (session, outbox, read_only) = (self.session, self.outbox.clone(), self.read_only);
+        Box::pin(async move {
+            match leader.node.serve(&volume, session, read_only, chore).await {
+                Ok(response) => {
+                    outbox.send(Outgoing::Response(v1::Response { id, ..response }));
+                    Done::Answered(weight)
+                }
+                Err(failed) => Done::Leave(failed),
+            }
+        })
+    }
+
+    fn summary(&self, id: u64, ino: u64) -> impl Future<Output = Done> + Send + use<> {
+        let (leader, volume) = (self.leader.clone(), Arc::clone(&self.volume));
+        let (session, outbox) = (self.session, self.outbox.clone());
+        let weight = weight(&Body::Summary(v1::Summary::default()));
+        async move {
+            // Sizes count that somebody holds back, wherever they are.
+            let recalled = volume.soft().recall_all(session);
+            if !all_returned(recalled, &outbox).await {
+                return Done::Leave(Failed::MOVED);
+            }
+            if let Err(error) = leader.node.linearizable().await {
+                return Done::Leave(error.into());
+            }
+            match summary::walk(leader.records(), volume.id, ino).await {
+                Ok(response) => {
+                    outbox.send(Outgoing::Response(v1::Response { id, ..response }));
+                    Done::Answered(weight)
+                }
+                Err(corruption) => Done::Leave(Failed::Corrupt(corruption)),
+            }
+        }
+    }
+
+    fn leave(&self, leave: Failed) {
+        match leave {
+            Failed::Moved(leader) => self.outbox.send(Outgoing::Moved(leader)),
+            Failed::Corrupt(corruption) => {
+                self.leader.damage.report("for a session", &corruption);
+                self.outbox.send(Outgoing::Moved(String::new()));
+            }
+        }
+    }
+
+    /// The client said bye: everything is answered; the session ends.
+    async fn leave_for_good(&self) {
+        self.outbox.send(Outgoing::Close);
+        {
+            let mut soft = self.volume.soft();
+            soft.detach(self.session, self.stream, Instant::now());
+            if !soft.begin_end(self.session) {
+                return;
+            }
+        }
+        self.leader.end_session(&self.volume, self.session).await;
+    }
+}
+
+/// Waits until leases are returned. `false`: the stream has ended, and nobody waits any more; the client asks again on its next one.
+/// A wait that went on would keep a volume that is led elsewhere by now, and end holders for nobody.
+async fn all_returned(recalled: Vec<Returned>, outbox: &Outbox) -> bool {
+    for returned in recalled {
+        tokio::select! {
+            biased;
+            // An error is how the wait ends, too.
+            _ = returned => {}
+            () = outbox.closed() => return false,
+        }
+    }
+    true
+}
+
+/// What a request counts towards [`IN_FLIGHT_MAX`]: large answers count for more.
+fn weight(body: &Body) -> usize {
+    match body {
+        Body::ReadDir(ask) if ask.entries_max == 0 => 64,
+        Body::ReadDir(ask) => 1 + (ask.entries_max as usize).min(4096) / 64,
+        Body::GetExtents(ask) => 1 + (ask.extents_max as usize).min(4096) / 64,
+        Body::Open(ask) => 1 + (ask.extents_max as usize).min(4096) / 64,
+        Body::Find(ask) => 2 + (ask.extents_max as usize).min(4096) / 64,
+        Body::ListKeys(ask) => 1 + (ask.keys_max as usize).min(4096) / 32,
+        Body::ListXattr(_) | Body::GetXattr(_) | Body::TakeDeletions(_) | Body::TakeCopies(_) => 8,
+        Body::Summary(_) | Body::Maintain(_) => 64,
+        Body::Command(_)
+        | Body::Lookup(_)
+        | Body::GetAttr(_)
+        | Body::Release(_)
+        | Body::ReadLink(_)
+        | Body::StatFs(_)
+        | Body::Walk(_)
+        | Body::Lock(_)
+        | Body::TestLock(_)
+        | Body::ReleaseLocks(_)
+        | Body::Stored(_)
+        | Body::ReturnLease(_) => 1,
+    }
+}
