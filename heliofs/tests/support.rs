@@ -41,7 +41,7 @@ pub use cluster::{Cluster, Ran};
 pub use disk::Disk;
 pub use edge::{Edge, Proxy};
 pub use faults::{Fault, FaultyS3};
-pub use lan::Lan;
+pub use lan::{Host, Lan};
 pub use load::{Acknowledged, Load};
 pub use mount::Mount;
 pub use net::LostReplies;

@@ -1,12 +1,13 @@
 //! Real clusters, broken on purpose.
 //!
-//! - [`site`]: nodes on hosts, disks and links of their own, an S3 server, two mounts; [`mirror`]: a second region; [`nemesis`]: what breaks them
+//! - [`site`]: nodes, an S3 server, two mounts; [`hosts`]: where they run; [`mirror`]: a second region; [`nemesis`]: what breaks them
 //! - [`programs`]: builds and clocks of nodes; [`failpoint`]: system calls at which they fail; [`metrics`]: what they count
 //! - [`crew`]: threads that work meanwhile, and record what they do; [`workload`]: what that is
 //! - [`run`]: all of it together, with a verdict; [`launch`]: its folder and namespaces; [`matrix`]: many runs
 
 pub(crate) mod crew;
 pub(crate) mod failpoint;
+pub(crate) mod hosts;
 pub(crate) mod launch;
 pub(crate) mod matrix;
 pub(crate) mod metrics;

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -52,7 +52,7 @@ impl Fault {
 
 /// The relay; until dropped.
 pub struct FaultyS3 {
-    port: u16,
+    address: SocketAddr,
     shared: Arc<Shared>,
 }
 
@@ -63,32 +63,48 @@ struct Shared {
     fault: Mutex<Option<(Fault, f64)>>,
     random: Mutex<StdRng>,
     listings: Mutex<HashMap<String, Vec<u8>>>,
-    /// The method whose next answer is held back, and who is told.
-    holds: Mutex<Option<(&'static str, mpsc::Sender<Held>)>>,
+    /// Which request's answer is held back next, and who is told.
+    holds: Mutex<Option<(Wanted, mpsc::Sender<Held>)>>,
     requests: AtomicU64,
     faults: AtomicU64,
 }
 
+/// Picks a request, given its sender.
+type Wanted = Box<dyn Fn(IpAddr, &Request) -> bool + Send>;
+
 /// A request that has taken effect. Its answer leaves when this is dropped.
 pub struct Held {
-    /// The client's.
-    pub port: u16,
-    _release: mpsc::Sender<()>,
+    pub sender: IpAddr,
+    /// Its path and query.
+    pub target: String,
+    lose: mpsc::Sender<()>,
+}
+
+impl Held {
+    /// The connection ends without the answer.
+    pub fn lose(self) {
+        self.lose.send(()).expect("the relay waits");
+    }
 }
 
 /// A request, whole.
-pub(super) struct Request {
-    pub(super) method: String,
-    pub(super) target: String,
-    pub(super) head: String,
-    pub(super) body: Vec<u8>,
+pub struct Request {
+    pub method: String,
+    pub target: String,
+    pub head: String,
+    pub body: Vec<u8>,
 }
 
 impl FaultyS3 {
     /// In front of `url` (`http://host:port`), without faults.
     pub fn start(url: &str, seed: u64) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = listener.local_addr().unwrap().port();
+        Self::at(Ipv4Addr::LOCALHOST.into(), url, seed)
+    }
+
+    /// As [`FaultyS3::start`], at this address.
+    pub fn at(address: IpAddr, url: &str, seed: u64) -> Self {
+        let listener = TcpListener::bind((address, 0)).unwrap();
+        let address = listener.local_addr().unwrap();
         let shared = Arc::new(Shared {
             to: url.trim_start_matches("http://").to_owned(),
             stop: AtomicBool::new(false),
@@ -114,11 +130,11 @@ impl FaultyS3 {
                 });
             }
         });
-        Self { port, shared }
+        Self { address, shared }
     }
 
     pub fn url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.port)
+        format!("http://{}", self.address)
     }
 
     /// From now on; `None`: nothing goes wrong.
@@ -126,12 +142,14 @@ impl FaultyS3 {
         *self.shared.fault.lock().unwrap() = fault;
     }
 
-    /// Waits for the next request with this method; `None`: none came in time.
-    pub fn hold_answer(&self, method: &'static str, deadline: Instant) -> Option<Held> {
+    /// Holds back the answer to the next request that is `wanted`.
+    pub fn hold_answer(
+        &self,
+        wanted: impl Fn(IpAddr, &Request) -> bool + Send + 'static,
+    ) -> mpsc::Receiver<Held> {
         let (tell, told) = mpsc::channel();
-        *self.shared.holds.lock().unwrap() = Some((method, tell));
-        told.recv_timeout(deadline.checked_duration_since(Instant::now())?)
-            .ok()
+        *self.shared.holds.lock().unwrap() = Some((Box::new(wanted), tell));
+        told
     }
 
     /// Requests, and faults injected; from here on they are counted anew.
@@ -145,7 +163,7 @@ impl Drop for FaultyS3 {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         // Wakes the accepting thread, which sees that it is over.
-        TcpStream::connect(("127.0.0.1", self.port)).ok();
+        TcpStream::connect(self.address).ok();
     }
 }
 
@@ -277,13 +295,22 @@ fn serve(shared: &Shared, mut client: TcpStream) -> io::Result<()> {
         }
         _ => {}
     }
+    let sender = client.peer_addr()?.ip();
     let mut answer = shared.forward(&request)?;
-    let is_held = |(method, _): &mut (&str, _)| *method == request.method;
+    let is_held = |(wanted, _): &mut (Wanted, _)| wanted(sender, &request);
     let holder = shared.holds.lock().unwrap().take_if(is_held);
     if let Some((_, tell)) = holder {
-        let (port, (_release, released)) = (client.peer_addr()?.port(), mpsc::channel());
-        if tell.send(Held { port, _release }).is_ok() {
-            released.recv().expect_err("it is only dropped");
+        let (target, (lose, lost)) = (request.target.clone(), mpsc::channel());
+        if tell
+            .send(Held {
+                sender,
+                target,
+                lose,
+            })
+            .is_ok()
+            && lost.recv().is_ok()
+        {
+            return client.shutdown(Shutdown::Both);
         }
     }
     let body_at = answer

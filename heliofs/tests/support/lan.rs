@@ -1,10 +1,13 @@
-//! A network for nodes: one network namespace a host, joined by a bridge, each reachable from the test. Links between any two
+//! A network: one network namespace a host, joined by a bridge, each reachable from the test. Links between any two
 //! hosts can be cut and healed; packets then vanish, as behind a broken switch.
 
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::cluster::run;
+use super::spawner;
 
 /// Networks of this process so far: two tests of one process must not share one.
 static COUNT: AtomicU32 = AtomicU32::new(0);
@@ -15,6 +18,54 @@ pub struct Lan {
     /// First three bytes of its addresses.
     prefix: String,
     hosts: usize,
+}
+
+/// One host of a [`Lan`]. What it is made deaf to counts among the packets that this network has dropped, and is healed with it.
+#[derive(Clone, Copy)]
+pub struct Host<'a> {
+    lan: &'a Lan,
+    index: usize,
+}
+
+impl Host<'_> {
+    pub fn address(self) -> IpAddr {
+        self.lan.address(self.index).parse().unwrap()
+    }
+
+    /// The file of its network namespace.
+    pub fn namespace(self) -> PathBuf {
+        format!("/var/run/netns/{}", self.lan.namespace(self.index)).into()
+    }
+
+    /// The processes that `work` starts run on this host. They see the same files and mounts as the test.
+    pub fn runs<T>(self, work: impl FnOnce() -> T) -> T {
+        spawner::within(self.lan.inside(self.index), work)
+    }
+
+    /// From now on nothing gets here from `others`; what it sends arrives there.
+    pub fn deafen(self, others: &[Host<'_>]) {
+        self.drops(others, "");
+    }
+
+    /// From now on no answer gets here from `others`, but their acknowledgements do: TCP goes on sending to them.
+    pub fn lose_answers(self, others: &[Host<'_>]) {
+        self.drops(others, "tcp flags & psh == psh");
+    }
+
+    fn drops(self, others: &[Host<'_>], which: &str) {
+        // One command: all at the same moment.
+        let rules = others.iter().map(|other| {
+            let from = other.address();
+            format!("add rule inet cuts in ip saddr {from} {which} counter drop;")
+        });
+        self.lan.nft(self.index, &[&rules.collect::<String>()]);
+    }
+
+    /// From now on nothing gets from here to `others`, or back.
+    pub fn cut(self, others: &[Host<'_>]) {
+        self.deafen(others);
+        others.iter().for_each(|other| other.deafen(&[self]));
+    }
 }
 
 fn must(program: &str, arguments: &[&str]) -> String {
@@ -82,6 +133,15 @@ impl Lan {
         self.hosts
     }
 
+    pub fn host(&self, index: usize) -> Host<'_> {
+        assert!(index < self.hosts, "there is no host {index}");
+        Host { lan: self, index }
+    }
+
+    pub fn hosts(&self) -> Vec<Host<'_>> {
+        (0..self.hosts).map(|index| self.host(index)).collect()
+    }
+
     fn namespace(&self, host: usize) -> String {
         format!("{}n{host}", self.tag)
     }
@@ -98,70 +158,42 @@ impl Lan {
     /// What makes `nsenter` run a command on the host. Not `ip netns exec`: that gives it a mount namespace of its own, with
     /// copies of the test's mounts, which then outlive their umount.
     pub fn inside(&self, host: usize) -> String {
-        format!("--net=/var/run/netns/{}", self.namespace(host))
+        format!("--net={}", self.host(host).namespace().display())
     }
 
     /// From now on nothing gets from either host to the other.
     pub fn cut(&self, one: usize, other: usize) {
-        self.deafen(one, other);
-        self.deafen(other, one);
+        self.host(one).cut(&[self.host(other)]);
     }
 
-    /// From now on nothing gets to host `at` from host `from`; what it sends arrives there.
-    pub fn deafen(&self, at: usize, from: usize) {
-        let from = self.address(from);
-        let rule = ["ip", "saddr", &from, "counter", "drop"];
-        self.nft(
-            at,
-            &[&["add", "rule", "inet", "cuts", "in"], &rule[..]].concat(),
-        );
-    }
-
-    /// From now on nothing gets from `host` to the test and its mounts; what they send arrives there.
+    /// From now on nothing gets from `host` to the test or to another network; what they send arrives there.
     pub fn mute(&self, host: usize) {
-        self.nft(
-            host,
-            &[&format!(
-                "add rule inet cuts out ip daddr {}.254 counter drop",
-                self.prefix
-            )],
-        );
+        let neighbours = format!("{}-{}", self.address(0), self.address(self.hosts - 1));
+        let rule = format!("add rule inet cuts out oif eth0 ip daddr != {neighbours} counter drop");
+        self.nft(host, &[&rule]);
     }
 
-    /// Its hosts reach those of `other`, if this process's network forwards packets.
-    pub fn route_to(&self, other: &Self) {
-        let (to, via) = (
-            format!("{}.0/24", other.prefix),
-            format!("{}.254", self.prefix),
-        );
-        for host in 0..self.hosts {
+    /// As [`Lan::new`]; its hosts reach those of other such networks, if this process's network forwards packets.
+    pub fn routed(hosts: usize) -> Self {
+        let lan = Self::new(hosts);
+        let via = format!("{}.254", lan.prefix);
+        for host in 0..hosts {
+            let inside = lan.namespace(host);
             must(
                 "ip",
-                &[
-                    "-n",
-                    &self.namespace(host),
-                    "route",
-                    "add",
-                    &to,
-                    "via",
-                    &via,
-                ],
+                &["-n", &inside, "route", "add", "default", "via", &via],
             );
         }
+        lan
     }
 
     /// From now on nothing gets from its hosts to those of `other`, or back.
     pub fn cut_from(&self, other: &Self) {
-        for (host, way) in
-            (0..self.hosts).flat_map(|host| [(host, "in ip saddr"), (host, "out ip daddr")])
-        {
-            self.nft(
-                host,
-                &[&format!(
-                    "add rule inet cuts {way} {}.0/24 counter drop",
-                    other.prefix
-                )],
-            );
+        let theirs = format!("{}.0/24", other.prefix);
+        let rules = ["in ip saddr", "out ip daddr"]
+            .map(|way| format!("add rule inet cuts {way} {theirs} counter drop;"));
+        for host in 0..self.hosts {
+            self.nft(host, &[&rules.concat()]);
         }
     }
 

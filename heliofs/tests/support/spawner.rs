@@ -18,6 +18,8 @@ struct Shell {
 
 thread_local! {
     static SHELL: RefCell<Option<Shell>> = const { RefCell::new(None) };
+    /// The flag of `nsenter` for the network that commands run in; `None`: this process's.
+    static NETWORK: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 impl Drop for Shell {
@@ -67,6 +69,19 @@ pub fn ready() {
     assert_eq!(ask("echo ready"), "ready");
 }
 
+/// What `work` starts or runs from this thread does so in the network that this flag of `nsenter` names.
+pub fn within<T>(network: String, work: impl FnOnce() -> T) -> T {
+    /// Also after a panic.
+    struct Back(Option<String>);
+    impl Drop for Back {
+        fn drop(&mut self) {
+            NETWORK.set(self.0.take());
+        }
+    }
+    let _back = Back(NETWORK.replace(Some(network)));
+    work()
+}
+
 fn quote(text: &std::ffi::OsStr) -> String {
     let text = text.to_str().expect("tests use names that are text");
     assert!(!text.contains('\n'), "one line a command");
@@ -84,6 +99,10 @@ fn words(command: &Command) -> String {
             Some(value) => words.push(format!("{}={}", name.to_str().unwrap(), quote(value))),
             None => words.insert(1, format!("--unset={}", name.to_str().unwrap())),
         }
+    }
+    if let Some(network) = NETWORK.with_borrow(Clone::clone) {
+        // It becomes the program: same process id.
+        words.extend(["nsenter".to_owned(), quote(network.as_ref())]);
     }
     words.push(quote(command.get_program()));
     words.extend(command.get_args().map(quote));

@@ -93,6 +93,10 @@ pub(crate) fn launch(
         .env("PATH", format!("{}:{path}:/usr/sbin", programs.display()))
         .env("TMPDIR", &data)
         .envs([(INSIDE, "1"), (KEEP_SCRATCH, "1")]);
+    // No web proxy can be reached from there, and the usual exceptions name loopback only.
+    for name in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
+        command.env_remove(name);
+    }
     if watched == Watched::No {
         let log = File::create(folder.join("harness.log"))?;
         command.stdout(log.try_clone()?).stderr(log);

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use heliofs_jepsen::report::Lag;
 
-/// Of every node, on its own host.
-pub(crate) const NODE_PORT: u16 = 9100;
+/// Of every node and mount, on its own host.
+pub(crate) const METRICS_PORT: u16 = 9100;
 
 const EACH: Duration = Duration::from_secs(1);
 

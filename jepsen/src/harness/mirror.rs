@@ -1,8 +1,9 @@
-//! A second region: three nodes in a network of their own that follow the site's, and a mount. It takes over at the end of a run.
+//! A second region: three nodes that follow the site's, and a mount, each on a host of its own. It takes over at the end of a run.
 
 use std::time::Duration;
 
-use super::metrics::NODE_PORT;
+use super::hosts::Hosts;
+use super::metrics::METRICS_PORT;
 use super::site::{Site, VOLUME, fsck, succeeds};
 use crate::support::mirror::{catch_up, give_s3_bucket, token};
 use crate::support::{Cluster, Lan, Mount, wait_for};
@@ -11,18 +12,16 @@ use crate::support::{Cluster, Lan, Mount, wait_for};
 pub(crate) struct Mirror {
     pub(crate) mount: Mount,
     pub(crate) cluster: Cluster,
-    pub(crate) lan: Lan,
+    pub(crate) nodes: Lan,
+    /// The mount's.
+    clients: Lan,
     /// Otherwise it reads the source's.
     has_bucket: bool,
 }
 
 impl Mirror {
     pub(crate) fn of(site: &Site, has_bucket: bool) -> Self {
-        let lan = Lan::new(3);
-        // The harness runs in a network namespace of its own.
-        std::fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("the namespace is ours");
-        lan.route_to(&site.lan);
-        site.lan.route_to(&lan);
+        let (nodes, clients) = (Lan::routed(3), Lan::routed(1));
         let token = site.cluster.token_file.to_string_lossy();
         let flags = [
             "--mirror-of",
@@ -30,9 +29,9 @@ impl Mirror {
             "--mirror-token-file",
             &token,
             "--metrics",
-            &format!("0.0.0.0:{NODE_PORT}"),
+            &format!("0.0.0.0:{METRICS_PORT}"),
         ];
-        let cluster = Cluster::placed_in_lan(&lan, |_, _| None, &flags);
+        let cluster = Cluster::placed_in_lan(&nodes, |_, _| None, &flags);
         catch_up(&site.cluster, &cluster, VOLUME);
         if has_bucket {
             give_s3_bucket(
@@ -42,13 +41,29 @@ impl Mirror {
                 &format!("{}/mirror", site.bucket.url()),
             );
         }
-        let mount = Mount::of(&cluster, VOLUME, &["--cache-size", "0"]);
+        let mount = clients
+            .host(0)
+            .runs(|| Mount::of(&cluster, VOLUME, &["--cache-size", "0"]));
         Self {
             mount,
             cluster,
-            lan,
+            nodes,
+            clients,
             has_bucket,
         }
+    }
+
+    /// From now on nothing gets from one region to the other. Both reach the S3 server.
+    pub(crate) fn cut_from(&self, source: &Hosts) {
+        for ours in [&self.nodes, &self.clients] {
+            ours.cut_from(&source.nodes);
+            ours.cut_from(&source.clients);
+        }
+    }
+
+    pub(crate) fn heal(&self) {
+        self.nodes.heal();
+        self.clients.heal();
     }
 
     /// However far it is behind, the source keeps what it names. A bucket of its own may lack some of that still.
@@ -81,8 +96,8 @@ impl Mirror {
         )?;
         self.cluster
             .compare_replicas(VOLUME, Duration::from_secs(60))?;
-        self.lan.cut_from(&site.lan);
-        (0..site.lan.len()).for_each(|host| site.lan.mute(host));
+        self.cut_from(&site.hosts);
+        (0..site.nodes()).for_each(|host| site.hosts.nodes.mute(host));
         succeeds(
             &self.cluster,
             &[
@@ -93,7 +108,7 @@ impl Mirror {
                 "--i-know-the-source-is-dead",
             ],
         )?;
-        site.lan.heal();
+        site.hosts.nodes.heal();
         if !self.has_bucket {
             let slots = source
                 .run(&["mirror", "list", &there, "--json"])
@@ -109,7 +124,7 @@ impl Mirror {
                 ],
             )?;
             succeeds(source, &["rmr", &there, "/work"])?;
-            let unaware = source.mount(VOLUME);
+            let unaware = site.hosts.mount(0).runs(|| source.mount(VOLUME));
             // After a clock was ahead, nothing is deleted until that time has come.
             let changed = unaware.path.metadata().and_then(|root| root.modified());
             let is_early = changed.is_ok_and(|time| time.elapsed().is_err());

@@ -1,5 +1,5 @@
-//! What a run works on and breaks: three or five metadata nodes, each on a host and a disk of its own, an S3 server behind a relay that can
-//! fail, and two mounts; on demand proxies and a mirror region.
+//! What a run works on and breaks: three or five metadata nodes, an S3 server behind a relay that can fail, and two mounts; on demand
+//! disks, proxies and a mirror region.
 
 use std::any::Any;
 use std::fs;
@@ -15,14 +15,13 @@ use heliofs_jepsen::report::Fault;
 use nix::sys::pthread::Pthread;
 use parking_lot::RwLock;
 
-use super::metrics::NODE_PORT;
+use super::hosts::{Hosts, MOUNTS, PROXIES, thread_on};
+use super::metrics::METRICS_PORT;
 use super::mirror::Mirror;
 use super::nemesis::Strike;
 use super::programs::Programs;
 use super::run::Plan;
-use crate::support::{
-    Cluster, Disk, FaultyS3, Lan, Mount, Proxy, S3, free_ports, scratch, wait_for,
-};
+use crate::support::{Cluster, Disk, FaultyS3, Mount, Proxy, S3, scratch, wait_for};
 
 /// The volume that everybody works in.
 pub(crate) const VOLUME: &str = "chaos";
@@ -39,6 +38,9 @@ const TIMINGS: [&str; 6] = [
 ];
 
 const DISK_MIB: u64 = 256;
+
+/// Of every proxy, on its own host.
+const PROXY_PORT: u16 = 7880;
 
 /// Where the volume is mounted now: a mount that was killed comes back elsewhere.
 pub(crate) type Roots = Arc<[RwLock<PathBuf>]>;
@@ -66,7 +68,7 @@ pub(crate) struct Site {
     pub(crate) cluster: Cluster,
     pub(crate) bucket: FaultyS3,
     pub(crate) disks: Vec<Disk>,
-    pub(crate) lan: Lan,
+    pub(crate) hosts: Hosts,
     pub(crate) programs: Programs,
     pub(crate) s3: S3,
     _settings: tempfile::TempDir,
@@ -78,11 +80,6 @@ pub(crate) struct Site {
     /// The threads that use the mounts.
     pub(crate) workers: Vec<Pthread>,
     directory: PathBuf,
-}
-
-/// The run's network is its own, so no port is taken.
-fn mount_metrics(slot: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 9200 + slot as u16))
 }
 
 /// What a panic said.
@@ -105,18 +102,20 @@ impl Site {
         let settings = scratch();
         let file = settings.path().join("meta.toml");
         fs::write(&file, SETTINGS).expect("a new directory takes a file");
-        let lan = Lan::new(plan.nodes);
-        let disks: Vec<_> = (0..lan.len())
+        let hosts = Hosts::new(plan.nodes);
+        let disks: Vec<_> = (0..plan.nodes)
             .filter(|_| needs.contains(&Needs::Disks))
             .map(|_| Disk::new(DISK_MIB))
             .collect();
         let file = file.to_str().expect("scratch directories are text");
-        let metrics = format!("0.0.0.0:{NODE_PORT}");
+        let metrics = format!("0.0.0.0:{METRICS_PORT}");
         let flags = [&TIMINGS[..], &["--config", file, "--metrics", &metrics]].concat();
         let place = |id: u64| Some(disks.get(id as usize - 1)?.path().join("node"));
-        let cluster = Cluster::placed_in_lan(&lan, |id, _| place(id), &flags);
-        let s3 = S3::start();
-        let bucket = FaultyS3::start(&s3.url, seed);
+        let cluster = Cluster::placed_in_lan(&hosts.nodes, |id, _| place(id), &flags);
+        // The server listens on its host's loopback: there is no way past the relay.
+        let host = hosts.bucket();
+        let s3 = host.runs(S3::start);
+        let bucket = thread_on(host, || FaultyS3::at(host.address(), &s3.url, seed));
         let (url, place) = (cluster.url(), format!("{}/{VOLUME}", bucket.url()));
         let format = [
             "format",
@@ -134,17 +133,17 @@ impl Site {
             .run_with(&format, |command| s3.keys(command))
             .success();
         let mut site = Self {
-            mounts: vec![None, None],
+            mounts: (0..MOUNTS).map(|_| None).collect(),
             mirror: None,
             proxies: Vec::new(),
             cluster,
             bucket,
             disks,
-            lan,
+            hosts,
             programs,
             s3,
             _settings: settings,
-            roots: (0..2).map(|_| RwLock::default()).collect(),
+            roots: (0..MOUNTS).map(|_| RwLock::default()).collect(),
             began: Instant::now(),
             faults: Vec::new(),
             meanwhile: None,
@@ -165,10 +164,7 @@ impl Site {
     }
 
     fn add_proxies(&mut self) {
-        let addresses: Vec<_> = free_ports(3)
-            .iter()
-            .map(|port| format!("127.0.0.1:{port}"))
-            .collect();
+        let addresses: Vec<_> = (0..PROXIES).map(|it| self.proxy_address(it)).collect();
         for words in [
             format!(
                 "create proxy-group --code near --addresses {}",
@@ -178,10 +174,11 @@ impl Site {
         ] {
             self.cluster.admin(&words).success();
         }
-        self.proxies = (0..)
-            .zip(addresses)
-            .map(|(member, address)| self.start_proxy(member, address))
-            .collect();
+        self.proxies = (0..PROXIES).map(|it| self.start_proxy(it)).collect();
+    }
+
+    fn proxy_address(&self, member: usize) -> String {
+        format!("{}:{PROXY_PORT}", self.hosts.proxy(member).address())
     }
 
     pub(crate) fn proxy_folder(&self, member: usize) -> PathBuf {
@@ -189,14 +186,11 @@ impl Site {
     }
 
     /// There is always something that it has yet to upload.
-    pub(crate) fn start_proxy(&self, member: usize, address: String) -> Proxy {
-        Proxy::start(
-            &self.cluster,
-            VOLUME,
-            address,
-            &self.proxy_folder(member),
-            &["--writeback-delay", "1s"],
-        )
+    pub(crate) fn start_proxy(&self, member: usize) -> Proxy {
+        let (address, folder) = (self.proxy_address(member), self.proxy_folder(member));
+        let flags = ["--writeback-delay", "1s"];
+        let host = self.hosts.proxy(member);
+        host.runs(|| Proxy::start(&self.cluster, VOLUME, address, &folder, &flags))
     }
 
     /// The last entry that a node has applied; 0 if it does not say.
@@ -231,9 +225,10 @@ impl Site {
             "--cache-size",
             cache,
             "--metrics",
-            &mount_metrics(slot).to_string(),
+            &format!("0.0.0.0:{METRICS_PORT}"),
         ];
-        let mount = Mount::of(&self.cluster, VOLUME, &flags);
+        let host = self.hosts.mount(slot);
+        let mount = host.runs(|| Mount::of(&self.cluster, VOLUME, &flags));
         // Not the mount point itself: without the mount that is a directory like any other.
         let root = mount.join("work");
         fs::create_dir_all(&root).expect("a new mount takes a directory");
@@ -292,18 +287,19 @@ impl Site {
 
     /// Who serves metrics, and where.
     pub(crate) fn metrics(&self) -> Vec<(String, SocketAddr)> {
-        let mirror = self.mirror.iter().map(|it| ("mirror-host", &it.lan));
-        let hosts = mirror.chain([("host", &self.lan)]).flat_map(|(name, lan)| {
-            (0..lan.len()).map(move |host| {
-                let address = lan.address(host).parse().expect("it is an address");
-                (
-                    format!("{name}-{host}"),
-                    SocketAddr::new(address, NODE_PORT),
-                )
+        let mirror = self
+            .mirror
+            .iter()
+            .map(|it| ("mirror-host", it.nodes.hosts()));
+        let mounts = (0..MOUNTS).map(|slot| self.hosts.mount(slot)).collect();
+        let kinds = mirror.chain([("host", self.hosts.nodes.hosts()), ("mount", mounts)]);
+        let targets = kinds.flat_map(|(kind, hosts)| {
+            hosts.into_iter().enumerate().map(move |(number, host)| {
+                let address = SocketAddr::new(host.address(), METRICS_PORT);
+                (format!("{kind}-{number}"), address)
             })
         });
-        let mounts = (0..self.mounts.len()).map(|it| (format!("mount-{it}"), mount_metrics(it)));
-        hosts.chain(mounts).collect()
+        targets.collect()
     }
 
     /// Removes a node for good and adds an empty one in its place.
@@ -352,7 +348,7 @@ impl Site {
     /// Nothing is broken any more, and everybody is told.
     pub(crate) fn heal(&mut self) {
         self.bucket.set(None);
-        self.lan.heal();
+        self.hosts.heal();
         self.restart();
         self.cluster.leader();
         for slot in 0..self.mounts.len() {

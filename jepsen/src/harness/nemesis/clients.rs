@@ -201,8 +201,7 @@ fn proxy(site: &mut Site, random: &mut StdRng) {
             std::fs::remove_dir_all(site.proxy_folder(member)).expect("nobody uses it");
         }
         endure(site, random, lasts);
-        let address = site.proxies[member].address.clone();
-        site.proxies[member] = site.comes_back(|site| site.start_proxy(member, address));
+        site.proxies[member] = site.comes_back(|site| site.start_proxy(member));
     });
     let taken = site
         .proxies

@@ -1,9 +1,8 @@
 //! Failures at the worst moment: of nodes at a system call, of mounts between the bucket's answer and the cluster's.
 
 use std::fs;
-use std::process::Command;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use rand::Rng;
@@ -13,7 +12,6 @@ use super::{Nemesis, clients, roles, some_seconds};
 use crate::harness::failpoint::{Call, Failpoint};
 use crate::harness::site::{Needs, Site};
 use crate::support::Cluster;
-use crate::support::cluster::run;
 
 pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
@@ -153,21 +151,15 @@ fn fail_replay(site: &mut Site, random: &mut StdRng) {
 
 /// Kills the mount whose next request with this method has taken effect, before it is told so.
 fn kill_after(site: &mut Site, method: &'static str) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let held = site.bucket.hold_answer(method, deadline);
-        let held = held.unwrap_or_else(|| panic!("no mount sends a {method}"));
-        let sockets = run(Command::new("ss").args(["-Htnp", &format!("sport = :{}", held.port)]));
-        let sockets = sockets.success().out;
-        // Gateways, proxies and mirrors use the bucket, too.
-        let sender = site.mounts.iter().position(|mount| {
-            let pid = mount.as_ref().map(|it| it.process.pid());
-            pid.is_some_and(|pid| sockets.contains(&format!("pid={pid},")))
-        });
-        if let Some(slot) = sender {
-            return site.broken(format!("mount {slot} is killed after a {method}"), |site| {
-                clients::end_mount(site, slot, |mount| mount.process.kill());
-            });
-        }
-    }
+    // Gateways, proxies and mirrors use the bucket, too.
+    let mounts = site.hosts.mount_addresses();
+    let held = site
+        .bucket
+        .hold_answer(move |sender, request| request.method == method && mounts.contains(&sender))
+        .recv_timeout(Duration::from_secs(60))
+        .unwrap_or_else(|_| panic!("no mount sends a {method}"));
+    let slot = site.hosts.slot_at(held.sender);
+    site.broken(format!("mount {slot} is killed after a {method}"), |site| {
+        clients::end_mount(site, slot, |mount| mount.process.kill());
+    });
 }

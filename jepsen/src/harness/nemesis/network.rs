@@ -89,15 +89,19 @@ fn stays_cut(site: &mut Site, random: &mut StdRng, what: String) {
     let lasts = some_seconds(random, 2.0, 6.0);
     site.broken(what, |site| {
         sleep(lasts);
-        assert!(site.lan.dropped() > 0, "the cut links carried nothing");
-        site.lan.heal();
+        assert!(
+            site.hosts.nodes.dropped() > 0,
+            "the cut links carried nothing"
+        );
+        site.hosts.nodes.heal();
     });
 }
 
 /// Nothing gets from the nodes on one side to those on the other, or back.
 fn divide(site: &mut Site, random: &mut StdRng, near: &[usize], far: &[usize]) {
     for one in near {
-        far.iter().for_each(|other| site.lan.cut(*one, *other));
+        far.iter()
+            .for_each(|other| site.hosts.nodes.cut(*one, *other));
     }
     let what = format!("nodes {near:?}, of which the first leads, are cut off from {far:?}");
     stays_cut(site, random, what);
@@ -127,7 +131,8 @@ fn cut_link(site: &mut Site, random: &mut StdRng) {
 fn cut_one_way(site: &mut Site, random: &mut StdRng) {
     let (leader, others) = roles(site, random);
     let other = others[0];
-    site.lan.deafen(other, leader);
+    let nodes = &site.hosts.nodes;
+    nodes.host(other).deafen(&[nodes.host(leader)]);
     stays_cut(
         site,
         random,
@@ -146,10 +151,10 @@ fn flapping(site: &mut Site, random: &mut StdRng) {
             let began = Instant::now();
             let mut dropped = 0;
             while began.elapsed() < lasts {
-                site.lan.isolate(node);
+                site.hosts.nodes.isolate(node);
                 sleep(Duration::from_millis(100));
-                dropped += site.lan.dropped();
-                site.lan.heal();
+                dropped += site.hosts.nodes.dropped();
+                site.hosts.nodes.heal();
                 sleep(Duration::from_millis(100));
             }
             assert!(dropped > 0, "the cut links carried nothing");
@@ -163,20 +168,20 @@ fn slow_link(site: &mut Site, random: &mut StdRng) {
         some_seconds(random, 4.0, 8.0),
     );
     site.broken(format!("node {node} has a slow link"), |site| {
-        let slow = site.lan.slow(node);
+        let slow = site.hosts.nodes.slow(node);
         endure(site, random, lasts);
         slow.heal();
     });
 }
 
 fn cut_all(site: &mut Site, random: &mut StdRng) {
-    (1..site.nodes()).for_each(|node| site.lan.isolate(node));
+    (1..site.nodes()).for_each(|node| site.hosts.nodes.isolate(node));
     stays_cut(site, random, "no node reaches another".to_owned());
 }
 
 fn lost_replies(site: &mut Site, random: &mut StdRng) {
     let leader = site.leader();
-    site.lan.mute(leader);
+    site.hosts.nodes.mute(leader);
     stays_cut(
         site,
         random,
@@ -186,6 +191,6 @@ fn lost_replies(site: &mut Site, random: &mut StdRng) {
 
 fn lossy_link(site: &mut Site, random: &mut StdRng) {
     let node = random.random_range(0..site.nodes());
-    site.lan.lose_some(node);
+    site.hosts.nodes.lose_some(node);
     stays_cut(site, random, format!("node {node} loses packets"));
 }

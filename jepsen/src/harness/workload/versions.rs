@@ -18,7 +18,7 @@ use crate::HELIOFS;
 use crate::harness::crew::{Lost, attempt};
 use crate::harness::site::VOLUME;
 use crate::support::cluster::run;
-use crate::support::{Process, free_ports, spawner, wait_for};
+use crate::support::{Process, spawner, wait_for};
 
 /// Of each writer.
 const FILES: u64 = 3;
@@ -188,30 +188,25 @@ pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) -> Process
         "objects:{}",
         key["secret_key"].as_str().expect("it is a key")
     );
-    let (address, body) = (
-        format!("127.0.0.1:{}", free_ports(1)[0]),
-        cluster.directory.join("body"),
-    );
+    let host = stage.site.hosts.gateway();
+    let address = format!("{}:9000", host.address());
+    let body = cluster.directory.join("body");
     // A gateway leaves that to the operator of a volume with mirrors.
     cluster
         .run(&["config", &cluster.volume_url(VOLUME), "--core-level", "9"])
         .success();
-    let gateway = Process::start(
-        "gateway",
-        &cluster.directory.join("gateway.log"),
-        Path::new(HELIOFS),
-        |command| {
-            command
-                .args([
-                    "gateway",
-                    &cluster.volume_url(VOLUME),
-                    &address,
-                    "-o",
-                    "cache-size=0",
-                ])
-                .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
-        },
+    let (url, log) = (
+        cluster.volume_url(VOLUME),
+        cluster.directory.join("gateway.log"),
     );
+    let gateway = host.runs(|| {
+        Process::start("gateway", &log, Path::new(HELIOFS), |command| {
+            // It would keep the compaction lease from the mounts, and compact once a minute.
+            command
+                .args(["gateway", &url, &address, "-o", "cache-size=0,no-bgjob"])
+                .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
+        })
+    });
     let curl = move |file: u64, more: &[&str]| {
         let (url, mut curl) = (
             format!("http://{address}/work/objects-{file}"),
