@@ -3,6 +3,8 @@
 
 mod clients;
 mod combined;
+mod compaction;
+mod cutoffs;
 mod disks;
 mod failpoints;
 mod network;
@@ -49,9 +51,11 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
     [
         NONE,
         network::ALL,
+        cutoffs::ALL,
         nodes::ALL,
         disks::ALL,
         failpoints::ALL,
+        compaction::ALL,
         clients::ALL,
         region::ALL,
         combined::ALL,
