@@ -12,6 +12,11 @@ use super::spawner;
 /// Networks of this process so far: two tests of one process must not share one.
 static COUNT: AtomicU32 = AtomicU32::new(0);
 
+/// Where the rules of a host go.
+const CHAINS: &str = "add table inet cuts; \
+    add chain inet cuts in { type filter hook input priority 0 ; }; \
+    add chain inet cuts out { type filter hook output priority 0 ; }";
+
 pub struct Lan {
     /// Begins the names of everything that belongs to it.
     tag: String,
@@ -111,11 +116,7 @@ impl Lan {
             ] {
                 must("ip", &[&inside[..], command].concat());
             }
-            lan.nft(host, &["add", "table", "inet", "cuts"]);
-            let hook = "{ type filter hook input priority 0 ; }";
-            lan.nft(host, &["add", "chain", "inet", "cuts", "in", hook]);
-            let hook = "{ type filter hook output priority 0 ; }";
-            lan.nft(host, &["add", "chain", "inet", "cuts", "out", hook]);
+            lan.nft(host, &[CHAINS]);
         }
         lan
     }

@@ -39,6 +39,11 @@ fn has_free_sockets(port: u16) -> bool {
 
 impl S3 {
     pub fn start() -> Self {
+        Self::spawn().ready()
+    }
+
+    /// Starts it without waiting for anything.
+    pub fn spawn() -> Self {
         let program = tools().join("weed/bin/weed");
         assert!(
             program.exists(),
@@ -69,7 +74,7 @@ impl S3 {
             (ports.len() >= 8).then_some(())
         });
         let log = scratch.path().join("weed.log");
-        let mut process = Process::start("weed", &log, &program, |command| {
+        let process = Process::start("weed", &log, &program, |command| {
             command
                 .args([
                     "server",
@@ -104,22 +109,30 @@ impl S3 {
                 command.arg(format!("-{flag}={port}"));
             }
         });
-        let url = format!("http://127.0.0.1:{}", ports[6]);
-        wait_for("the start of weed", Duration::from_secs(60), || {
-            assert!(
-                process.ended().is_none(),
-                "weed ended:\n{}",
-                process.log_tail()
-            );
-            let answer =
-                super::cluster::run(Command::new("curl").args(["-s", "-o", "/dev/null", &url]));
-            (answer.code == 0).then_some(())
-        });
         Self {
-            url,
+            url: format!("http://127.0.0.1:{}", ports[6]),
             process,
             _scratch: scratch,
         }
+    }
+
+    /// Waits until it answers.
+    pub fn ready(mut self) -> Self {
+        wait_for("the start of weed", Duration::from_secs(60), || {
+            assert!(
+                self.process.ended().is_none(),
+                "weed ended:\n{}",
+                self.process.log_tail()
+            );
+            let answer = super::cluster::run(Command::new("curl").args([
+                "-s",
+                "-o",
+                "/dev/null",
+                &self.url,
+            ]));
+            (answer.code == 0).then_some(())
+        });
+        self
     }
 
     pub fn bucket_url(&self, bucket: &str) -> String {

@@ -69,11 +69,8 @@ impl Nemesis {
         all().find(|nemesis| nemesis.name == name)
     }
 
-    /// Then leaves the site alone for a moment.
     pub(crate) fn strike(&self, site: &mut Site, random: &mut StdRng) {
         (self.strike)(site, random);
-        // Everybody gets to work again before the next one.
-        sleep(Duration::from_secs(2));
     }
 }
 

@@ -23,6 +23,9 @@ use super::workload::{self, End, Stage};
 /// Before the first fault and after the last one: everybody gets to work, and whatever waited is done.
 const CALM: Duration = Duration::from_secs(3);
 
+/// Between two faults: everybody gets to work again.
+const BREATH: Duration = Duration::from_secs(2);
+
 /// What to do; and with the same seed again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Plan {
@@ -173,12 +176,13 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
     nemeses.shuffle(&mut random);
     let until = Instant::now() + Duration::from_secs(plan.seconds);
     let struck = catch_unwind(AssertUnwindSafe(|| {
-        for (struck, nemesis) in nemeses.iter().cycle().enumerate() {
+        for (nemesis, struck) in nemeses.iter().cycle().zip(1..) {
+            nemesis.strike(&mut site, &mut random);
             let is_enough = struck >= nemeses.len() && site.faults.len() >= plan.faults_min;
-            if is_enough && Instant::now() >= until {
+            if is_enough && Instant::now() + BREATH >= until {
                 break;
             }
-            nemesis.strike(&mut site, &mut random);
+            std::thread::sleep(BREATH);
         }
         site.comes_back(Site::heal);
     }));

@@ -103,6 +103,9 @@ impl Site {
         let file = settings.path().join("meta.toml");
         fs::write(&file, SETTINGS).expect("a new directory takes a file");
         let hosts = Hosts::new(plan.nodes);
+        // It gets ready while the nodes do. It listens on its host's loopback: there is no way past the relay.
+        let host = hosts.bucket();
+        let s3 = host.runs(S3::spawn);
         let disks: Vec<_> = (0..plan.nodes)
             .filter(|_| needs.contains(&Needs::Disks))
             .map(|_| Disk::new(DISK_MIB))
@@ -112,9 +115,7 @@ impl Site {
         let flags = [&TIMINGS[..], &["--config", file, "--metrics", &metrics]].concat();
         let place = |id: u64| Some(disks.get(id as usize - 1)?.path().join("node"));
         let cluster = Cluster::placed_in_lan(&hosts.nodes, |id, _| place(id), &flags);
-        // The server listens on its host's loopback: there is no way past the relay.
-        let host = hosts.bucket();
-        let s3 = host.runs(S3::start);
+        let s3 = host.runs(|| s3.ready());
         let bucket = thread_on(host, || FaultyS3::at(host.address(), &s3.url, seed));
         let (url, place) = (cluster.url(), format!("{}/{VOLUME}", bucket.url()));
         let format = [

@@ -68,7 +68,7 @@ pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
         name: "cut-proxy",
         class: "N17",
-        what: "a proxy is cut off from its clients, from the S3 server, or from all hosts of the region as well",
+        what: "a proxy is cut off from its clients, from the S3 server, or from everybody",
         unstored: false,
         needs: Needs::Proxies,
         strike: cut_proxy,
