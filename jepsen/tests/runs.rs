@@ -46,13 +46,13 @@ fn text(directory: &TempDir, path: &str) -> String {
 #[test]
 fn programs_keep_what_they_were_promised_while_things_break() {
     let directory = TempDir::new().unwrap();
-    let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-upload,interrupts,combined --pause 100 --time 1 --seed 7";
+    let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-relocate,interrupts,combined --pause 100 --time 1 --seed 7";
     ends_with(0, &mut jepsen(&directory, words));
     let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
-    assert!(result["faults"].as_u64() >= Some(7), "{result}");
+    assert!(result["faults"].as_u64() >= Some(8), "{result}");
     assert_eq!(result["verdicts"].as_array().unwrap().len(), 13, "{result}");
     let report = text(&directory, "run-7/report.html");
-    assert!(report.contains("is killed after a PUT") && report.contains("lag, ms"));
+    assert!(report.contains("is killed after a Relocate") && report.contains("lag, ms"));
     assert!(text(&directory, "run-7/registers.edn").starts_with("{:index 0"));
     for process in ["host-0", "mirror-host-2", "mount-1"] {
         assert!(text(&directory, &format!("run-7/metrics/{process}.prom")).contains("heliofs_"));
@@ -96,15 +96,16 @@ fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
         ends_with(code, command.current_dir(&directory))
     };
     assert!(as_nobody(2, "run --nemesis power").contains("run it as root"));
-    let words = "matrix --nemesis kill-leader,cut-link,proxy --workload registers,names,publish --nodes 5 --pause 100 --time 1 --jobs 3";
+    let words = "matrix --nemesis kill-leader,mount-leader,fail-compact,proxy,cut-proxy --workload registers,names,publish --nodes 5 --pause 100 --time 1 --jobs 4";
     as_nobody(0, words);
     let first = text(&directory, "N3-1/names.jsonl");
     let told = as_nobody(0, words);
     assert_eq!(text(&directory, "N3-1/names.jsonl"), first);
-    for class in ["N1", "N3", "N17"] {
+    for class in ["N1-mount", "N3", "N10", "N17"] {
         let is_valid = |line: &str| line.split_whitespace().take(3).eq([class, "1", "1"]);
         assert!(told.lines().any(is_valid), "{told}");
     }
+    assert!(text(&directory, "N10-1/report.html").contains("is killed before a Relocate"));
 }
 
 #[test]
