@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate model wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -68,6 +68,9 @@ simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 fo
 	@.ci/setup build
 	cargo build --release --workspace --bin simulate
 	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),5000)
+
+model: ## Every state of the model of holders and outboxes: all scenes and variants, in minutes
+	python3 jepsen/model/holder.py --all
 
 wipes: ## A hundred times a proxy with dirty segments is killed and its disk wiped
 	HELIOFS_WIPES=100 cargo test --release --workspace --test processes proxy_writeback::nothing_is_lost
