@@ -279,7 +279,7 @@ build() {
 build_in_haste() {
     [[ -z $GIVEN ]] || return 0
     local crate flags=() place=$CARGO_TARGET_DIR/unoptimized
-    for crate in heliofs heliofs-proxy meta-server fuse-client mirror-sync; do
+    for crate in heliofs heliofs-proxy meta-server meta-leader fuse-client mirror-sync; do
         flags+=(--config "profile.release.package.$crate.opt-level=0")
     done
     mkdir -p "$place"
