@@ -61,17 +61,16 @@ fn programs_keep_what_they_were_promised_while_things_break() {
 }
 
 #[test]
-fn a_mirror_goes_on_after_a_clock_of_its_source_was_ahead() {
-    let words =
-        "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6 --pause 100";
-    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
-}
-
-#[test]
-fn a_mirror_goes_on_after_its_leader_missed_its_majority() {
-    let words =
-        "run --nemesis stall-mirror --workload registers,prefix --pause 0 --time 1 --seed 2";
-    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
+fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority() {
+    // Side by side: both wait most of their time.
+    std::thread::scope(|scope| {
+        for words in [
+            "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6 --pause 100",
+            "run --nemesis stall-mirror --workload registers,prefix --pause 0 --time 1 --seed 2",
+        ] {
+            scope.spawn(move || ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words)));
+        }
+    });
 }
 
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
