@@ -1,5 +1,6 @@
 //! SeaweedFS: an S3 server with signatures that we did not write.
 
+use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
@@ -13,6 +14,7 @@ pub const SECRET_KEY: &str = "test-secret-key";
 pub struct S3 {
     pub url: String,
     pub process: Process,
+    _claims: Vec<File>,
     _scratch: tempfile::TempDir,
 }
 
@@ -35,6 +37,14 @@ fn has_free_sockets(port: u16) -> bool {
             }
         }
     })
+}
+
+/// Keeps a port from other servers until dropped. One that starts at the same moment in another network namespace has no sockets yet.
+fn claim(port: u16) -> Option<File> {
+    let path = format!("/tmp/seaweedfs-claim-{port}");
+    // Another user's can only be read.
+    let file = File::open(&path).or_else(|_| File::create(&path)).ok()?;
+    (file.try_lock().is_ok() && has_free_sockets(port)).then_some(file)
 }
 
 impl S3 {
@@ -64,10 +74,11 @@ impl S3 {
             "actions": ["Read", "List"],
         }]});
         std::fs::write(&config, identity.to_string()).unwrap();
-        let mut ports = Vec::new();
+        let (mut ports, mut claims) = (Vec::new(), Vec::new());
         wait_for("free ports", Duration::from_secs(60), || {
             for port in free_ports(8) {
-                if !ports.contains(&port) && has_free_sockets(port) {
+                if let Some(claim) = claim(port) {
+                    claims.push(claim);
                     ports.push(port);
                 }
             }
@@ -112,6 +123,7 @@ impl S3 {
         Self {
             url: format!("http://127.0.0.1:{}", ports[6]),
             process,
+            _claims: claims,
             _scratch: scratch,
         }
     }
