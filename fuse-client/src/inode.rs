@@ -89,8 +89,10 @@ pub struct InodeState {
     pub writer: Option<u32>,
     /// When the oldest uncommitted write was made.
     pub dirty_since: Option<Instant>,
-    /// It was closed before its data was stored.
-    pub is_held_back: bool,
+    /// Closes that returned before their data was stored.
+    pub early_closes: u64,
+    /// How many of them have it stored by now.
+    pub stored_closes: u64,
     /// The last flush failed; its data is still here, and the next flush tries again.
     pub failure: Option<Errno>,
     /// Data was lost for good: every flush and open says so, until the file is opened with O_TRUNC.
@@ -145,7 +147,8 @@ impl Inode {
                 mtime: None,
                 writer: None,
                 dirty_since: None,
-                is_held_back: false,
+                early_closes: 0,
+                stored_closes: 0,
                 failure: None,
                 lost: None,
                 kept_aside: false,
@@ -411,9 +414,16 @@ impl InodeState {
     /// to the file as well. `leased`: under its write lease, which others may have been let in past all the same, by a new leader
     /// that has not heard of this mount in time.
     pub fn condition(&self, leased: bool) -> Option<u64> {
+        // A file in a private directory is closed early also before its lease has come, and that may never come.
+        let is_checked = leased || self.is_overdue || self.is_held_back();
         // What was staged may have waited for long, and leases can be lost meanwhile.
         self.staged_base
-            .or(self.written_over.filter(|_| leased || self.is_overdue))
+            .or(self.written_over.filter(|_| is_checked))
+    }
+
+    /// Whether it was closed with data that is not stored yet.
+    pub fn is_held_back(&self) -> bool {
+        self.early_closes > self.stored_closes
     }
 
     /// Others may write from here on, though not everything is stored.

@@ -137,7 +137,7 @@ impl Fs {
             if first {
                 state.dirty_since = Some(Instant::now());
                 state.is_overdue = false;
-                state.is_held_back = false;
+                state.stored_closes = state.early_closes;
                 state.written_over = state.known_seq();
             }
             if filled as u64 >= segment_bytes {

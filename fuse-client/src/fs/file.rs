@@ -329,7 +329,7 @@ impl Fs {
             state.pieces.is_empty() && state.lost.is_none()
         };
         if self.may_defer(&file.inode) || (is_stored && self.options.defer_close) {
-            file.inode.lock().is_held_back |= !is_stored;
+            file.inode.lock().early_closes += u64::from(!is_stored);
             return Ok(());
         }
         self.sync(file).await

@@ -143,6 +143,8 @@ struct Flushed<'a> {
     hidden: Vec<Arc<StagedRecord>>,
     /// It was written before others were let in; what comes later was not.
     overdue: bool,
+    /// [`crate::inode::InodeState::early_closes`] when it was sealed.
+    closes: u64,
 }
 
 impl<'a> Flushed<'a> {
@@ -153,6 +155,7 @@ impl<'a> Flushed<'a> {
             outcome: Ok(()),
             hidden: Vec::new(),
             overdue: false,
+            closes: 0,
         }
     }
 }
@@ -220,6 +223,7 @@ impl Fs {
                 under_way.push(Flushed {
                     hidden: state.pieces.take_hidden(),
                     overdue: state.is_overdue,
+                    closes: state.early_closes,
                     ..Flushed::new(inode, state.batches.last())
                 });
             }
@@ -244,6 +248,7 @@ impl Fs {
                     Ok(()) => {
                         let mut state = flushed.inode.lock();
                         state.failure = None;
+                        state.stored_closes = state.stored_closes.max(flushed.closes);
                         if flushed.overdue {
                             (state.is_overdue, state.written_over) = (false, None);
                         }

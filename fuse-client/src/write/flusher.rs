@@ -497,7 +497,7 @@ impl Fs {
         let mut closed: Vec<Arc<Inode>> = self.dirty().lock().values().cloned().collect();
         closed.retain(|inode| {
             let state = inode.lock();
-            state.is_held_back && state.failure.is_none()
+            state.is_held_back() && state.failure.is_none()
         });
         if closed.is_empty() {
             return;

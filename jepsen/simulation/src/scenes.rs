@@ -1,6 +1,7 @@
 //! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
 //! chooses delays and the options of mounts.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use fuse_client::FsResult;
@@ -15,6 +16,8 @@ use crate::mount::Mount;
 pub(crate) enum Scene {
     /// The answer to a create is lost, and repeated after another mount has written to the file.
     RepeatedCreate,
+    /// A file is made, written and closed before its mount learns that it exists. Meanwhile another mount writes to it.
+    EarlyClose,
     /// A mount answers a removal and is cut off; another mount only lists the directory. heliofs still refuses the removal.
     LateRemoval,
 }
@@ -25,6 +28,7 @@ impl Scene {
         let (a, b) = (mount(&cluster, "a").await, mount(&cluster, "b").await);
         let played = match self {
             Self::RepeatedCreate => repeated_create(&a, &b).await,
+            Self::EarlyClose => early_close(&a, &b).await,
             Self::LateRemoval => late_removal(&a, &b).await,
         };
         if let Err(error) = played {
@@ -55,6 +59,36 @@ async fn repeated_create(a: &Mount, b: &Mount) -> FsResult<()> {
     let found = made.read_all().await?;
     if found != b"written" {
         broken("histories", format!("the file's maker finds {found:?}"));
+    }
+    Ok(())
+}
+
+async fn early_close(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, is_closed) = (a.directory("own").await?, Cell::new(false));
+    pause(1_000..1_200).await;
+    a.link.set(true, false);
+    let first = async {
+        let open = a.open(place, "file", true).await?;
+        open.write_at(0, b"first".into()).await?;
+        open.close().await.map(|()| is_closed.set(true))
+    };
+    let later = async {
+        pause(500..600).await;
+        let came_later = is_closed.get();
+        let open = b.open(place, "file", true).await?;
+        open.write_at(0, b"later".into()).await?;
+        open.sync().await?;
+        a.link.set(true, true);
+        open.close().await.map(|()| came_later)
+    };
+    let ((), came_later) = tokio::try_join!(first, later)?;
+    let unstored = a.fs.flush_all().await;
+    let found = b.open(place, "file", false).await?.read_all().await?;
+    if came_later && found != b"later" {
+        broken(
+            "covering",
+            format!("the file has {found:?}; not stored: {unstored:?}"),
+        );
     }
     Ok(())
 }

@@ -65,6 +65,12 @@ fn a_file_that_was_made_a_while_ago_is_not_taken_for_empty() {
     assert!(is_valid, "{said}");
 }
 
+#[test]
+fn a_file_that_was_closed_without_its_lease_covers_no_later_write() {
+    let (is_valid, said) = simulate(&["--scene", "early-close", "--seeds", "20"]);
+    assert!(is_valid, "{said}");
+}
+
 /// A known loss, which docs/design/chaos.md lists. When it is mended, `--strict` becomes the rule.
 #[test]
 fn a_late_removal_is_still_refused_though_others_have_only_looked() {
