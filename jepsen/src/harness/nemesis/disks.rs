@@ -110,7 +110,23 @@ fn full_disk(site: &mut Site, random: &mut StdRng) {
         let filler = site.disks[leader].fill();
         sleep(lasts);
         std::fs::remove_file(filler).expect("a full disk can be emptied");
-        site.comes_back(Site::restart);
+        site.comes_back(all_have_room);
+        // The leader asks for room every other second. If it counted two full disks, it would refuse new files.
+        sleep(Duration::from_secs(1));
+    });
+}
+
+/// A node that could not write may still be on its way out.
+fn all_have_room(site: &mut Site) {
+    wait_for("room on all nodes", Duration::from_secs(60), || {
+        site.restart();
+        let cluster = &site.cluster;
+        let ran = cluster.run(&["raft", "status", &cluster.url(), "--json"]);
+        let status = (ran.code == 0).then(|| ran.json())?;
+        let mut nodes = status["nodes"].as_array()?.iter();
+        nodes
+            .all(|node| node["short_of_room"] == false && node["fatal"].is_null())
+            .then_some(())
     });
 }
 
