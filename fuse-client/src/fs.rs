@@ -316,13 +316,7 @@ impl Fs {
     ) -> Result<(v1::Reply, Position), ClientError> {
         let generation = self.coherence.cache.generation();
         let caller = Caller::default().into();
-        if let Err(errno) = self.make_way(&op).await {
-            // The next flush tries again.
-            return Err(ClientError::Unavailable {
-                waited: ahead::WAIT_MAX,
-                detail: format!("what was answered before has not taken effect: {errno}"),
-            });
-        }
+        self.make_way(&op).await.map_err(unsettled)?;
         let reply = self.session().mutate_raw(caller, op).await?;
         let at = reply.position.map(Position::from).unwrap_or_default();
         self.saw_epoch(at);
@@ -401,5 +395,13 @@ impl Changed {
             at: self.at,
             generation: self.generation,
         })
+    }
+}
+
+/// Why a commit is not proposed; the next flush tries again.
+pub(crate) fn unsettled(errno: Errno) -> ClientError {
+    ClientError::Unavailable {
+        waited: ahead::WAIT_MAX,
+        detail: format!("what was answered before has not taken effect: {errno}"),
     }
 }

@@ -20,7 +20,7 @@ use super::pieces::{Frame, SentPiece, concat};
 use super::staging::{Place, StagedRecord};
 use super::stored::Stored;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Fs;
+use crate::fs::{Fs, unsettled};
 use crate::inode::Inode;
 use crate::meta_cache::Generation;
 
@@ -350,6 +350,9 @@ impl Fs {
         if group.files.is_empty() {
             return;
         }
+        // Before the conditions are read: a file's content has its number, and the file its lease, once its create is answered.
+        let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
+        let settled = self.settled(&inos).await;
         let session = self.session();
         let commits = group.files.iter_mut().map(|file| {
             let leased = session.owes_write_lease(Ino(file.inode.ino));
@@ -380,7 +383,10 @@ impl Fs {
         }
         let noted = self.note_commit(&group.files).await;
         let generation = self.coherence().cache.generation();
-        let committed = self.commit(op).await;
+        let committed = match settled {
+            Ok(()) => self.commit(op).await,
+            Err(errno) => Err(unsettled(errno)),
+        };
         if let Ok((reply, _)) = &committed
             && reply.files.is_empty()
             && group.files.len() > 1

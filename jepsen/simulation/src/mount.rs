@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use blockstore::layers::failing::{FailingStore, Rates};
 use blockstore::{Bucket, SegmentStore, StoreOptions};
+use fuse_client::fs::attr::AttrChange;
 use fuse_client::fs::data::WriteHow;
 use fuse_client::fs::file::OpenHow;
 use fuse_client::fs::lock::LockRange;
@@ -48,7 +49,7 @@ pub(crate) struct Mount {
 /// An open file.
 pub(crate) struct File {
     fs: Arc<Fs>,
-    ino: u64,
+    pub(crate) ino: u64,
     handle: u64,
 }
 
@@ -190,6 +191,14 @@ impl Mount {
         let _walking = self.walking.lock().await;
         self.find(parent, name).await?;
         self.fs.unlink(parent, name.as_bytes(), false, WALKER).await
+    }
+
+    pub(crate) async fn truncate(&self, ino: u64, size: u64) -> FsResult<()> {
+        let change = AttrChange {
+            size: Some(size),
+            ..Default::default()
+        };
+        self.fs.set_attr(ino, change, ANYBODY).await.map(drop)
     }
 
     /// The names in a directory.

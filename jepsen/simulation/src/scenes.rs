@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use fuse_client::FsResult;
+use heliofs_proto::v1::command::Op;
 
 use crate::cluster::Cluster;
 use crate::invariants::broken;
@@ -17,7 +18,10 @@ pub(crate) enum Scene {
     /// The answer to a create is lost, and repeated after another mount has written to the file.
     RepeatedCreate,
     /// A file is made, written and closed before its mount learns that it exists. Meanwhile another mount writes to it.
+    /// The first one may also cut the file short.
     EarlyClose,
+    /// A mount that is alone saves a file and renames it over another one, before the cluster has made it.
+    QuickSave,
     /// A mount answers a removal and is cut off; another mount only lists the directory. heliofs still refuses the removal.
     LateRemoval,
 }
@@ -29,6 +33,7 @@ impl Scene {
         let played = match self {
             Self::RepeatedCreate => repeated_create(&a, &b).await,
             Self::EarlyClose => early_close(&a, &b).await,
+            Self::QuickSave => quick_save(&cluster, &a).await,
             Self::LateRemoval => late_removal(&a, &b).await,
         };
         if let Err(error) = played {
@@ -70,7 +75,15 @@ async fn early_close(a: &Mount, b: &Mount) -> FsResult<()> {
     let first = async {
         let open = a.open(place, "file", true).await?;
         open.write_at(0, b"first".into()).await?;
-        open.close().await.map(|()| is_closed.set(true))
+        let ino = open.ino;
+        open.close().await?;
+        is_closed.set(true);
+        if rand::random() {
+            // Refused if the other mount has come first.
+            let cut = a.truncate(ino, 3).await;
+            tracing::info!(?cut, "truncated");
+        }
+        Ok(())
     };
     let later = async {
         pause(500..600).await;
@@ -84,11 +97,30 @@ async fn early_close(a: &Mount, b: &Mount) -> FsResult<()> {
     let ((), came_later) = tokio::try_join!(first, later)?;
     let unstored = a.fs.flush_all().await;
     let found = b.open(place, "file", false).await?.read_all().await?;
-    if came_later && found != b"later" {
+    if came_later && !found.starts_with(b"lat") {
         broken(
             "covering",
             format!("the file has {found:?}; not stored: {unstored:?}"),
         );
+    }
+    Ok(())
+}
+
+async fn quick_save(cluster: &Cluster, a: &Mount) -> FsResult<()> {
+    let place = a.directory("own").await?;
+    a.open(place, "file", true).await?.close().await?;
+    pause(1_000..1_200).await;
+    let open = a.open(place, "new", true).await?;
+    open.write_at(0, b"saved".into()).await?;
+    open.close().await?;
+    a.rename(place, "new", "file").await?;
+    let state = cluster.memory.0.read();
+    let commits = state
+        .changelog
+        .iter()
+        .filter(|it| matches!(it.op, Some(Op::Commit(_))));
+    if commits.count() != 1 {
+        broken("refusals", "one write did not take one commit");
     }
     Ok(())
 }

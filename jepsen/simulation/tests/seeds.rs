@@ -71,6 +71,12 @@ fn a_file_that_was_closed_without_its_lease_covers_no_later_write() {
     assert!(is_valid, "{said}");
 }
 
+#[test]
+fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
+    let (is_valid, said) = simulate(&["--scene", "quick-save", "--seeds", "20"]);
+    assert!(is_valid, "{said}");
+}
+
 /// A known loss, which docs/design/chaos.md lists. When it is mended, `--strict` becomes the rule.
 #[test]
 fn a_late_removal_is_still_refused_though_others_have_only_looked() {
