@@ -67,7 +67,7 @@ kills: ## A thousand leaders are killed under load; tells how long reads and cha
 simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 for more schedules
 	@.ci/setup build
 	cargo build --release --workspace --bin simulate
-	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),5000)
+	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),10000)
 
 model: ## Every state of the model of holders and outboxes: all scenes and variants, in minutes
 	python3 jepsen/model/holder.py --all
