@@ -1,6 +1,6 @@
 //! Directories that this mount has the write lease of: what is in them, and the changes that were answered ahead of the cluster.
 //!
-//! A leased directory was made by this mount, and nobody else has seen what is in it (docs/design/decisions.md). So all
+//! A leased directory was made by this mount, or listed when it was granted ([`holding`]), and nobody else can look into it. So all
 //! of its names are known here, whatever becomes of them is decided here, and programs are answered at once. The changes wait in
 //! [`State::queue`], leave in batches, one batch at a time, and take effect in the order in which they were answered.
 //!
@@ -24,6 +24,7 @@ use crate::fs::Caller;
 use crate::fs::namespace::NewNode;
 
 mod changes;
+pub(crate) mod holding;
 mod opens;
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,8 @@ struct Directory {
     names: HashMap<Bytes, Entry>,
     /// When it was last used, by [`State::uses`].
     used: u64,
+    /// Others may have used it before it was leased.
+    was_shared: bool,
 }
 
 #[derive(Debug)]
@@ -77,6 +80,8 @@ struct Node {
     attr: Option<v1::Attr>,
     /// The leased directory that names it; 0: the one that does is not leased.
     parent: u64,
+    /// Up to here all is known that others have done to it; 0: it was made here.
+    known_seq: u64,
 }
 
 /// What came of a deferred change, for whoever asks later.
@@ -119,6 +124,8 @@ pub struct State {
     failures: HashMap<u64, Failure>,
     /// Files that are open here and that the server was not told of.
     untold: HashMap<u64, opens::Untold>,
+    /// Which directories are worth asking for.
+    pub(crate) wishes: holding::Wishes,
 }
 
 /// The state, and what wakes those who wait for it to change.
@@ -210,9 +217,19 @@ impl State {
         self.directories.contains_key(&ino)
     }
 
+    /// Whether it has had it since it made the directory: nobody else expects anything there.
+    pub fn was_never_shared(&self, ino: u64) -> bool {
+        self.directories.get(&ino).is_some_and(|it| !it.was_shared)
+    }
+
     /// Whether changes about the inode are under way.
     pub fn is_pending(&self, ino: u64) -> bool {
         self.pending.contains_key(&ino)
+    }
+
+    /// As [`State::is_pending`], unless others may have known the inode before its directory was leased.
+    pub fn is_being_made(&self, ino: u64) -> bool {
+        self.is_pending(ino) && self.nodes.get(&ino).is_none_or(|node| node.known_seq == 0)
     }
 
     /// The position that answers of now reflect.
@@ -238,7 +255,8 @@ impl State {
         self.directories.insert(ino, Directory::default());
         let node = Node {
             attr: Some(attr),
-            parent: 0,
+            parent: self.parent_of(ino).unwrap_or(0),
+            known_seq: at.seq,
         };
         self.nodes.insert(ino, node);
         self.use_directory(ino);

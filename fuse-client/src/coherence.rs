@@ -367,8 +367,9 @@ impl Coherence {
 
     /// Forgets what this mount knows of others' files and names.
     fn forget(&self) {
-        self.return_all_directories();
+        // In this order: a directory that is being asked for is leased by now, or finds the cache in another generation.
         self.cache.forget_all();
+        self.return_all_directories();
         for inode in self.inodes.all() {
             inode.lock().forget();
         }

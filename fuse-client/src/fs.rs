@@ -5,7 +5,7 @@
 //! - [`file`]: open, close; [`data`]: read, write, sync, truncate, fallocate, copy, seek
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
 //! - [`xattr`]: extended attributes and ACLs; [`lock`]: fcntl and flock locks
-//! - `ahead`: changes that are answered before the cluster has them
+//! - `ahead`: changes that are answered before the cluster has them; `holding`: asks for directories where that pays
 //! - `paths`: log lines that name files
 //! - [`background`]: what runs beside: session events, deletion of dead segments
 //!
@@ -18,6 +18,7 @@ pub mod background;
 pub mod data;
 pub mod dir;
 pub mod file;
+mod holding;
 pub mod lock;
 pub mod namespace;
 mod paths;
@@ -295,7 +296,7 @@ impl Fs {
             Op::SetAttr(change) => change.size.map(|_| change.ino),
             _ => None,
         };
-        self.make_way(&op).await?;
+        let _proposing = self.make_way(&op).await?;
         let begun = Instant::now();
         let answer = self.session().mutate(caller.into(), op).await;
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
@@ -316,7 +317,7 @@ impl Fs {
     ) -> Result<(v1::Reply, Position), ClientError> {
         let generation = self.coherence.cache.generation();
         let caller = Caller::default().into();
-        self.make_way(&op).await.map_err(unsettled)?;
+        let _proposing = self.make_way(&op).await.map_err(unsettled)?;
         let reply = self.session().mutate_raw(caller, op).await?;
         let at = reply.position.map(Position::from).unwrap_or_default();
         self.saw_epoch(at);

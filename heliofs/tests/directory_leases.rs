@@ -695,7 +695,7 @@ fn what_was_answered_reaches_a_new_leader_that_has_let_others_in() {
     });
 }
 
-/// What only adds can come late; what takes away can't: others may have written to the same file since.
+/// A removal that comes late does not take away what others have written to the same file since.
 #[test]
 fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since() {
     let mut cluster = volume("since", 3);
@@ -703,6 +703,7 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
     let top = a.join("d");
     fs::create_dir(&top).unwrap();
     fs::write(top.join("file"), "of a").unwrap();
+    File::open(top.join("file")).unwrap().sync_all().unwrap();
     File::create(top.join("other")).unwrap();
     sync_directory(&top);
     let leader = cluster.leader();
@@ -712,7 +713,7 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
     let (other, behind) = (top.join("other"), top.join("behind"));
     let linked = std::thread::spawn(move || fs::hard_link(other, behind));
     a.process.signal(Signal::SIGSTOP);
-    // The same inode, unless the removal came first after all. What a has written and not synced comes too late as well.
+    // The same inode, unless the removal came first after all.
     let mut file = File::create(b.join("d/file")).unwrap();
     file.write_all(b"of b").unwrap();
     file.sync_all().unwrap();
@@ -728,6 +729,99 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
         (fs::read(top.join("file")).ok()? == b"of b").then_some(())
     });
     assert_eq!(fs::read(b.join("d/file")).unwrap(), b"of b");
+}
+
+/// Others have only looked: nothing speaks against what a mount has answered before it stood still.
+#[test]
+fn what_was_removed_ahead_and_comes_late_takes_effect_where_others_have_only_looked() {
+    let mut cluster = volume("looked", 3);
+    let (a, b) = (cluster.mount("looked"), cluster.mount("looked"));
+    let top = a.join("d");
+    fs::create_dir(&top).unwrap();
+    for name in ["removed", "replaced", "moved"] {
+        File::create(top.join(name)).unwrap();
+    }
+    sync_directory(&top);
+    // The mount notices no end of its stream, and goes on for a lease.
+    let leader = cluster.leader();
+    cluster.nodes[leader].process.as_ref().unwrap().freeze();
+    fs::remove_file(top.join("removed")).unwrap();
+    fs::rename(top.join("moved"), top.join("replaced")).unwrap();
+    a.process.signal(Signal::SIGSTOP);
+    cluster.kill_node(leader);
+    println!("seen by others meanwhile: {:?}", names(&b.join("d")));
+    a.process.signal(Signal::SIGCONT);
+    sync_directory(&top);
+    assert_eq!(names(&b.join("d")), ["replaced"]);
+}
+
+/// Makes and removes names until that is answered ahead.
+fn work_until_private(cluster: &Cluster, volume: &str, directory: &Path) {
+    let before = commands(cluster, volume, "batch");
+    wait_for("a private directory", Duration::from_secs(60), || {
+        for _ in 0..50 {
+            File::create(directory.join("scratch")).unwrap();
+            fs::remove_file(directory.join("scratch")).unwrap();
+        }
+        sync_directory(directory);
+        (commands(cluster, volume, "batch") > before).then_some(())
+    });
+}
+
+#[test]
+fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_leader() {
+    let mut cluster = volume("again", 3);
+    let (a, b) = (cluster.mount("again"), cluster.mount("again"));
+    let (top, there) = (a.join("d"), b.join("d"));
+    // More than one page of a listing.
+    fs::create_dir_all(there.join("below")).unwrap();
+    for n in 0..2500 {
+        File::create(there.join(format!("f{n}"))).unwrap();
+    }
+    for name in ["linked", "open", "replaced"] {
+        fs::write(there.join(name), name).unwrap();
+    }
+    fs::hard_link(there.join("linked"), b.join("outside")).unwrap();
+    let mut open = OpenOptions::new()
+        .append(true)
+        .open(there.join("open"))
+        .unwrap();
+    assert_eq!(tree(&top), tree(&there));
+
+    work_until_private(&cluster, "again", &top);
+    let waited = || commands(&cluster, "again", "op\":\"unlink");
+    let before = waited();
+    for n in 0..2400 {
+        fs::remove_file(top.join(format!("f{n}"))).unwrap();
+    }
+    // A busy machine may cost the mount its lease for a while.
+    assert!(before > 0 && waited() < before + 1200);
+    assert!(File::create_new(top.join("f2499")).is_err());
+    fs::write(top.join("new"), "new").unwrap();
+    fs::rename(top.join("new"), top.join("replaced")).unwrap();
+    fs::rename(top.join("below"), top.join("beside")).unwrap();
+    // What others use is not the mount's alone.
+    open.write_all(b" and more").unwrap();
+    open.sync_all().unwrap();
+    assert_eq!(fs::read(top.join("open")).unwrap(), b"open and more");
+    for name in ["linked", "open"] {
+        fs::remove_file(top.join(name)).unwrap();
+    }
+    assert_eq!(fs::read(there.join("replaced")).unwrap(), b"new");
+    assert_eq!(names(&there).len(), 102);
+    assert_eq!(tree(&top), tree(&there));
+    assert_eq!(fs::read(b.join("outside")).unwrap(), b"linked");
+    drop(open);
+
+    let leader = cluster.leader();
+    cluster.kill_node(leader);
+    work_until_private(&cluster, "again", &top);
+    fs::remove_file(top.join("replaced")).unwrap();
+    assert_eq!(names(&there).len(), 101);
+    cluster.start_node(leader);
+    a.unmount();
+    b.unmount();
+    cluster.assert_replicas_equal("again");
 }
 
 /// A mount opens what only it can know without asking, for reading. The cluster learns of it before the file loses its name, and

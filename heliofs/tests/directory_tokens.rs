@@ -27,22 +27,19 @@ fn token(cluster: &Cluster, name: &str, directory: &str, more: &[&str]) -> PathB
     path
 }
 
-/// New volumes are such that mirrors of the last release follow them. Those know no such tokens.
 fn format(cluster: &Cluster) {
     cluster.format_file(VOLUME, &[]);
-    let url = cluster.url();
-    let create = [
-        "admin",
-        "create",
-        "token",
-        &url,
-        VOLUME,
-        "--directory",
-        "/a",
-    ];
-    cluster.run(&create).failure(1, "need core level 8");
+}
+
+#[test]
+fn a_volume_that_is_kept_for_the_last_release_says_what_such_tokens_need() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--keep-core-level"]);
+    format(&cluster);
+    let create = format!("create token {VOLUME} --directory /a");
+    cluster.admin(&create).failure(1, "need core level 8");
     let raise = ["config", &cluster.volume_url(VOLUME), "--core-level", "8"];
     cluster.run(&raise).success();
+    cluster.admin(&create).success();
 }
 
 fn names(directory: &Path) -> Vec<String> {

@@ -61,9 +61,6 @@ fn a_volume_of_a_further_store_is_used_through_the_first_and_outlives_it() {
     info(&first, "far", &near).failure(1, "no volume");
     info(&second, "far", &near).failure(1, "token");
 
-    first
-        .run(&["config", &first.volume_url("far"), "--core-level", "8"])
-        .success();
     let mount = Mount::with_token(&first, "far", &far, &[]);
     fs::create_dir(mount.join("plain")).unwrap();
     first

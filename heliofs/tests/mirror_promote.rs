@@ -418,8 +418,9 @@ fn a_source_that_lives_on_deletes_nothing_that_the_later_epoch_refers_to() {
 #[test]
 fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
-    source.format_file("follows", &[]);
+    source.format_file("follows", &["--trash-days", "0"]);
     let here = source.mount("follows");
+    fs::create_dir_all(here.join("busy/kept")).unwrap();
     fs::write(here.join("old"), vec![3; 50_000]).unwrap();
     File::open(here.join("old")).unwrap().sync_all().unwrap();
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
@@ -436,6 +437,13 @@ fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
     refused(fs::create_dir(there.join("directory")));
     refused(fs::rename(there.join("old"), there.join("other")));
     refused(fs::remove_file(there.join("old")));
+    // Also in a burst, in which a directory of a source would become private.
+    for _ in 0..100 {
+        refused(fs::rename(
+            there.join("busy/kept"),
+            there.join("busy/moved"),
+        ));
+    }
     refused(open().map(drop));
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o600);
     refused(fs::set_permissions(there.join("old"), mode));

@@ -8,11 +8,15 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Duration;
 
+use meta_core::limits::CORE_LEVEL_MAX;
 use support::mirror::{assert_mirror_equal, catch_up, mirror_of, wait_for_status};
 use support::{Cluster, Relay, S3, wait_for};
 
 /// What makes a node take itself for one of the release before.
 const OLDER: [&str; 2] = ["--pretend-core-level", "2"];
+
+/// Then only an operator raises a volume's core level.
+const KEEP: &str = "--keep-core-level";
 
 fn with(flags: &[String], more: &[&str]) -> Vec<String> {
     let more = more.iter().map(|flag| (*flag).to_owned());
@@ -43,7 +47,7 @@ fn raise(cluster: &Cluster, volume: &str) -> support::Ran {
 
 #[test]
 fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::with_dirs(3, |_, _| None, &[KEEP]);
     let older = cluster.follower();
     restart(&mut cluster, older, true);
     cluster.format_file("rolled", &[]);
@@ -90,7 +94,7 @@ fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
 fn a_mirror_of_an_earlier_release_waits_at_the_position_before() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &OLDER);
     source.format_file("rolled", &[]);
-    source.flags.clear();
+    source.flags = vec![KEEP.to_owned()];
     restart(&mut source, 0, false);
     let mut mirror = mirror_of(&source, &source.url(), 1, &OLDER);
     let mount = source.mount("rolled");
@@ -138,6 +142,62 @@ fn a_mirror_of_an_earlier_release_waits_at_the_position_before() {
     assert_eq!(fs::read(seen.join("after-19")).unwrap(), b"x");
     seen.unmount();
     mount.unmount();
+}
+
+/// Whether changes in a new directory are answered ahead.
+fn answers_ahead(cluster: &Cluster, directory: &Path) -> bool {
+    fs::create_dir(directory).unwrap();
+    put(&directory.join("file"));
+    let log = cluster.run(&["changelog", &cluster.url(), "rolled", "--json"]);
+    log.success().out.contains("\"batch\"")
+}
+
+#[test]
+fn a_volume_gets_the_new_level_by_itself_when_the_last_node_and_mirror_know_it() {
+    const RELEASED: [&str; 2] = ["--pretend-core-level", "7"];
+    let mut source = Cluster::with_dirs(3, |_, _| None, &RELEASED);
+    source.format_file("rolled", &["--trash-days", "0", "--inodes", "1000000"]);
+    let mut mirror = mirror_of(&source, &source.url(), 1, &RELEASED);
+    catch_up(&source, &mirror, "rolled");
+    let level = |source: &Cluster, volume| source.volume(volume)["core_level"].as_u64().unwrap();
+    let raised = |source: &Cluster, volume| {
+        wait_for("the new level", Duration::from_secs(30), || {
+            (level(source, volume) == u64::from(CORE_LEVEL_MAX)).then_some(())
+        });
+    };
+    let mount = source.mount("rolled");
+    source.flags.clear();
+    for node in [0, 1] {
+        restart(&mut source, node, false);
+    }
+    mirror.stop_node(0);
+    source.format_file("unmirrored", &[]);
+    assert_eq!(level(&source, "unmirrored"), 7, "one node is of before");
+    let dump = source.directory.join("dump.jsonl");
+    let url = source.volume_url("unmirrored");
+    source
+        .run(&["dump", &url, dump.to_str().unwrap(), "--hold", "nightly"])
+        .success();
+    restart(&mut source, 2, false);
+    // The leader looks at all volumes at once.
+    raised(&source, "unmirrored");
+    assert_eq!(level(&source, "rolled"), 7, "its mirror is away");
+    mirror.start_node(0);
+    assert!(!answers_ahead(&source, &mount.join("before")));
+    catch_up(&source, &mirror, "rolled");
+    assert_eq!(level(&source, "rolled"), 7, "its mirror is of before");
+
+    mirror.flags.truncate(4);
+    restart(&mut mirror, 0, false);
+    raised(&source, "rolled");
+    assert_eq!(source.volume("rolled")["inodes"], 1_000_000);
+    assert!(answers_ahead(&source, &mount.join("after")));
+    // What an operator's script of before does.
+    raise(&source, "rolled").success();
+    raised(&source, "rolled");
+    mount.unmount();
+    assert_mirror_equal(&source, &mirror, "rolled");
+    source.assert_replicas_equal("rolled");
 }
 
 #[test]

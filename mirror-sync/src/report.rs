@@ -59,6 +59,7 @@ pub(crate) async fn run(
             complete: Some(target.complete(volume).into()),
             oldest: Some(target.oldest_in_use(volume).into()),
             cluster_id,
+            core_level: target.core_level(volume),
         };
         let heard = match source.report_slot(report).await {
             Ok(kept) if kept.invalid.is_empty() => SlotNews::Kept {

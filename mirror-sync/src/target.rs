@@ -59,6 +59,11 @@ pub trait Target: Send + Sync + 'static {
     /// Waits until this node does not lead.
     async fn deposed(&self);
 
+    /// The core level that all nodes of this cluster, and of the volume's own mirrors, are known to apply; 0: that is not known.
+    fn core_level(&self, _volume: VolumeId) -> u32 {
+        0
+    }
+
     /// The id of the cluster; `None`: it was not formed.
     fn cluster_id(&self) -> Option<u32>;
 

@@ -48,6 +48,8 @@ impl State {
             Op::Rename(_) => (inos[0], Some(inos.get(1).copied().unwrap_or(0))),
             Op::Create(_) | Op::Link(_) | Op::SetAttr(_) => (0, None),
         };
+        // Nor what they have done to the inode that it removes, replaces or changes.
+        let covered = self.nodes.get(&replaces.unwrap_or(inos[0]));
         let queued = Queued {
             number: self.answered,
             change: v1::Change {
@@ -56,6 +58,7 @@ impl State {
                 op: Some(op),
                 ino,
                 replaces,
+                known_seq: covered.map(|node| node.known_seq),
             },
             inos,
         };
@@ -86,6 +89,11 @@ impl State {
 
     fn entry(&self, parent: u64, name: &[u8]) -> Option<Entry> {
         self.directories.get(&parent)?.names.get(name).copied()
+    }
+
+    /// Whether the lease of its directory reaches to the inode: not if others had it open, or it has more names.
+    fn covers(&self, entry: Entry) -> bool {
+        self.nodes.contains_key(&entry.ino)
     }
 
     fn take_entry(&mut self, parent: u64, name: &[u8]) {
@@ -178,6 +186,7 @@ impl State {
         let made = Node {
             attr: Some(attr),
             parent,
+            known_seq: 0,
         };
         self.nodes.insert(ino, made);
         if is_directory {
@@ -212,6 +221,9 @@ impl State {
         let Some(entry) = self.entry(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
+        if !self.covers(entry) {
+            return Plan::Usual;
+        }
         match (directory, entry.kind == FileKind::Directory) {
             (true, true) => match self.directories.get(&entry.ino) {
                 // Whether it is empty is not known.
@@ -263,6 +275,8 @@ impl State {
         let is_directory = moved.kind == FileKind::Directory;
         match target {
             Some(_) if no_replace => return Plan::Answered(Err(Errno::EXIST)),
+            _ if !self.covers(moved) => return Plan::Usual,
+            Some(target) if !self.covers(target) => return Plan::Usual,
             Some(target) if target.ino == moved.ino => return Plan::Usual,
             Some(target) if is_directory || target.kind == FileKind::Directory => {
                 return Plan::Usual;

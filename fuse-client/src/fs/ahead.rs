@@ -11,6 +11,7 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::{self, change, command::Op};
 use meta_client::{ClientError, Recalled, Session, Watcher};
 
+use super::holding::Proposing;
 use super::{Fs, paths};
 use crate::ahead::{Plan, Queued, State};
 use crate::errno::{Errno, FsResult};
@@ -145,13 +146,14 @@ impl Fs {
 
     /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
     /// waits until all that was answered before has taken effect (data: what was answered about its files).
-    pub(super) async fn make_way(&self, op: &Op) -> FsResult<()> {
-        let (directories, leased, inos, mark) = {
+    pub(super) async fn make_way(&self, op: &Op) -> FsResult<Proposing<'_>> {
+        let (mut directories, inos) = named(op);
+        let proposing = Proposing::new(self, directories.clone());
+        let (leased, mark) = {
             let state = self.coherence.ahead.lock();
             if state.is_idle() {
-                return Ok(());
+                return Ok(proposing);
             }
-            let (mut directories, inos) = named(op);
             if let Op::Link(op) = op {
                 // It is to have more than one name.
                 directories.extend(state.parent_of(op.ino));
@@ -166,8 +168,7 @@ impl Fs {
                 Op::Commit(_) => state.mark_of(&inos),
                 _ => state.mark(),
             };
-            let leased = state.in_the_way(&directories);
-            (directories, leased, inos, mark)
+            (state.in_the_way(&directories), mark)
         };
         if !leased.is_empty() {
             self.give_back(&leased).await?;
@@ -179,7 +180,7 @@ impl Fs {
             return Err(errno);
         }
         state.ask_about(&inos);
-        Ok(())
+        Ok(proposing)
     }
 
     /// Inodes that the names of a rename or a rmdir stand for, as far as known.

@@ -351,7 +351,7 @@ impl Fs {
 
     /// Whether nobody else can see the file without asking for the directory that it was made in.
     fn is_unseen(&self, ino: u64) -> bool {
-        self.trusted() && self.coherence.ahead.lock().is_pending(ino)
+        self.trusted() && self.coherence.ahead.lock().is_being_made(ino)
     }
 
     /// Whether all that this mount holds back would fit twice into the volume, and into the file's tightest quota. Near a limit

@@ -202,6 +202,7 @@ impl Fs {
         check_name(name)?;
         let name = Bytes::copy_from_slice(name);
         let kind = node.kind;
+        self.hold_if_busy(&[parent]).await;
         let generation = self.coherence.cache.generation();
         let made = self
             .ahead(|ahead| {
@@ -236,7 +237,7 @@ impl Fs {
         };
         let session = self.session();
         let changed = if open {
-            self.make_way(&Op::Create(create.clone())).await?;
+            let _proposing = self.make_way(&Op::Create(create.clone())).await?;
             let generation = self.coherence.cache.generation();
             let begun = Instant::now();
             let reply = self.session().create_open(caller.into(), create).await?;
@@ -276,8 +277,10 @@ impl Fs {
         directory: bool,
         caller: Caller,
     ) -> FsResult<()> {
+        self.writable()?;
         check_name(name)?;
         let name = Bytes::copy_from_slice(name);
+        self.hold_if_busy(&[parent]).await;
         let gone = self
             .ahead(|ahead| {
                 self.loses_name(ahead, parent, &name);
@@ -341,12 +344,17 @@ impl Fs {
         exchange: bool,
         caller: Caller,
     ) -> FsResult<()> {
+        self.writable()?;
         check_name(name)?;
         check_name(new_name)?;
         let (name, new_name) = (
             Bytes::copy_from_slice(name),
             Bytes::copy_from_slice(new_name),
         );
+        match parent == new_parent {
+            true => self.hold_if_busy(&[parent]).await,
+            false => self.hold_if_busy(&[parent, new_parent]).await,
+        }
         self.store_before_renaming((parent, &name), (new_parent, &new_name))
             .await?;
         let told = || {
@@ -400,7 +408,7 @@ impl Fs {
     }
 
     /// Whoever writes a file aside and then gives it its name wants others to find it whole, or the one of before, whatever becomes of this
-    /// machine or the bucket: its data is stored first. Where nobody else can look, only if it takes the place of something.
+    /// machine or the bucket: its data is stored first. Where nobody else has ever looked, only if it takes the place of something.
     async fn store_before_renaming(
         self: &Arc<Self>,
         (parent, name): (u64, &[u8]),
@@ -411,9 +419,8 @@ impl Fs {
         }
         let cache = &self.coherence.cache;
         let is_leased = |ino| self.coherence.ahead.lock().is_leased(ino);
-        if is_leased(new_parent)
-            && let Looked::Absent = self.lookup(new_parent, new_name).await?
-        {
+        let was_never_shared = self.coherence.ahead.lock().was_never_shared(new_parent);
+        if was_never_shared && let Looked::Absent = self.lookup(new_parent, new_name).await? {
             return Ok(());
         }
         let ino = match cache.lookup(parent, name) {

@@ -68,6 +68,9 @@ pub(crate) struct Options {
     /// How often all records are read again and compared with the digests; 0s: never [default: 10m].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     scrub_interval: Option<Duration>,
+    /// Leaves the core levels of volumes as they are, so that nodes can go back to the release before, and mirrors of that can be added.
+    #[arg(long, env = "HELIOFS_KEEP_CORE_LEVEL")]
+    keep_core_level: bool,
     /// For tests: stamps advance this much faster than time, so that horizons of hours are over in minutes.
     #[arg(long, hide = true, value_parser = clap::value_parser!(u32).range(1..=1000), value_name = "N")]
     stamp_speed: Option<u32>,
@@ -132,6 +135,7 @@ impl Options {
         config.tls = self.tls.resolve(of_file, self.access.tls_ca.clone())?;
         let metrics = self.metrics.or(file.metrics);
         let mirror = self.mirror.or_file(std::mem::take(&mut file.mirror));
+        config.raises_core_levels = !(self.keep_core_level || file.keep_core_level);
         file.apply(&mut config)?;
         let raft = &mut config.raft;
         for (flag, setting) in [
@@ -280,6 +284,7 @@ mod tests {
             election_max: None,
             session_timeout: Some(Duration::from_secs(7)),
             scrub_interval: None,
+            keep_core_level: false,
             stamp_speed: None,
             pretend_core_level: None,
             tls: tls::Options::default(),

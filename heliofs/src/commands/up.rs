@@ -93,6 +93,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     let (token, token_file) = token(data_dir)?;
     let mount_point = check_mount_point(&options.mount.to_string_lossy())?;
     let mut config = NodeConfig::new(NodeId(1), data_dir.join("meta"), connect::secret_of(&token));
+    config.raises_core_levels = true;
     config.listen = options.listen;
     // Alone in its cluster: nobody to wait for.
     config.raft.heartbeat = std::time::Duration::from_millis(50);

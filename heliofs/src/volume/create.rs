@@ -109,7 +109,7 @@ pub(crate) struct Options {
     force: bool,
 }
 
-/// Of new volumes: what the last release knows, so that its mirrors follow them.
+/// Of new volumes, unless the leader raises it: what the last release knows, so that its mirrors follow them.
 const CORE_LEVEL_NEW: u32 = 7;
 
 /// Segments below this cost more requests than bytes, above it more memory than they save.

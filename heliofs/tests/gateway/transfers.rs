@@ -84,11 +84,6 @@ fn a_slow_download_gets_all_of_an_object_that_is_deleted_and_others_are_told_to_
 fn a_mirror_serves_the_same_etags_from_its_own_bucket_and_changes_nothing() {
     let regions = Regions::start(1);
     regions.give_bucket(&[]).success();
-    let url = regions.source.volume_url(mirror::VOLUME);
-    regions
-        .source
-        .run(&["config", &url, "--core-level", "9"])
-        .success();
     let mount = regions.source.mount(mirror::VOLUME);
     let data = noise(100_000, 1);
     fs::create_dir(mount.join("bucket")).unwrap();

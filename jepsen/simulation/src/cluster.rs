@@ -86,11 +86,11 @@ impl Cluster {
             if cut_off.run_until_cancelled(synced).await.is_none() {
                 // Its successor may have it.
                 if rand::random() {
-                    self.apply(node.term, commands);
+                    self.apply(commands);
                 }
                 return node.deposed.cancelled().await;
             }
-            let items = self.apply(node.term, commands);
+            let items = self.apply(commands);
             hub.observer().applied(&items);
             for (item, waiter) in items.into_iter().zip(waiters) {
                 // A driver of a term that is over no longer waits.
@@ -100,9 +100,10 @@ impl Cluster {
         node.deposed.cancelled().await;
     }
 
-    fn apply(&self, term: u64, commands: Vec<v1::Command>) -> Vec<AppliedItem<'static>> {
-        let apply = |command| self.memory.apply(term, command);
+    fn apply(&self, commands: Vec<v1::Command>) -> Vec<AppliedItem<'static>> {
+        let apply = |command| self.memory.apply(command);
         let items: Vec<_> = commands.into_iter().map(apply).collect();
+        items.iter().for_each(invariants::refusals::note);
         invariants::after_entry(&self.memory.0.read().records, &self.bucket, &items);
         items
     }

@@ -14,7 +14,7 @@ use fuse_client::fs::lock::LockRange;
 use fuse_client::fs::namespace::{Looked, NewNode};
 use fuse_client::fs::{Caller, Entry};
 use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
-use heliofs_proto::ids::Ino;
+use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::v1::{FileKind, LockKind};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
@@ -41,6 +41,7 @@ pub(crate) struct Mount {
     pub(crate) fs: Arc<Fs>,
     pub(crate) link: Arc<Link>,
     pub(crate) bucket: Arc<FailingStore>,
+    pub(crate) first_session: SessionId,
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
@@ -100,6 +101,7 @@ impl Mount {
             segment_bytes: SEGMENT_BYTES,
             compaction: None,
             defer_close,
+            burst_changes: rand::random_range(0..3),
             ..Default::default()
         };
         let (runtime, metrics) = (
@@ -108,6 +110,7 @@ impl Mount {
         );
         let fs = Fs::start(&runtime, session, coherence, store, None, options, metrics);
         Ok(Self {
+            first_session: fs.session().id(),
             fs,
             link,
             bucket,
@@ -123,7 +126,7 @@ impl Mount {
         entry.attr.ino
     }
 
-    async fn find(&self, parent: u64, name: &str) -> FsResult<u64> {
+    pub(crate) async fn find(&self, parent: u64, name: &str) -> FsResult<u64> {
         match self
             .fs
             .lookup_by(WALKER.pid, parent, name.as_bytes())

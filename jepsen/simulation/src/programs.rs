@@ -26,7 +26,7 @@ pub(crate) struct Seen {
     /// Mounts may be passed over, or die: only an fsync confirms.
     pub(crate) harsh: bool,
     /// Promises that heliofs does not keep yet are checked, too.
-    strict: bool,
+    pub(crate) strict: bool,
     pub(crate) grown: RefCell<History<Growing>>,
     pub(crate) published: RefCell<History<Op>>,
     pub(crate) counted: RefCell<History<Counting>>,
@@ -36,6 +36,8 @@ pub(crate) struct Seen {
     /// Of each file that grows: its writer's mount, and how long it was when it was closed last.
     closed: RefCell<BTreeMap<u64, (Rc<Mount>, u64)>>,
     writes: RefCell<Vec<Rc<covering::Write>>>,
+    /// So many of `directories` are one directory of the volume.
+    sharers: usize,
     directories: RefCell<Vec<listings::Directory>>,
     holders: locks::Holders,
     moments: Cell<u64>,
@@ -50,6 +52,7 @@ impl Seen {
         Self {
             harsh,
             strict,
+            sharers: [1, 2, 100][rand::random_range(0..3)],
             ..Self::default()
         }
     }
@@ -147,7 +150,7 @@ impl Program {
         for file in 0..self.seen.streams.get() {
             let length = self.read_stream(file).await?;
             if let Some((mount, closed)) = self.seen.closed.borrow().get(&file) {
-                refusals::check(mount, self.seen.strict, length >= *closed, || {
+                refusals::check(mount, &self.seen, length >= *closed, || {
                     format!("stream {file} has {length} of {closed} bytes")
                 });
             }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use heliofs_proto::ids::{ClusterId, Position, SessionId, UnixNanos, VolumeId};
+use heliofs_proto::ids::{ClusterId, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, command::Op};
-use meta_core::{Corruption, Stamp, View, query};
+use meta_core::{Corruption, Stamp, View};
 use meta_leader::observer::AppliedItem;
 use meta_leader::reads::Answer;
 use meta_leader::{Records, clock};
@@ -29,8 +29,6 @@ pub(crate) struct State {
     pub(crate) changelog: Vec<v1::Command>,
     /// Segments that wait to be deleted.
     pub(crate) dead: BTreeSet<u64>,
-    /// Terms in which clients have changed something.
-    reigns: BTreeSet<u64>,
 }
 
 impl Memory {
@@ -46,12 +44,12 @@ impl Memory {
             ..Default::default()
         });
         let memory = Self::default();
-        memory.apply(1, of_the_system(init));
+        memory.apply(of_the_system(init));
         memory
     }
 
-    /// Applies a command that the leader of `term` has logged.
-    pub(crate) fn apply(&self, term: u64, mut command: v1::Command) -> AppliedItem<'static> {
+    /// Applies a command that a leader has logged.
+    pub(crate) fn apply(&self, mut command: v1::Command) -> AppliedItem<'static> {
         let (mut state, time) = (self.0.write(), UnixNanos(clock::now()));
         variant::logged(&mut command, &mut state);
         let applied = meta_core::apply(&state.records, Stamp { time }, &command);
@@ -70,7 +68,6 @@ impl Memory {
             };
         }
         state.dead.extend(applied.freed.iter().map(|dead| dead.0));
-        state.reigns.extend((command.session != 0).then_some(term));
         state.changelog.push(command.clone());
         AppliedItem {
             volume: VOLUME,
@@ -113,15 +110,6 @@ impl Records for Memory {
             storage: Some(v1::StorageConfig::default()),
             ..Default::default()
         })
-    }
-
-    fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
-        let head = query::head(&self.0.read().records, volume).expect("records can be read")?;
-        Some((head.position, head.time))
-    }
-
-    fn last_reign(&self, _: VolumeId, term: u64) -> u64 {
-        *self.0.read().reigns.range(..term).next_back().unwrap_or(&0)
     }
 
     /// There is one region.

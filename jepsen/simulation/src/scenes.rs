@@ -22,8 +22,13 @@ pub(crate) enum Scene {
     EarlyClose,
     /// A mount that is alone saves a file and renames it over another one, before the cluster has made it.
     QuickSave,
-    /// A mount answers a removal and is cut off; another mount only lists the directory. heliofs still refuses the removal.
+    /// A mount answers a removal and is cut off; another mount only lists the directory.
     LateRemoval,
+    /// The same, but the other mount writes to the file, and may hold that back.
+    RemovalOfWritten,
+    /// Another mount has listed a directory and left. The first one empties it; meanwhile the other one comes back to a file by its number,
+    /// and the leader may change.
+    AloneAgain,
 }
 
 impl Scene {
@@ -35,6 +40,8 @@ impl Scene {
             Self::EarlyClose => early_close(&a, &b).await,
             Self::QuickSave => quick_save(&cluster, &a).await,
             Self::LateRemoval => late_removal(&a, &b).await,
+            Self::RemovalOfWritten => removal_of_written(&a, &b).await,
+            Self::AloneAgain => alone_again(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));
@@ -139,6 +146,80 @@ async fn late_removal(a: &Mount, b: &Mount) -> FsResult<()> {
     let stored = a.fs.settled_all(Some(place)).await;
     if stored.is_err() || !b.list(place).await?.is_empty() {
         broken("refusals", format!("the removal is lost: {stored:?}"));
+    }
+    Ok(())
+}
+
+async fn removal_of_written(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, is_removed) = (a.directory("own").await?, Cell::new(false));
+    a.open(place, "file", true).await?.close().await?;
+    pause(1_000..1_200).await;
+    a.link.set(false, false);
+    let removed = async { a.unlink(place, "file").await.map(|()| is_removed.set(true)) };
+    let written = async {
+        let open = b.open(place, "file", true).await?;
+        open.write_at(0, b"later".into()).await?;
+        open.close().await?;
+        a.link.set(true, true);
+        Ok(is_removed.get())
+    };
+    let ((), came_later) = tokio::try_join!(removed, written)?;
+    let stored = a.fs.settled_all(Some(place)).await;
+    if came_later && (stored.is_ok() || b.list(place).await?.is_empty()) {
+        broken("covering", format!("a later write is removed: {stored:?}"));
+    }
+    Ok(())
+}
+
+async fn alone_again(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, names) = (a.directory("own").await?, (0..12).map(|n| n.to_string()));
+    for name in names.clone() {
+        a.open(place, &name, true).await?.close().await?;
+    }
+    a.fs.flush_all().await;
+    let mut inos = Vec::new();
+    for name in b.list(place).await? {
+        inos.push(b.find(place, &name).await?);
+    }
+    pause(7_000..8_000).await;
+    let before = a.fs.metrics().ahead_changes.get();
+    let emptied = async {
+        for name in names {
+            a.unlink(place, &name).await?;
+            pause(0..3).await;
+        }
+        a.fs.settled_all(Some(place)).await
+    };
+    let interferes = rand::random_ratio(3, 4);
+    let came_back = async {
+        pause(0..150).await;
+        let ino = inos[rand::random_range(0..inos.len())];
+        match interferes {
+            true => b.truncate(ino, 7).await,
+            false => Ok(()),
+        }
+    };
+    let elected = async {
+        pause(0..150).await;
+        if let Some(leader) = cluster.leader().filter(|_| interferes && rand::random()) {
+            leader.cut_off.cancel();
+            leader.died.cancel();
+            cluster.elect();
+            leader.step_down();
+        }
+    };
+    // The file may be gone when the other mount comes.
+    let (emptied, cut, ()) = tokio::join!(emptied, came_back, elected);
+    let left = b.list(place).await?;
+    if emptied.is_err() || !left.is_empty() {
+        broken(
+            "refusals",
+            format!("{emptied:?} beside {cut:?} has left {left:?}"),
+        );
+    }
+    let ahead = a.fs.metrics().ahead_changes.get() - before;
+    if !interferes && before > 0 && ahead == 0 {
+        broken("liveness", "all removals have waited for the cluster");
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ pub(crate) static VARIANT: OnceLock<Variant> = OnceLock::new();
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, clap::ValueEnum)]
 pub(crate) enum Variant {
-    /// A commit takes effect over whatever is there.
+    /// A late commit, or change of names, takes effect over whatever is there.
     NoCheck,
     /// The cluster forgets which commands it has applied.
     SentAgain,
@@ -70,6 +70,10 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) {
                 .files
                 .iter_mut()
                 .for_each(|file| file.base_seq = None);
+        }
+        (Some(Variant::NoCheck), Some(Op::Batch(batch))) => {
+            let changes = batch.changes.iter_mut();
+            changes.for_each(|change| change.known_seq = None);
         }
         (Some(Variant::SentAgain), _) => {
             let reply = keys::reply(VOLUME, SessionId(command.session), command.sequence);

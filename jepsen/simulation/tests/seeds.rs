@@ -77,14 +77,26 @@ fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
     assert!(is_valid, "{said}");
 }
 
-/// A known loss, which docs/design/chaos.md lists. When it is mended, `--strict` becomes the rule.
 #[test]
-fn a_late_removal_is_still_refused_though_others_have_only_looked() {
+fn a_late_removal_takes_effect_where_others_have_only_looked() {
     let (is_valid, said) = simulate(&["--scene", "late-removal", "--seeds", "20"]);
-    assert!(!is_valid, "{said}");
-    let mut failed = said.lines().filter(|line| line.starts_with("seed "));
+    assert!(is_valid, "{said}");
+}
+
+#[test]
+fn a_late_removal_leaves_what_others_have_written_since() {
+    let scene = ["--scene", "removal-of-written", "--seeds", "50"];
+    let (is_valid, said) = simulate(&scene);
+    assert!(is_valid, "{said}");
+    let (is_valid, said) = simulate(&[&scene[..], &["--variant", "no-check"]].concat());
     assert!(
-        failed.all(|line| line.contains("the removal is lost")),
+        !is_valid && said.contains("a later write is removed"),
         "{said}"
     );
+}
+
+#[test]
+fn a_mount_that_is_alone_again_answers_ahead_and_loses_nothing_to_who_comes_back() {
+    let (is_valid, said) = simulate(&["--scene", "alone-again", "--seeds", "300"]);
+    assert!(is_valid, "{said}");
 }

@@ -24,6 +24,8 @@ const CHOOSE: &str = r#"#!/bin/sh
 here=${0%/*} program=usual
 if [ "$1" = meta ]; then
     [ ! -e "$here/node-$3" ] || program=node-$3
+    # Or no node could go back to the other build.
+    [ ! -e "$here/other" ] || export HELIOFS_KEEP_CORE_LEVEL=true
     export HELIOFS_CLOCK="$here/clock-$3" HELIOFS_FAILPOINT="$here/failpoint" LD_PRELOAD="$here/nodes.so${LD_PRELOAD:+:$LD_PRELOAD}"
 fi
 exec "$here/$program" "$@"

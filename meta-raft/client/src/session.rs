@@ -67,7 +67,7 @@ pub struct SessionOptions {
     pub watcher: Option<Arc<dyn Watcher>>,
     /// Ask for write leases with opens for writing and creates. Recalls go to the watcher.
     pub takes_leases: bool,
-    /// Take write leases of directories with their making. Recalls go to the watcher, too.
+    /// Take write leases of directories: with their making, and by [`Session::hold_page`]. Recalls go to the watcher, too.
     pub takes_directories: bool,
     /// At a mirror with a bucket of its own: read only what that bucket has all of.
     pub complete: bool,
@@ -382,8 +382,8 @@ impl Session {
         self.shared().state.lock().owes_lease(ino.0)
     }
 
-    /// Whether this session holds the write lease of a directory that it made, and nobody wants it back. For as long as the
-    /// lease of the session is valid ([`Session::lease_valid`]), nobody else sees what is in it.
+    /// Whether this session holds the write lease of a directory, and nobody wants it back. For as long as the lease of the
+    /// session is valid ([`Session::lease_valid`]), nobody else sees what is in it.
     pub fn holds_directory(&self, ino: Ino) -> bool {
         self.shared().state.lock().holds_directory(ino.0)
     }

@@ -95,12 +95,12 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
         error: error as i32,
         ..v1::Reply::default()
     };
-    let mut txn = Txn::new(view, command, head.position, head.time);
+    let mut txn = Txn::new(view, command, &head, level);
     let reply = match once(&txn, command)? {
         Once::Refused(error) => refused(error),
         Once::Repeated(reply) => *reply,
         Once::First => {
-            let fresh = || Txn::new(view, command, head.position, head.time);
+            let fresh = || Txn::new(view, command, &head, level);
             let done = match &command.op {
                 Some(Op::Batch(batch)) => changes(&mut txn, batch, fresh),
                 _ => dispatch(&mut txn, command),
@@ -114,7 +114,7 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
                 Err(OpError::Corrupt(corruption)) => return Err(corruption),
                 Err(OpError::Refused(error)) => {
                     // What the op changed before it refused is dropped with its transaction.
-                    txn = Txn::new(view, command, head.position, head.time);
+                    txn = Txn::new(view, command, &head, level);
                     refused(error)
                 }
             };

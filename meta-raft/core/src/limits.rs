@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
-pub const CORE_LEVEL_MAX: u32 = 9;
+pub const CORE_LEVEL_MAX: u32 = 10;
 
 /// What [`core_level_known`] answers.
 static KNOWN: AtomicU32 = AtomicU32::new(CORE_LEVEL_MAX);
@@ -43,6 +43,9 @@ pub const CORE_LEVEL_ENCLOSURES: u32 = 8;
 
 /// From this level on files are put whole.
 pub const CORE_LEVEL_OBJECTS: u32 = 9;
+
+/// From this level on inodes say who changed them last, and a change that was answered ahead never covers one that its mount missed.
+pub const CORE_LEVEL_VERSIONS: u32 = 10;
 
 /// Changes of one `Batch`; a rename over something changes some ten records, a create in the place of another fewer.
 pub const CHANGES_PER_BATCH_MAX: usize = 64;

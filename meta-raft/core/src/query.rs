@@ -5,11 +5,13 @@
 //! - [`dir`]: lookups, listings, walks, children for summaries
 //! - [`segments`]: for gc, fsck and compaction
 //! - [`data`]: which extents hold a range of a file
+//! - [`deferring`]: where changes may be answered ahead
 //! - [`objects`]: files by keys, in their order
 //! - [`quota`]: quotas, and the room that they leave
 //! - [`work`]: what drivers still have to finish
 
 pub mod data;
+pub mod deferring;
 pub mod dir;
 pub mod inode;
 pub mod objects;
@@ -19,6 +21,7 @@ pub mod volume;
 pub mod work;
 
 pub use data::get_extents;
+pub use deferring::may_defer;
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
 pub use inode::{enclosure, get_attr, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};

@@ -8,6 +8,7 @@ mod intent;
 mod quota;
 mod segment;
 mod session;
+mod version;
 mod volume;
 
 pub use dentry::{CookieRecord, NameRecord};
@@ -17,6 +18,7 @@ pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};
 pub use segment::{SegmentBlockRecord, SegmentRecord};
 pub use session::SessionRecord;
+pub use version::Version;
 pub use volume::{Accounting, CountersRecord, HeadRecord, QuotaCounters, SettingsRecord};
 
 use bytes::Bytes;

@@ -7,8 +7,11 @@ use heliofs_proto::v1;
 
 use crate::change::{Change, Corruption, Touched};
 use crate::keys;
+use crate::limits::CORE_LEVEL_VERSIONS;
 use crate::ops::charge::Charges;
-use crate::records::{CountersRecord, InodeRecord, NameRecord, Record, SettingsRecord};
+use crate::records::{
+    CountersRecord, HeadRecord, InodeRecord, NameRecord, Record, SettingsRecord, Version,
+};
 use crate::view::{Overlay, View};
 
 /// Why an op did not succeed.
@@ -45,6 +48,8 @@ pub(crate) struct Txn<V> {
     pub(crate) time: UnixNanos,
     pub(crate) session: SessionId,
     pub(crate) caller: v1::Caller,
+    /// Whether the volume's inodes have versions.
+    has_versions: bool,
     freed: Vec<SegmentId>,
     touched: Vec<Touched>,
     counters: Option<CountersRecord>,
@@ -60,12 +65,13 @@ pub(crate) struct Effects {
 }
 
 impl<V: View> Txn<V> {
-    pub(crate) fn new(view: V, command: &v1::Command, position: Position, time: UnixNanos) -> Self {
+    pub(crate) fn new(view: V, command: &v1::Command, head: &HeadRecord, core_level: u32) -> Self {
         Self {
             overlay: Overlay::new(view),
             volume: VolumeId(command.volume),
-            position,
-            time,
+            position: head.position,
+            time: head.time,
+            has_versions: core_level >= CORE_LEVEL_VERSIONS,
             session: SessionId(command.session),
             caller: command.caller.unwrap_or_default(),
             freed: Vec::new(),
@@ -161,10 +167,6 @@ impl<V: View> Txn<V> {
     }
 
     /// This command's view, for code that reads through [`View`] (queries).
-    #[allow(
-        dead_code,
-        reason = "queries are shared with ops where they are the same"
-    )]
     pub(crate) fn view(&self) -> &impl View {
         &self.overlay
     }
@@ -202,6 +204,13 @@ impl<V: View> Txn<V> {
     pub(crate) fn put_inode(&mut self, ino: Ino, inode: &InodeRecord) -> Result<(), Corruption> {
         self.touch(ino, true, false, false);
         self.put(keys::inode(self.volume, ino), inode)
+    }
+
+    /// This command changes what `version` is of.
+    pub(crate) fn advance(&self, version: &mut Version) {
+        if self.has_versions {
+            *version = version.next(self.session, self.position.seq);
+        }
     }
 
     pub(crate) fn entry(&self, parent: Ino, name: &[u8]) -> Result<Option<NameRecord>, Corruption> {

@@ -10,7 +10,7 @@ use meta_core::records::{
     Accounting, CookieRecord, CountersRecord, EraseRecord, ErasedRange, ExtentData, ExtentRecord,
     HeadRecord, InodeRecord, NameRecord, OrphanRecord, QuotaCounters, QuotaRecord, QuotaState,
     QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord, SessionRecord,
-    SettingsRecord,
+    SettingsRecord, Version,
 };
 
 /// splitmix64
@@ -85,6 +85,8 @@ fn corpus() -> Vec<Bytes> {
         erases: 2,
         quota: Ino(0),
         enclosure: Ino(0),
+        version: Version::default(),
+        attr_version: Version::default(),
     };
     let in_segment = ExtentData::Segment {
         segment: SegmentId(300),
@@ -153,6 +155,13 @@ fn corpus() -> Vec<Bytes> {
         CountersRecord::default().encode(),
         InodeRecord {
             quota: Ino(1 << 48 | 9),
+            ..inode.clone()
+        }
+        .encode(),
+        InodeRecord {
+            version: Version::default()
+                .next(SessionId(7), 70)
+                .next(SessionId(8), 77),
             ..inode.clone()
         }
         .encode(),

@@ -322,11 +322,6 @@ impl Leader {
         token: &str,
     ) -> Result<Option<u64>, Status> {
         let session = welcome.session;
-        // There was a leader since the one that it was attached to.
-        let last_reign = self.records().last_reign(volume.id, welcome.term);
-        let missed = hello.last_term != 0 && hello.last_term < last_reign;
-        let silence = Duration::from_millis(hello.silent_ms);
-        let passed_over = hello.last_term != welcome.term && volume.was_changed_within(silence);
         let lease = self.hub.timings().lease;
         let facts = ClientFacts {
             host: hello.host.clone(),
@@ -334,7 +329,8 @@ impl Leader {
             build: hello.build.clone(),
             pid: hello.pid,
             takes_leases: hello.takes_leases,
-            takes_directories: hello.takes_directories,
+            takes_directories: hello.holds_directories,
+            lacks_versions: hello.takes_directories,
             attempt: hello.attempt,
             stores_when_asked: hello.stores_when_asked,
             token: token.to_owned(),
@@ -361,10 +357,9 @@ impl Leader {
                 }
                 return Ok(None);
             }
-            let late = !hello.directories.is_empty()
-                && (passed_over
-                    || soft.is_late(session)
-                    || soft.comes_late(session, missed, lease, now));
+            let late = hello.takes_directories
+                && !hello.directories.is_empty()
+                && soft.comes_late(session, hello.last_term + 1 < welcome.term, lease, now);
             welcome.late = late;
             outbox.send(Outgoing::Welcome(Box::new(welcome)));
             if !soft.attach(session, stream, outbox.clone(), facts, now) {

@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Leader;
 use crate::hub::VolumeSessions;
 use crate::outbox::Outbox;
-use crate::soft::Soft;
 use crate::write_leases::Returned;
 
 /// A command waits this long for leases, if its session asks again: those behind it wait for its number. Most leases are returned
@@ -75,21 +74,49 @@ fn files(command: &v1::Command) -> Vec<u64> {
         // Others hold a lease only if they were let in while this session was away. What they have written since is to be known by the
         // time when this commit is weighed against it.
         Some(Op::Commit(op)) => op.files.iter().map(|file| file.ino).collect(),
+        // The same for what it takes away.
+        Some(Op::Batch(op)) => op.changes.iter().filter_map(covered).collect(),
         _ => Vec::new(),
     }
 }
 
-/// Inodes that the command names and that may be directories.
+/// The inode whose content a change that was answered ahead takes away, or gives another time.
+fn covered(change: &v1::Change) -> Option<u64> {
+    let ino = match change.op.as_ref()? {
+        Change::Unlink(_) => Some(change.ino),
+        Change::Rename(_) => change.replaces,
+        Change::SetAttr(op) => op.mtime.map(|_| op.ino),
+        Change::Create(_) | Change::Link(_) => None,
+    };
+    ino.filter(|ino| *ino != 0)
+}
+
+/// Inodes that the command names and that may be directories, or covered by the lease of one.
 fn directories(command: &v1::Command) -> Vec<u64> {
     match &command.op {
         Some(Op::Create(op)) => vec![op.parent],
-        Some(Op::Link(op)) => vec![op.parent],
+        Some(Op::Link(op)) => vec![op.parent, op.ino],
         Some(Op::Unlink(op)) => vec![op.parent],
         Some(Op::Rename(op)) => vec![op.parent, op.new_parent],
         Some(Op::Put(op)) => vec![op.directory],
         Some(Op::SetAttr(op)) => vec![op.ino],
         Some(Op::SetXattr(op)) => vec![op.ino],
         Some(Op::RemoveXattr(op)) => vec![op.ino],
+        Some(Op::Batch(op)) => {
+            let changes = op.changes.iter().filter_map(|change| change.op.as_ref());
+            let mut inos: Vec<u64> = changes
+                .flat_map(|op| match op {
+                    Change::Create(op) => [op.parent; 2],
+                    Change::Link(op) => [op.parent, op.ino],
+                    Change::Unlink(op) => [op.parent; 2],
+                    Change::Rename(op) => [op.parent, op.new_parent],
+                    Change::SetAttr(op) => [op.ino; 2],
+                })
+                .collect();
+            inos.sort_unstable();
+            inos.dedup();
+            inos
+        }
         _ => Vec::new(),
     }
 }
@@ -109,20 +136,6 @@ fn concerns_all(command: &v1::Command) -> bool {
     matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_)))
 }
 
-/// Whether changes that were answered ahead take something away, or write over it. From a mount that was away when others were let
-/// in these are refused: others may have written to the same inode since. What only adds can come late.
-pub(crate) fn takes_away(command: &v1::Command) -> bool {
-    let Some(Op::Batch(batch)) = &command.op else {
-        return false;
-    };
-    batch.changes.iter().any(|change| match &change.op {
-        Some(Change::Create(_) | Change::Link(_)) | None => false,
-        Some(Change::Rename(_)) => change.replaces != Some(0),
-        Some(Change::SetAttr(set)) => !set.keep_ctime,
-        Some(Change::Unlink(_)) => true,
-    })
-}
-
 /// Whether a command can be proposed.
 pub(crate) enum Way {
     /// Nobody holds anything of what it names.
@@ -136,23 +149,28 @@ pub(crate) struct Claim {
     volume: Arc<VolumeSessions>,
     session: u64,
     inos: Vec<u64>,
+    /// See [`crate::soft::Soft::name`].
+    named: Vec<u64>,
 }
 
 impl Claim {
-    fn new(volume: &Arc<VolumeSessions>, session: u64, inos: Vec<u64>) -> Self {
-        if !inos.is_empty() {
-            volume.soft().claim(session, &inos);
+    fn new(volume: &Arc<VolumeSessions>, session: u64, inos: Vec<u64>, named: Vec<u64>) -> Self {
+        {
+            let mut soft = volume.soft();
+            soft.claim(session, &inos);
+            soft.name(session, &named);
         }
         Self {
             volume: Arc::clone(volume),
             session,
             inos,
+            named,
         }
     }
 
     /// Nobody at all is granted leases of directories.
     pub(crate) fn of_all_directories(volume: &Arc<VolumeSessions>) -> Self {
-        Self::new(volume, 0, vec![ALL_DIRECTORIES])
+        Self::new(volume, 0, vec![ALL_DIRECTORIES], Vec::new())
     }
 
     /// Claims what `command` names, recalls what others hold of it, and waits until that is returned. If that takes long, a session that
@@ -167,9 +185,17 @@ impl Claim {
             true => Self::of_all_directories(volume),
             false => {
                 let inos = [files(command), removes(command)].concat();
-                Self::new(volume, session, inos)
+                let mut named = directories(command);
+                // It goes through directories that it does not name.
+                named.extend(matches!(command.op, Some(Op::Put(_))).then_some(ALL_DIRECTORIES));
+                Self::new(volume, session, inos, named)
             }
         };
+        cover_anew(
+            leader,
+            volume,
+            claim.inos.iter().chain(&claim.named).copied(),
+        )?;
         // Who removes trees and sets quotas has nothing behind that.
         let asks_again = asks_again.filter(|_| !concerns_all(command));
         let until = Instant::now() + WAIT_MAX;
@@ -191,7 +217,7 @@ impl Claim {
             if timeout_at(until, &mut returned).await.is_ok() {
                 continue;
             }
-            let leased = claim.leased(command);
+            let leased = claim.leased();
             if leased.is_empty() {
                 continue;
             }
@@ -211,10 +237,10 @@ impl Claim {
         }
     }
 
-    /// What others hold of what `command` names, as far as that was looked up.
-    fn leased(&self, command: &v1::Command) -> Vec<u64> {
+    /// What others hold of what the command names, as far as that was looked up.
+    fn leased(&self) -> Vec<u64> {
         let soft = self.volume.soft();
-        let mut inos = [&self.inos[..], &directories(command)].concat();
+        let mut inos = [&self.inos[..], &self.named].concat();
         inos.retain(|ino| soft.is_leased_against(self.session, *ino));
         inos.sort_unstable();
         inos.dedup();
@@ -230,11 +256,6 @@ impl Claim {
         command: &v1::Command,
     ) -> Result<Vec<Returned>, Corruption> {
         let volume = Arc::clone(&self.volume);
-        let recall_directories = |soft: &mut Soft, inos: Vec<u64>| -> Vec<Returned> {
-            let inos = inos.into_iter();
-            inos.filter_map(|ino| soft.recall_for_read(session, ino, false))
-                .collect()
-        };
         {
             let mut soft = volume.soft();
             if soft.no_leases() {
@@ -243,7 +264,10 @@ impl Claim {
             if concerns_all(command) {
                 return Ok(soft.recall_directories(session));
             }
-            let mut recalled = recall_directories(&mut soft, directories(command));
+            let named = self.named.iter();
+            let mut recalled: Vec<_> = named
+                .filter_map(|ino| soft.recall_for_read(session, *ino, false))
+                .collect();
             let files = files(command).into_iter();
             recalled.extend(files.filter_map(|ino| soft.recall(session, ino)));
             if !recalled.is_empty() {
@@ -271,10 +295,33 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if !self.inos.is_empty() {
-            self.volume.soft().unclaim(self.session, &self.inos);
-        }
+        let mut soft = self.volume.soft();
+        soft.unclaim(self.session, &self.inos);
+        soft.unname(self.session, &self.named);
     }
+}
+
+/// What a directory's lease covered is lost with the leader that granted it. While such leases are on their way back, those of `inos`
+/// that lie in them are covered anew.
+pub(crate) fn cover_anew(
+    leader: &Leader,
+    volume: &VolumeSessions,
+    inos: impl Iterator<Item = u64>,
+) -> Result<(), Corruption> {
+    if !volume.soft().has_inherited_directories() {
+        return Ok(());
+    }
+    let inos: Vec<u64> = inos.collect();
+    leader.records().snapshot_view(|view| {
+        for ino in inos {
+            match query::get_attr(view, volume.id, Ino(ino)) {
+                Ok(attr) => volume.soft().cover_anew(&attr),
+                Err(QueryError::Refused(_)) => {}
+                Err(QueryError::Corrupt(corruption)) => return Err(corruption),
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Whether the command names what it removes, moves or goes through by its name.

@@ -122,7 +122,7 @@ impl Confined {
     /// What a session says that it has: as far as it lies inside. It is granted no directories, so that it never answers changes ahead,
     /// under numbers that nobody knows yet.
     pub fn greet(&self, hello: &mut v1::Hello) {
-        hello.takes_directories = false;
+        (hello.takes_directories, hello.holds_directories) = (false, false);
         hello.directories.clear();
         let keep = |ino: &mut u64| match self.real(*ino) {
             Some(real) => {

@@ -7,15 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{ClusterId, Position, SessionId, UnixNanos, VolumeId};
-use heliofs_proto::limits::LEASE_WAIT;
+use heliofs_proto::ids::{ClusterId, Position, SessionId, VolumeId};
 use heliofs_proto::v1;
 use meta_core::{Corruption, query};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Notify, watch};
 
 use crate::Records;
-use crate::clock::clock;
 use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
@@ -61,8 +59,6 @@ pub struct VolumeSessions {
     /// A session came back.
     returned: Notify,
     lease: Duration,
-    /// The time of the last change before this leader's, by the nodes' clocks.
-    changed_before: Duration,
     /// There may be an orphan to reap.
     pub(crate) reap_wanted: AtomicBool,
     /// There may be erasures or tree removals to go on with.
@@ -100,13 +96,6 @@ impl VolumeSessions {
         }
         soft.admit(id, Instant::now());
         id
-    }
-
-    /// Whether the leader before may have let others in past the leases of a session that it has not heard for so long: then it was
-    /// there long enough to let somebody change something. Half the time is for clocks that differ.
-    pub fn was_changed_within(&self, silence: Duration) -> bool {
-        let heard = clock().saturating_sub(silence);
-        self.changed_before >= heard + LEASE_WAIT / 2
     }
 
     /// A session came back, with everything that it holds.
@@ -290,7 +279,6 @@ impl Hub {
         let grace = Grace::new(known.iter().copied(), began, self.shared.timings.timeout);
         let mut soft = Soft::new(&known, grace, INODES_TOLD_MAX);
         soft.of_mirror(mirror.is_some());
-        let changed = records.head(id).map_or(UnixNanos(0), |(_, time)| time);
         let made = Arc::new(VolumeSessions {
             id,
             load: mirror.map_or(0, |mirror| mirror.load),
@@ -299,7 +287,6 @@ impl Hub {
             caches_known: AtomicBool::new(false),
             returned: Notify::new(),
             lease: self.shared.timings.lease,
-            changed_before: Duration::from_nanos(u64::try_from(changed.0).unwrap_or(0)),
             reap_wanted: AtomicBool::new(false),
             work_wanted: AtomicBool::new(false),
             beaten: AtomicU64::new(0),
@@ -309,6 +296,8 @@ impl Hub {
         // From here on every command is seen. What was applied before is in the records, so that reads of up to this
         // position need not wait for its effects.
         let position = records.snapshot_view(|view| reads::position(view, id))?;
+        let settings = records.snapshot_view(|view| query::settings(view, id))?;
+        made.soft().saw_settings(settings);
         if let Some(position) = position {
             made.soft().start_at(position);
             made.seen.send_if_modified(|seen| {

@@ -10,7 +10,7 @@
 
 use std::collections::HashSet;
 use std::num::NonZeroUsize;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::v1;
@@ -57,6 +57,8 @@ pub struct Told {
 struct Holder {
     stream: StreamId,
     what: What,
+    /// When it was told last, by [`Interest::second`].
+    second: u32,
 }
 
 impl Holder {
@@ -65,7 +67,11 @@ impl Holder {
             .and(What::CONTENT)
             .and(What::XATTR)
             .and(What::ENTRIES);
-        Self { stream, what }
+        Self {
+            stream,
+            what,
+            second: 0,
+        }
     }
 }
 
@@ -129,6 +135,8 @@ pub struct Interest {
     streams: HashSet<StreamId>,
     /// Streams that are sent every change until then.
     followers: Vec<(StreamId, Instant)>,
+    /// Of the term, at the last [`Interest::tick`].
+    second: u32,
 }
 
 /// Each time an inode's holders reach a multiple of this, those whose stream ended are dropped.
@@ -144,7 +152,46 @@ impl Interest {
             inodes,
             streams: HashSet::new(),
             followers: Vec::new(),
+            second: 0,
         }
+    }
+
+    /// The term has lasted so long.
+    pub fn tick(&mut self, age: Duration) {
+        self.second = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
+    }
+
+    /// Whether another stream than `by` was told of the inode `within` the last seconds.
+    pub fn is_asked_about(&self, ino: u64, by: StreamId, within: Duration) -> bool {
+        let mut holders = self.inodes.peek(&ino).into_iter().flatten();
+        holders.any(|holder| {
+            holder.stream != by
+                && self.streams.contains(&holder.stream)
+                && u64::from(self.second.saturating_sub(holder.second)) <= within.as_secs()
+        })
+    }
+
+    /// Everybody but `by` is to forget what he knows of the inode. They stay told, as with [`Interest::outdate`].
+    pub fn drop_copies(
+        &self,
+        ino: u64,
+        by: StreamId,
+        mut send: impl FnMut(StreamId, v1::Invalidation),
+    ) {
+        for (stream, what) in self.knowing(ino).filter(|(stream, _)| *stream != by) {
+            send(stream, everything(ino, what));
+        }
+    }
+
+    /// The streams that may know something of the inode, and what.
+    fn knowing(&self, ino: u64) -> impl Iterator<Item = (StreamId, What)> {
+        let followers = self.followers.iter();
+        let followers = followers.map(|(stream, _)| (*stream, Holder::of_all(*stream).what));
+        let holders = self.inodes.peek(&ino).into_iter().flatten();
+        let holders = holders.map(|holder| (holder.stream, holder.what));
+        followers
+            .chain(holders)
+            .filter(|(stream, _)| self.streams.contains(stream))
     }
 
     /// A stream begins.
@@ -172,7 +219,9 @@ impl Interest {
     ) {
         if let Some(holders) = self.inodes.get_mut(&told.ino) {
             match holders.iter_mut().find(|holder| holder.stream == stream) {
-                Some(holder) => holder.what = holder.what.and(told.what),
+                Some(holder) => {
+                    (holder.what, holder.second) = (holder.what.and(told.what), self.second)
+                }
                 None => {
                     if holders.len() % PRUNE_EVERY == 0 {
                         holders.retain(|holder| self.streams.contains(&holder.stream));
@@ -180,6 +229,7 @@ impl Interest {
                     holders.push(Holder {
                         stream,
                         what: told.what,
+                        second: self.second,
                     });
                 }
             }
@@ -188,6 +238,7 @@ impl Interest {
         let holders = vec![Holder {
             stream,
             what: told.what,
+            second: self.second,
         }];
         if let Some((ino, holders)) = self.inodes.push(told.ino, holders) {
             for holder in holders {
@@ -255,16 +306,18 @@ impl Interest {
             content: true,
             ..Effect::default()
         };
-        let followers = self
-            .followers
-            .iter()
-            .map(|(stream, _)| (*stream, Holder::of_all(*stream).what));
-        let holders = self.inodes.peek(&ino).into_iter().flatten();
-        let holders = holders.map(|holder| (holder.stream, holder.what));
-        for (stream, what) in followers.chain(holders) {
+        for (stream, what) in self.knowing(ino) {
             if Some(stream) != by
-                && self.streams.contains(&stream)
-                && let Some(message) = invalidate(ino, &effect, &mut Holder { stream, what }, false)
+                && let Some(message) = invalidate(
+                    ino,
+                    &effect,
+                    &mut Holder {
+                        stream,
+                        what,
+                        second: 0,
+                    },
+                    false,
+                )
             {
                 send(stream, message);
             }
@@ -287,6 +340,7 @@ impl Interest {
             let mut told = Holder {
                 stream,
                 what: *what,
+                second: 0,
             };
             if let Some(message) = invalidate(*ino, effect, &mut told, false) {
                 send(message);

@@ -1,6 +1,6 @@
 //! What a leader reads: the records that the log has led to.
 
-use heliofs_proto::ids::{ClusterId, Position, UnixNanos, VolumeId};
+use heliofs_proto::ids::{ClusterId, Position, VolumeId};
 use heliofs_proto::v1;
 use meta_core::{Corruption, View};
 
@@ -19,12 +19,6 @@ pub trait Records: Send + Sync + 'static {
 
     /// One volume.
     fn volume(&self, volume: VolumeId) -> Option<v1::Volume>;
-
-    /// How far a volume is, and its time.
-    fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)>;
-
-    /// The last term before `term` in which a client has changed something of the volume; 0: there was none.
-    fn last_reign(&self, volume: VolumeId, term: u64) -> u64;
 
     /// Says of the extents in these answers which of their segments lie in another region's bucket only.
     fn tell_elsewhere(

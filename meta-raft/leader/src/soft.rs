@@ -3,13 +3,14 @@
 //! It lies under one mutex per volume, so that "what was told" and "what changed" have one order. No I/O, no waiting: time
 //! is an argument, and what has to be sent goes into the streams' queues.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
+use meta_core::limits::CORE_LEVEL_VERSIONS;
 
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
@@ -22,7 +23,9 @@ use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
 use crate::write_leases::WriteLeases;
 
+mod earlier;
 mod holders;
+mod holding;
 mod leases;
 mod locking;
 mod storing;
@@ -51,6 +54,8 @@ pub struct ClientFacts {
     pub takes_leases: bool,
     /// It takes those of directories.
     pub takes_directories: bool,
+    /// It is of an earlier release, and may have directories of an earlier leader: see [`Soft::refuses`].
+    pub lacks_versions: bool,
     /// Which of its hellos said so; 0: it does not number them.
     pub attempt: u64,
     /// It stores what it holds back when it is asked to.
@@ -158,14 +163,16 @@ pub struct Soft {
     opens: Opens,
     leases: WriteLeases,
     claims: Claims,
+    /// As `claims`, of what is named without that: it only keeps directories from being held anew.
+    named: Claims,
+    /// The volume's core can judge changes that come late. Until then no leases of directories are granted.
+    has_versions: bool,
     /// The volume is about to be written elsewhere: no leases of directories are granted.
     stopped: bool,
     /// The metadata's disks are nearly full: no leases of directories are granted, as what is answered ahead can't be refused.
     full: bool,
     /// See [`Soft::begin_stop`].
     stops: usize,
-    /// Sessions with changes of names that they answered before others were let in: by an earlier leader, or past their leases.
-    late: HashSet<u64>,
     locks: LockTable,
     interest: Interest,
     grace: Grace,
@@ -202,7 +209,8 @@ impl Soft {
             stopped: false,
             full: false,
             stops: 0,
-            late: HashSet::new(),
+            named: Claims::default(),
+            has_versions: false,
             locks: LockTable::default(),
             interest: Interest::new(inodes_told_max),
             grace,
@@ -223,6 +231,11 @@ impl Soft {
     /// Of a mirror, commands change what is told and nothing else: whom they are of lives elsewhere.
     pub fn of_mirror(&mut self, mirror: bool) {
         self.mirror = mirror;
+    }
+
+    /// The volume has these settings.
+    pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
+        self.has_versions |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_VERSIONS);
     }
 
     /// Whether there is such a session.
@@ -341,12 +354,11 @@ impl Soft {
         self.freed(&freed)
     }
 
-    /// A resumed session says which leases of directories it did not return: it is asked to. `late`: see [`Soft::comes_late`].
+    /// A resumed session says which leases of directories it did not return: it is asked to. Until then others wait, unless it is
+    /// `late`: see [`Soft::comes_late`].
     pub fn reassert_directories(&mut self, session: u64, named: &[v1::WriteLease], late: bool) {
-        if late {
-            self.late.insert(session);
-        }
-        self.leases.reassert_directories(session, named);
+        let held = if late { &[] } else { named };
+        self.leases.reassert_directories(session, held);
         for lease in named {
             self.send(session, Outgoing::Recall(*lease));
         }
@@ -389,6 +401,8 @@ impl Soft {
 
     /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
     pub fn look(&mut self, now: Instant) -> Wake {
+        self.interest
+            .tick(now.saturating_duration_since(self.grace.began()));
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
             self.resting = false;

@@ -3,7 +3,8 @@
 //! A session that is alone with a file gets its lease with the open. Whoever else wants to see the file recalls the lease and
 //! waits until the holder has committed what it has, or is gone.
 //!
-//! A directory's lease is granted with its making and never again: whoever holds it knows that nobody else has seen what is in it.
+//! A directory's lease is granted with its making, or when a session is alone with it again. Then it covers files that others know: to
+//! them it is as if these were leased.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,6 +18,8 @@ struct Lease {
     session: u64,
     grant: u64,
     directory: bool,
+    /// The files that a directory's covers.
+    covers: HashSet<u64>,
     /// The holder was asked to return it, and who waits for that.
     recalled: Option<Vec<oneshot::Sender<()>>>,
 }
@@ -41,14 +44,19 @@ pub struct Recall {
 /// Directories that one session holds leases of; beyond it none are granted.
 pub const DIRECTORIES_MAX: usize = 8192;
 
+/// Files of one volume that are covered; about 40 bytes each.
+const COVERED_MAX: usize = 2_000_000;
+
 /// The leases of one volume.
 #[derive(Default)]
 pub struct WriteLeases {
     leases: HashMap<u64, Lease>,
     /// How many of them are of directories, by session.
     directories: HashMap<u64, usize>,
-    /// Directories that others were let into past the lease, by the session that has yet to return it.
-    passed_over: HashMap<u64, Vec<v1::WriteLease>>,
+    /// The directory whose lease covers a file.
+    covered: HashMap<u64, u64>,
+    /// Directories whose leases a session has brought along.
+    inherited: HashSet<u64>,
     /// The greatest grant's number so far.
     grants: u64,
 }
@@ -67,7 +75,7 @@ impl WriteLeases {
     }
 
     fn insert(&mut self, session: u64, ino: u64, directory: bool) -> bool {
-        if self.leases.contains_key(&ino) {
+        if self.leases.contains_key(&ino) || self.is_held_against(session, ino) {
             return false;
         }
         self.grants += 1;
@@ -75,6 +83,7 @@ impl WriteLeases {
             session,
             grant: self.grants,
             directory,
+            covers: HashSet::new(),
             recalled: None,
         };
         self.leases.insert(ino, lease);
@@ -84,19 +93,60 @@ impl WriteLeases {
         true
     }
 
+    /// Lets a directory's lease cover a file; false if there is no such lease, or another one covers it.
+    pub fn cover(&mut self, directory: u64, ino: u64) -> bool {
+        let has_room = self.covered.len() < COVERED_MAX;
+        let Some(lease) = self.leases.get_mut(&directory).filter(|_| has_room) else {
+            return false;
+        };
+        if *self.covered.entry(ino).or_insert(directory) != directory {
+            return false;
+        }
+        lease.covers.insert(ino);
+        true
+    }
+
+    /// No lease covers the file any more; false if none did.
+    pub fn uncover(&mut self, ino: u64) -> bool {
+        let directory = self.covered.remove(&ino);
+        let lease = directory.and_then(|directory| self.leases.get_mut(&directory));
+        lease.is_some_and(|lease| lease.covers.remove(&ino))
+    }
+
     fn remove(&mut self, ino: u64) {
-        if let Some(lease) = self.leases.remove(&ino)
-            && lease.directory
+        let Some(lease) = self.leases.remove(&ino) else {
+            return;
+        };
+        self.inherited.remove(&ino);
+        for ino in &lease.covers {
+            self.covered.remove(ino);
+        }
+        if lease.directory
             && let Some(held) = self.directories.get_mut(&lease.session)
         {
             *held = held.saturating_sub(1);
         }
     }
 
-    /// Whether another session than `session` holds the lease of this inode, which is a directory.
+    /// Ends those of a session's leases that `ends` says.
+    fn remove_of(&mut self, session: u64, ends: impl Fn(u64, &Lease) -> bool) {
+        let own = self.leases.iter();
+        let own = own.filter(|(ino, lease)| lease.session == session && ends(**ino, lease));
+        for ino in own.map(|(ino, _)| *ino).collect::<Vec<_>>() {
+            self.remove(ino);
+        }
+    }
+
+    /// The leases that stand between `session` and an inode, with their inodes: the one that covers it, and its own.
+    fn against(&self, session: u64, ino: u64) -> impl Iterator<Item = (u64, &Lease)> {
+        let inos = self.covered.get(&ino).copied().into_iter().chain([ino]);
+        let leases = inos.filter_map(|ino| Some((ino, self.leases.get(&ino)?)));
+        leases.filter(move |(_, lease)| lease.session != session)
+    }
+
+    /// Whether another session than `session` holds the lease of this inode, which is a directory, or of one that covers it.
     pub fn is_directory_held_against(&self, session: u64, ino: u64) -> bool {
-        let lease = self.leases.get(&ino);
-        lease.is_some_and(|lease| lease.directory && lease.session != session)
+        self.against(session, ino).any(|(_, lease)| lease.directory)
     }
 
     /// Directories whose lease another session than `by` holds.
@@ -124,17 +174,13 @@ impl WriteLeases {
 
     /// Whether a session other than `session` holds the lease, recalled or not.
     pub fn is_held_against(&self, session: u64, ino: u64) -> bool {
-        self.leases
-            .get(&ino)
-            .is_some_and(|lease| lease.session != session)
+        self.against(session, ino).next().is_some()
     }
 
     /// Recalls `ino`'s lease for `by`. `None`: it is not in the way.
     pub fn recall(&mut self, by: u64, ino: u64) -> Option<Recall> {
+        let (ino, _) = self.against(by, ino).next()?;
         let lease = self.leases.get_mut(&ino)?;
-        if lease.session == by {
-            return None;
-        }
         let (sender, returned) = oneshot::channel();
         let asked = lease.recalled.is_some();
         let waiters = lease.recalled.get_or_insert_default();
@@ -181,12 +227,6 @@ impl WriteLeases {
 
     /// `session` returns a lease. Who waits for it goes on. Nothing happens when it is not of the grant that is held now.
     pub fn give_back(&mut self, session: u64, lease: v1::WriteLease) {
-        if let Some(passed_over) = self.passed_over.get_mut(&session) {
-            passed_over.retain(|one| *one != lease);
-            if passed_over.is_empty() {
-                self.passed_over.remove(&session);
-            }
-        }
         if self.is(session, lease.ino, Some(lease.grant)) {
             self.remove(lease.ino);
         }
@@ -207,8 +247,9 @@ impl WriteLeases {
         is_alone: impl Fn(u64) -> bool,
     ) -> (Vec<u64>, Vec<v1::WriteLease>) {
         let inos: HashSet<u64> = named.iter().map(|lease| lease.ino).collect();
-        self.leases
-            .retain(|ino, lease| lease.session != session || lease.directory || inos.contains(ino));
+        self.remove_of(session, |ino, lease| {
+            !lease.directory && !inos.contains(&ino)
+        });
         let (mut held, mut recalled) = (Vec::new(), Vec::new());
         for &named in named {
             // Numbers of an earlier leader go on, and none of them comes twice.
@@ -218,6 +259,7 @@ impl WriteLeases {
                 session,
                 grant: named.grant,
                 directory: false,
+                covers: HashSet::new(),
                 // Somebody opened the file while the holder was away, and has seen what there was.
                 recalled: (!alone).then(Vec::new),
             });
@@ -233,17 +275,20 @@ impl WriteLeases {
     /// As [`WriteLeases::reassert`], of directories. None of them goes on: the session returns them all when what it has answered
     /// has taken effect, and until then others wait, also at a leader that has not granted them.
     pub fn reassert_directories(&mut self, session: u64, named: &[v1::WriteLease]) {
-        self.passed_over.remove(&session);
         let inos: HashSet<u64> = named.iter().map(|lease| lease.ino).collect();
-        self.leases.retain(|ino, lease| {
-            lease.session != session || !lease.directory || inos.contains(ino)
+        self.remove_of(session, |ino, lease| {
+            lease.directory && !inos.contains(&ino)
         });
         for named in named {
             self.grants = self.grants.max(named.grant);
+            if !self.leases.contains_key(&named.ino) {
+                self.inherited.insert(named.ino);
+            }
             let lease = self.leases.entry(named.ino).or_insert(Lease {
                 session,
                 grant: named.grant,
                 directory: true,
+                covers: HashSet::new(),
                 recalled: None,
             });
             if lease.session == session && lease.directory {
@@ -256,38 +301,39 @@ impl WriteLeases {
         self.directories.insert(session, held);
     }
 
-    /// Whether the session has leases of directories to return.
-    pub fn owes_directories(&self, session: u64) -> bool {
-        let held = self.directories.get(&session);
-        held.is_some_and(|held| *held > 0) || self.passed_over.contains_key(&session)
+    /// Whether any lease of a directory was brought along, not granted here.
+    pub fn has_inherited(&self) -> bool {
+        !self.inherited.is_empty()
+    }
+
+    /// Who has brought this one along.
+    pub fn inherited_by(&self, ino: u64) -> Option<u64> {
+        Some(self.leases.get(self.inherited.get(&ino)?)?.session)
+    }
+
+    /// Whether the session holds leases of directories, recalled or not.
+    pub fn has_directories(&self, session: u64) -> bool {
+        self.directories.get(&session).is_some_and(|held| *held > 0)
     }
 
     /// All of the session's leases end before they are returned. Returns those that it was not asked for yet.
     pub fn pass_over(&mut self, session: u64) -> Vec<v1::WriteLease> {
         let leases = self.leases.iter();
-        let own: Vec<_> = leases
-            .filter(|(_, lease)| lease.session == session)
-            .map(|(ino, lease)| (*ino, lease.grant, lease.directory, lease.recalled.is_some()))
+        let unasked = leases
+            .filter(|(_, lease)| lease.session == session && lease.recalled.is_none())
+            .map(|(ino, lease)| v1::WriteLease {
+                ino: *ino,
+                grant: lease.grant,
+            })
             .collect();
-        let mut unasked = Vec::new();
-        for (ino, grant, directory, asked) in own {
-            self.remove(ino);
-            let lease = v1::WriteLease { ino, grant };
-            if directory {
-                self.passed_over.entry(session).or_default().push(lease);
-            }
-            if !asked {
-                unasked.push(lease);
-            }
-        }
+        self.end_session(session);
         unasked
     }
 
     /// All of a session's leases end.
     pub fn end_session(&mut self, session: u64) {
-        self.leases.retain(|_, lease| lease.session != session);
+        self.remove_of(session, |_, _| true);
         self.directories.remove(&session);
-        self.passed_over.remove(&session);
     }
 
     /// Whether somebody waits for a lease of this session.

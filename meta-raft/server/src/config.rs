@@ -131,6 +131,8 @@ pub struct NodeConfig {
     pub sessions: SessionTimings,
     /// How often all records are read and compared with the digests; zero: never.
     pub scrub_interval: Duration,
+    /// Volumes get this build's core level once all nodes and mirrors know it.
+    pub raises_core_levels: bool,
 }
 
 impl NodeConfig {
@@ -150,6 +152,7 @@ impl NodeConfig {
             cache: CacheSizes::default(),
             sessions: SessionTimings::default(),
             scrub_interval: Duration::from_secs(600),
+            raises_core_levels: false,
         }
     }
 }

@@ -1,5 +1,7 @@
 //! What the parts of a node share.
 
+use std::sync::Arc;
+
 use heliofs_proto::ids::NodeId;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -7,6 +9,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::auth::Authority;
 use crate::config::NodeConfig;
+use crate::core_levels::CoreLevels;
 use crate::damage::Damage;
 use crate::fence::Fences;
 use crate::leadership::Leadership;
@@ -53,6 +56,8 @@ pub struct NodeContext {
     pub damage: Damage,
     /// What the followers of this node's mirrors say of themselves.
     pub mirrors: MirrorBoard,
+    /// Which core levels the other nodes and the mirrors know.
+    pub core_levels: Arc<CoreLevels>,
     /// Knows what tokens are good for: every service is [`crate::auth::Guarded`] by it.
     pub authority: Authority,
     /// Ends all tasks and streams of this node.

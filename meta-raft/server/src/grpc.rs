@@ -53,6 +53,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         hub,
         damage: node.damage.clone(),
         mirrors: node.mirrors.clone(),
+        core_levels: Arc::clone(&node.core_levels),
         room: node.raft.room.clone(),
         trash_names: Arc::default(),
     };
@@ -66,6 +67,8 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         node.config.data_dir.clone(),
         node.cancel.clone(),
     ));
+    let raising = crate::core_levels::run(ctx.clone(), node.raft.clone(), node.cancel.clone());
+    node.tasks.spawn(raising);
     let shown = metrics::Shown {
         metrics,
         hub: ctx.hub.clone(),

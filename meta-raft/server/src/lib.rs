@@ -6,6 +6,7 @@
 //! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`leadership`]: who leads
 //! - [`observer`]: who watches what is applied; [`damage`]: what a read met that makes the node stop
 //! - [`mirrors`]: what the followers of mirrored volumes say of themselves
+//! - [`core_levels`]: raises those of volumes
 //! - [`room`]: whether the disks have some
 //! - [`recovery`]: a cluster of the one node that is left of another
 //! - [`auth`]: the cluster token on every call
@@ -16,6 +17,7 @@ pub mod auth;
 pub mod changelog;
 pub mod config;
 mod context;
+pub mod core_levels;
 pub mod drivers;
 pub mod fence;
 pub mod grpc;

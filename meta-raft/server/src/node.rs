@@ -25,6 +25,7 @@ use tonic::transport::Server;
 use crate::auth::{Authority, BadToken, Guarded, TokenBearer};
 use crate::config::{NodeConfig, ReadMode};
 pub use crate::context::NodeContext;
+use crate::core_levels::CoreLevels;
 use crate::damage::Damage;
 use crate::fence::Fences;
 use crate::leadership::{Leadership, Peer};
@@ -238,6 +239,7 @@ impl Node {
             cancel.clone(),
         ));
         let context = Arc::new(NodeContext {
+            core_levels: Arc::new(CoreLevels::new(config.raises_core_levels)),
             node_id: config.node_id,
             store_uuid: identity.store,
             address,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use heliofs_proto::ids::{ClusterId, NodeId, Position, UnixNanos, VolumeId};
+use heliofs_proto::ids::{ClusterId, NodeId, VolumeId};
 use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item};
 use meta_core::{Corruption, View};
 use meta_leader::chores::Chore;
@@ -25,6 +25,7 @@ pub use meta_leader::{
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
+use crate::core_levels::CoreLevels;
 use crate::damage::Damage;
 use crate::drivers::reign;
 use crate::drivers::trash_names::{self, TrashNames};
@@ -58,6 +59,8 @@ pub struct Context {
     pub damage: Damage,
     /// What the followers of this node's mirrors say of themselves.
     pub mirrors: MirrorBoard,
+    /// Which core levels the other nodes and the mirrors know.
+    pub core_levels: Arc<CoreLevels>,
     /// Whether the metadata's disks have room.
     pub room: Room,
     /// Removed names that the trash does not hold by itself.
@@ -166,14 +169,6 @@ impl Records for State {
 
     fn volume(&self, volume: VolumeId) -> Option<v1::Volume> {
         Self::volume(self, volume)
-    }
-
-    fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
-        Self::head(self, volume)
-    }
-
-    fn last_reign(&self, volume: VolumeId, term: u64) -> u64 {
-        Self::last_reign(self, volume, term)
     }
 
     fn tell_elsewhere(

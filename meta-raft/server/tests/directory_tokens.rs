@@ -449,7 +449,7 @@ async fn a_session_that_comes_back_is_told_and_given_nothing_from_outside() {
             grant: 1,
         }];
         hello.locks = vec![v1::HeldLock { lock: Some(lock) }];
-        (hello.takes_leases, hello.takes_directories) = (true, true);
+        (hello.takes_leases, hello.holds_directories) = (true, true);
     };
     let mut client = place
         .cluster

@@ -751,6 +751,7 @@ fn slots_keep_what_they_need_until_they_are_given_up() {
             complete: Some(position.into()),
             oldest: Some(position.into()),
             cluster_id: 5,
+            core_level: 0,
         })
     };
     let later = source.region.head();

@@ -27,6 +27,7 @@ pub(super) struct FileSettings {
     /// `read-index` or `leader-lease`
     reads: Option<String>,
     scrub_interval: Option<Time>,
+    pub(super) keep_core_level: bool,
     raft: Raft,
     sessions: Sessions,
     log: Log,

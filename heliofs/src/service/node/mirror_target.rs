@@ -43,6 +43,10 @@ impl Target for NodeTarget {
         }
     }
 
+    fn core_level(&self, volume: VolumeId) -> u32 {
+        self.0.core_levels.of_all(&self.0.state, volume)
+    }
+
     async fn deposed(&self) {
         self.leading(false).await;
         self.0.mirrors.clear();

@@ -441,6 +441,9 @@ impl Line {
                     erases: inode.erases,
                     quota: Ino(inode.quota),
                     enclosure: Ino(inode.enclosure),
+                    // They are for sessions, which do not outlive their cluster.
+                    version: Default::default(),
+                    attr_version: Default::default(),
                 };
                 one(keys::inode(volume, Ino(inode.ino)), record.encode())
             }

@@ -1,4 +1,5 @@
-//! A program makes, moves and removes names in a directory of its own, which others only list.
+//! A program makes, moves and removes names that are its own, and others list them. It has their directory to itself, or shares it with
+//! programs before and after it.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,6 +13,14 @@ use crate::invariants::refusals;
 use crate::machine::pause;
 
 impl Program {
+    /// Where the names of this number are.
+    async fn place_of(&self, number: usize) -> FsResult<u64> {
+        let shared_by = self.seen.sharers;
+        self.mount
+            .directory(&format!("tidy-{}", number / shared_by))
+            .await
+    }
+
     pub(super) async fn tidy(&self) -> FsResult<()> {
         let (directories, mut names) = (&self.seen.directories, BTreeSet::new());
         let number = directories.borrow().len();
@@ -21,10 +30,10 @@ impl Program {
             answered: 0,
             synced: 0,
         });
-        let place = self.mount.directory(&format!("tidy-{number}")).await?;
+        let place = self.place_of(number).await?;
         for change in 1..rand::random_range(2..10) {
             let (new, mut some) = (
-                change.to_string(),
+                format!("{number}.{change}"),
                 names.iter().cloned().choose_multiple(&mut rand::rng(), 2),
             );
             let (from, to) = match (rand::random_range(0..6), some.pop()) {
@@ -42,7 +51,7 @@ impl Program {
                 (Some(from), None) => self.mount.unlink(place, &from).await?,
                 (None, _) => {
                     self.mount
-                        .open(place, &change.to_string(), true)
+                        .open(place, &format!("{number}.{change}"), true)
                         .await?
                         .close()
                         .await?
@@ -74,8 +83,9 @@ impl Program {
             return Ok(());
         }
         tracing::info!(number, "{} lists", self.name);
-        let place = self.mount.directory(&format!("tidy-{number}")).await?;
-        let names = self.mount.list(place).await?;
+        let place = self.place_of(number).await?;
+        let mut names = self.mount.list(place).await?;
+        names.retain(|name| name.starts_with(&format!("{number}.")));
         tracing::info!(number, ?names, "{} has listed", self.name);
         let directory = &directories.borrow()[number];
         let least = if self.seen.harsh { synced } else { answered };
@@ -84,7 +94,7 @@ impl Program {
             let what = || format!("directory {number} lacks answered changes: it has {names:?}");
             refusals::check(
                 &directory.mount,
-                self.seen.strict,
+                &self.seen,
                 directory.may_show(answered, &names),
                 what,
             );

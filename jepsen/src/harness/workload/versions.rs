@@ -191,10 +191,6 @@ pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) -> Process
     let host = stage.site.hosts.gateway();
     let address = format!("{}:9000", host.address());
     let body = cluster.directory.join("body");
-    // A gateway leaves that to the operator of a volume with mirrors.
-    cluster
-        .run(&["config", &cluster.volume_url(VOLUME), "--core-level", "9"])
-        .success();
     let (url, log) = (
         cluster.volume_url(VOLUME),
         cluster.directory.join("gateway.log"),

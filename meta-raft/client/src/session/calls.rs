@@ -44,6 +44,9 @@ fn mutated(response: v1::Response) -> Result<v1::Reply, ClientError> {
 /// Entries per question when a name is looked for by its inode.
 const PATH_ENTRIES: u32 = 4096;
 
+/// Entries per question of a directory that is to be held.
+const HELD_ENTRIES: u32 = 2048;
+
 /// Directories above an inode that are followed; more is a loop that renames have made meanwhile.
 const PATH_DEPTH_MAX: usize = 4096;
 
@@ -260,8 +263,33 @@ impl Session {
             after,
             entries_max,
             plus,
+            hold: false,
         });
         expect_body!(self.read(body).await?, DirPage, "read_dir")
+    }
+
+    /// As [`Session::read_dir`] with attributes, for who wants the directory's write lease: it comes with the first page, and covers
+    /// the entries that say so. `None`: it is not granted, or wanted back. Whatever the outcome, [`Session::return_directory`] ends it.
+    pub async fn hold_page(
+        &self,
+        ino: Ino,
+        after: u64,
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        if !self.shared().options.takes_directories {
+            return Ok(None);
+        }
+        let body = Body::ReadDir(v1::ReadDir {
+            ino: ino.0,
+            after,
+            entries_max: HELD_ENTRIES,
+            plus: true,
+            hold: true,
+        });
+        let response = self.read(body).await?;
+        match response.write_lease {
+            0 => Ok(None),
+            _ => expect_body!(response, DirPage, "hold_page").map(Some),
+        }
     }
 
     /// The target of a symlink.

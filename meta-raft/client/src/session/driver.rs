@@ -95,7 +95,6 @@ impl Shared {
         }
         tracing::warn!(peers, %epoch, "session: the volume is written elsewhere now");
         *self.home.lock() = (index, standing);
-        self.state.lock().last_term = 0;
         Ok(())
     }
 
@@ -536,9 +535,7 @@ impl Driver {
         for recall in &recalls {
             state.lease_recalled(*recall);
         }
-        let sent = (frame.pong != 0)
-            .then(|| state.pong(frame.pong, BootInstant::now()))
-            .flatten();
+        let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
         if state.can_go_on() || state.has_queued() {
             wake(state);
         } else {
@@ -593,8 +590,7 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let line = shared.next_line.fetch_add(1, Ordering::Relaxed);
     let (hello, wrote) = {
         let state = shared.state.lock();
-        let which = (line, BootInstant::now());
-        let hello = state.hello(&shared.options, region.volume.clone(), which);
+        let hello = state.hello(&shared.options, region.volume.clone(), line);
         (hello, !state.welcome.mirror)
     };
     let resumes = hello.session != 0;

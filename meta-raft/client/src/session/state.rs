@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Position;
-use heliofs_proto::limits::{IN_FLIGHT_MAX, LEASE_WAIT, WIRE_VERSION};
+use heliofs_proto::limits::{IN_FLIGHT_MAX, WIRE_VERSION};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
@@ -100,10 +100,6 @@ enum Out {
 /// See the module.
 pub(super) struct State {
     pub(super) welcome: Arc<v1::Welcome>,
-    /// See `Hello::last_term`.
-    pub(super) last_term: u64,
-    /// When nobody had been let in past the leases of directories, as far as is known.
-    alone: BootInstant,
     /// The latest position that was told.
     pub(super) seen: Position,
     phase: Phase,
@@ -136,8 +132,6 @@ impl State {
     pub(super) fn new(now: BootInstant) -> Self {
         Self {
             welcome: Arc::default(),
-            last_term: 0,
-            alone: now,
             seen: Position::START,
             phase: Phase::Broken,
             last_line: 0,
@@ -341,7 +335,6 @@ impl State {
     /// Returns a directory's write lease, wanted back or not. Nothing happens if it is not held.
     pub(super) fn return_directory(&mut self, ino: u64) {
         if let Some((grant, _)) = self.directories.remove(&ino) {
-            self.returned_directory();
             self.push(Out::ReturnLease(Recalled { ino, grant }));
         }
     }
@@ -362,16 +355,8 @@ impl State {
         let held = self.directories.get(&recall.ino);
         if held.is_some_and(|(grant, _)| *grant == recall.grant) {
             self.directories.remove(&recall.ino);
-            self.returned_directory();
         }
         self.push(Out::ReturnLease(recall));
-    }
-
-    /// A directory's write lease was given up: without any there is nothing to be late with.
-    fn returned_directory(&mut self) {
-        if self.directories.is_empty() {
-            self.last_term = self.welcome.term;
-        }
     }
 
     fn meet(&mut self, need: Need, ino: u64, now: Instant) {
@@ -450,15 +435,12 @@ impl State {
         &self,
         options: &SessionOptions,
         volume: String,
-        (attempt, now): (u64, BootInstant),
+        attempt: u64,
     ) -> v1::Hello {
-        let silent = now.saturating_duration_since(self.alone);
         v1::Hello {
             wire_version: WIRE_VERSION,
             volume,
             session: self.welcome.session,
-            last_term: self.last_term,
-            silent_ms: silent.as_millis() as u64,
             attempt,
             host: options.host.clone(),
             mount_point: options.mount_point.clone(),
@@ -472,7 +454,10 @@ impl State {
             leases: self.opens.leases(),
             short_lived: options.short_lived,
             takes_leases: options.takes_leases,
-            takes_directories: options.takes_directories,
+            holds_directories: options.takes_directories,
+            // A leader of an earlier release would heed these.
+            takes_directories: false,
+            last_term: 0,
             asks_again: true,
             stores_when_asked: true,
             heeds_flags: true,
@@ -504,10 +489,6 @@ impl State {
         hello_opens: &[u64],
         now: BootInstant,
     ) {
-        if !welcome.late || self.directories.is_empty() {
-            self.last_term = welcome.term;
-            self.alone = now;
-        }
         self.welcome = Arc::new(welcome);
         self.phase = Phase::Attached(line);
         self.refused = None;
@@ -720,13 +701,8 @@ impl State {
     }
 
     /// When the ping that this pong echoes was sent.
-    pub(super) fn pong(&mut self, ping: u64, now: BootInstant) -> Option<BootInstant> {
-        let sent = self.pulse.pong(ping)?;
-        // After a longer silence others may be in until all directories are returned.
-        if self.directories.is_empty() || now.saturating_duration_since(self.alone) < LEASE_WAIT {
-            self.alone = sent;
-        }
-        Some(sent)
+    pub(super) fn pong(&mut self, ping: u64) -> Option<BootInstant> {
+        self.pulse.pong(ping)
     }
 
     /// Takes in a response; whom to tell. Also says whether the server no longer knows the session.
@@ -798,6 +774,9 @@ impl State {
                 }
                 let need = self.opens.opened(open.ino, id, ok, registration);
                 self.meet(need, open.ino, now);
+            }
+            Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
+                self.grant_directory(ask.ino, response.write_lease);
             }
             // An unlock that nobody waits for is still wanted.
             Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {

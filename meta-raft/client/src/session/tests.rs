@@ -21,7 +21,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::state::State;
 use super::{Event, Recalled, Session, SessionOptions, Watcher};
 use crate::cluster::{Cluster, ClusterOptions};
 use crate::error::{AttachError, ClientError, ClusterError};
@@ -804,81 +803,6 @@ async fn nobody_there_is_said_soon_and_with_the_addresses() {
         attach,
         Some(AttachError::Cluster(ClusterError::NoNode { .. }))
     ));
-}
-
-#[test]
-fn who_is_late_names_the_last_leader_that_it_was_in_time_for_until_its_directories_are_returned() {
-    let (now, awake) = (BootInstant::now(), Instant::now());
-    let welcome = |term, late| v1::Welcome {
-        term,
-        late,
-        ..Default::default()
-    };
-    let mut state = State::new(now);
-    let last_term = |state: &State| state.hello(&options(), String::new(), (1, now)).last_term;
-    state.attach(1, welcome(5, false), &[], now);
-    let op = v1::command::Op::Create(v1::Create {
-        parent: 1,
-        kind: v1::FileKind::Directory as i32,
-        ..Default::default()
-    });
-    let command = v1::Command {
-        op: Some(op),
-        ..Default::default()
-    };
-    let (caller, _answer) = tokio::sync::oneshot::channel();
-    let id = state.submit(Body::Command(command), Some(caller), awake);
-    assert_eq!(state.frame(now).unwrap().requests.len(), 1);
-    let made = v1::Reply {
-        attr: Some(v1::Attr {
-            ino: 7,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    let response = v1::Response {
-        id: id.unwrap(),
-        write_lease: 9,
-        body: Some(Answer::Reply(made)),
-        ..Default::default()
-    };
-    state.answered(response, awake, &mut Vec::new());
-    assert!(state.holds_directory(7));
-
-    for (line, term, late, expected) in [(2, 6, false, 6), (3, 8, true, 6), (4, 9, true, 6)] {
-        state.broke();
-        state.attach(line, welcome(term, late), &[], now);
-        assert_eq!(last_term(&state), expected, "term {term}");
-    }
-    state.return_directory(7);
-    assert_eq!(last_term(&state), 9);
-}
-
-#[test]
-fn a_session_says_how_long_others_may_have_waited_for_its_directories() {
-    let began = BootInstant::now();
-    let at = |seconds| began + Duration::from_secs(seconds);
-    let mut state = State::new(began);
-    state.attach(1, v1::Welcome::default(), &[], began);
-    state.grant_directory(7, 9);
-    let ping = |state: &mut State, now| {
-        state.ping_if_due(Duration::ZERO, now);
-        let ping = state.frame(now).unwrap().ping;
-        state.pong(ping, now);
-    };
-    let silence = |state: &State, now| {
-        let hello = state.hello(&options(), String::new(), (1, now));
-        hello.silent_ms / 1000
-    };
-    ping(&mut state, at(4));
-    assert_eq!(silence(&state, at(5)), 1);
-    // It stood still: back in touch, it is late all the same.
-    ping(&mut state, at(10));
-    ping(&mut state, at(11));
-    assert_eq!(silence(&state, at(11)), 7);
-    state.return_directory(7);
-    ping(&mut state, at(12));
-    assert_eq!(silence(&state, at(12)), 0);
 }
 
 fn commit(ino: u64) -> v1::command::Op {

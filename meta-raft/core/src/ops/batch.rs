@@ -4,10 +4,11 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SessionId, UnixNanos};
 use heliofs_proto::v1::{self, FileKind, change::Op};
 
+use super::set_attr::{sets_attributes, sets_content};
 use super::{create, link, rename, set_attr, unlink};
 use crate::keys;
 use crate::limits::{CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX, CORE_LEVEL_BATCHES};
-use crate::records::InodeRecord;
+use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
@@ -96,13 +97,17 @@ fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {
     }
 }
 
-/// When an inode that the change concerns was changed last. Refused (`STALE`) if a name stands for another inode than it did when
-/// the change was answered: a change that comes late must not hit what others have put there.
+/// When an inode that the change concerns was changed last.
+///
+/// A change that comes late must not hit what others have put there. Refused (`STALE`) if a name stands for another inode than it did
+/// when the change was answered, or if others have changed what it takes away.
 fn not_before<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos> {
     let named = |parent: u64, name: &[u8]| -> OpResult<Option<u64>> {
         Ok(txn.entry(Ino(parent), name)?.map(|entry| entry.ino.0))
     };
     let mut inos = [0; 4];
+    // The inode of which something is taken away, and whether that is its content, and its attributes.
+    let mut covers = (0, true, false);
     match &change.op {
         Some(Op::Create(op)) => inos[0] = op.parent,
         Some(Op::Link(op)) => (inos[0], inos[1]) = (op.parent, op.ino),
@@ -110,6 +115,7 @@ fn not_before<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos>
             let found = named(op.parent, &op.name)?;
             as_expected(found, (change.ino != 0).then_some(change.ino))?;
             (inos[0], inos[1]) = (op.parent, found.unwrap_or(0));
+            covers.0 = inos[1];
         }
         Some(Op::Rename(op)) => {
             let found = named(op.parent, &op.name)?;
@@ -122,14 +128,27 @@ fn not_before<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos>
                 found.unwrap_or(0),
                 replaced.unwrap_or(0),
             ];
+            covers.0 = inos[3];
         }
-        Some(Op::SetAttr(op)) => inos[0] = op.ino,
+        Some(Op::SetAttr(op)) => {
+            inos[0] = op.ino;
+            covers = (op.ino, sets_content(op), sets_attributes(op));
+        }
         None => {}
     }
     let mut last = UnixNanos(i64::MIN);
     for ino in inos.into_iter().filter(|ino| *ino != 0) {
         let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, Ino(ino)))?;
-        last = inode.map_or(last, |inode| last.max(inode.ctime));
+        let Some(inode) = inode else { continue };
+        last = last.max(inode.ctime);
+        let (covered, content, attributes) = covers;
+        let is_unseen = |version: Version| {
+            let known = change.known_seq.unwrap_or(u64::MAX);
+            ino == covered && version.last_by_others(txn.session) > known
+        };
+        if content && is_unseen(inode.version) || attributes && is_unseen(inode.attr_version) {
+            return Err(FsError::Stale.into());
+        }
     }
     Ok(last)
 }

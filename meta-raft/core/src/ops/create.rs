@@ -9,9 +9,10 @@ use heliofs_proto::v1::{self, AttrFlag, FileKind};
 use super::posix_acl::{self, Acl};
 use super::{dir, privileges, session, trash, xattr};
 use crate::change::Corruption;
-use crate::keys::{self, Tag};
-use crate::limits::{CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_QUOTAS, INODES_SPARE};
-use crate::records::{InodeRecord, QuotaCounters, SNAPSHOT};
+use crate::keys;
+use crate::limits::{CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_QUOTAS};
+use crate::query::deferring;
+use crate::records::{InodeRecord, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
@@ -72,6 +73,8 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
             true => ino,
             false => dir.enclosure,
         },
+        version: Version::default(),
+        attr_version: Version::default(),
     };
     if dir.mode & privileges::SETGID != 0 {
         inode.gid = dir.gid;
@@ -101,34 +104,20 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         attr: Some(inode.attr(ino)),
         parent: Some(dir.attr(parent)),
         created: true,
-        deferrable: kind == FileKind::Directory && may_defer(txn, &inode)?,
+        deferrable: deferring::in_directory(&inode) && volume_may_defer(txn)?,
         ..v1::Reply::default()
     })
 }
 
-/// See `Reply.deferrable`.
-fn may_defer<V: View>(txn: &mut Txn<V>, inode: &InodeRecord) -> OpResult<bool> {
-    // What is moved out of an enclosure is refused, which only its record tells.
-    let plain = !inode.is_snapshot() && !inode.has(AttrFlag::Acl) && inode.enclosure == Ino(0);
-    Ok(plain && volume_may_defer(txn)?)
-}
-
 /// As far as the volume is concerned: see `Reply.deferrable`.
 pub(crate) fn volume_may_defer<V: View>(txn: &mut Txn<V>) -> OpResult<bool> {
-    let settings = txn.settings()?;
-    if settings.core_level < CORE_LEVEL_BATCHES || settings.trash_days != 0 {
-        return Ok(false);
-    }
-    // What is removed at once takes everything below along, whoever is at work there.
-    let (from, to) = keys::tag_range(txn.volume, Tag::RemoveTree);
-    if !txn.scan(&from, &to, 1)?.is_empty() {
-        return Ok(false);
-    }
-    let counters = txn.counters()?;
-    let inodes_max = settings.inodes_max;
-    let spare = INODES_SPARE.saturating_add(inodes_max / 100);
-    let has_room = inodes_max == 0 || counters.used_inodes.saturating_add(spare) < inodes_max;
-    Ok(has_room && counters.quotas == QuotaCounters::default())
+    let (settings, counters) = (txn.settings()?, txn.counters()?.clone());
+    Ok(deferring::in_volume(
+        txn.view(),
+        txn.volume,
+        &settings,
+        &counters,
+    )?)
 }
 
 /// Whether what the caller creates belongs to a snapshot. Below core level 2 there are none, whatever the caller says.
@@ -174,6 +163,8 @@ pub(crate) fn plain_directory<V: View>(
         erases: 0,
         quota: dir.quota,
         enclosure: dir.enclosure,
+        version: Version::default(),
+        attr_version: Version::default(),
     };
     dir::add_entry(txn, parent, &mut dir, name, ino, FileKind::Directory)?;
     txn.put_inode(parent, &dir)?;

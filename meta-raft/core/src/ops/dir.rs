@@ -155,6 +155,7 @@ fn gain_subdirectory(dir: &mut InodeRecord) -> Result<(), FsError> {
 pub(crate) fn changed<V: View>(txn: &Txn<V>, dir: &mut InodeRecord) {
     dir.mtime = txn.time;
     dir.ctime = txn.time;
+    txn.advance(&mut dir.version);
 }
 
 /// Gives an inode that is no directory one more name.

@@ -56,11 +56,28 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
     if !op.keep_ctime || txn.settings()?.core_level < CORE_LEVEL_READS {
         inode.ctime = txn.time;
     }
+    if sets_content(op) {
+        txn.advance(&mut inode.version);
+    }
+    if sets_attributes(op) {
+        txn.advance(&mut inode.attr_version);
+    }
     txn.put_inode(ino, &inode)?;
     Ok(v1::Reply {
         attr: Some(inode.attr(ino)),
         ..v1::Reply::default()
     })
+}
+
+/// Whether it changes what [`InodeRecord::version`] is of.
+pub(crate) fn sets_content(op: &v1::SetAttr) -> bool {
+    op.size.is_some() || op.mtime.is_some()
+}
+
+/// Whether it changes what [`InodeRecord::attr_version`] is of. Who only reads does not.
+pub(crate) fn sets_attributes(op: &v1::SetAttr) -> bool {
+    let sets_atime = op.atime.is_some() && !op.keep_ctime;
+    op.mode.or(op.uid).or(op.gid).is_some() || op.kill_suidgid || sets_atime
 }
 
 fn time<V: View>(txn: &Txn<V>, to: Option<v1::SetTime>) -> Option<UnixNanos> {

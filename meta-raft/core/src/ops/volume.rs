@@ -9,7 +9,7 @@ use super::dir;
 use crate::change::Corruption;
 use crate::keys;
 use crate::limits::core_level_known;
-use crate::records::{CountersRecord, InodeRecord, QuotaCounters, SettingsRecord};
+use crate::records::{CountersRecord, InodeRecord, QuotaCounters, SettingsRecord, Version};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -57,6 +57,8 @@ pub(crate) fn init<V: View>(txn: &mut Txn<V>, op: &v1::VolumeInit) -> OpResult {
         erases: 0,
         quota: Ino(0),
         enclosure: Ino(0),
+        version: Version::default(),
+        attr_version: Version::default(),
     };
     txn.put_inode(Ino::ROOT, &root)?;
     Ok(v1::Reply {

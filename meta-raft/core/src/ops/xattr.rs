@@ -55,6 +55,7 @@ pub(crate) fn remove<V: View>(txn: &mut Txn<V>, op: &v1::RemoveXattr) -> OpResul
 
 fn changed<V: View>(txn: &mut Txn<V>, ino: Ino, mut inode: InodeRecord) -> OpResult {
     inode.ctime = txn.time;
+    txn.advance(&mut inode.attr_version);
     txn.put_inode(ino, &inode)?;
     Ok(v1::Reply {
         attr: Some(inode.attr(ino)),

@@ -91,6 +91,7 @@ pub fn read_dir(
                 kind: entry.kind as i32,
                 cookie,
                 attr,
+                held: false,
             })
         })
         .collect::<Result<_, Corruption>>()?;

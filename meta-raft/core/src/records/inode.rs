@@ -4,7 +4,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FileKind};
 
-use super::{Record, kind};
+use super::{Record, Version, kind};
 use crate::change::Corruption;
 use crate::codec::{Reader, Writer};
 
@@ -50,6 +50,10 @@ pub struct InodeRecord {
     pub quota: Ino,
     /// The enclosure that it belongs to, as it was made in it; that directory belongs to itself. 0: none. Never changes.
     pub enclosure: Ino,
+    /// Of its data, length and mtime; of a directory's names.
+    pub version: Version,
+    /// Of its mode, owner, extended attributes, and an access time that was set.
+    pub attr_version: Version,
 }
 
 /// In [`InodeRecord::quota`]: part of a snapshot. No inode has this number.
@@ -109,6 +113,7 @@ impl Record for InodeRecord {
     fn encode(&self) -> Bytes {
         // Later versions only where they say more: what was written under an earlier core level stays as it is.
         let version = match (self.quota, self.enclosure) {
+            _ if [self.version, self.attr_version] != [Version::default(); 2] => 4,
             (Ino(0), Ino(0)) => 1,
             (_, Ino(0)) => 2,
             _ => 3,
@@ -137,13 +142,17 @@ impl Record for InodeRecord {
         if version >= 3 {
             w.varint(self.enclosure.0);
         }
+        if version >= 4 {
+            self.version.write(&mut w);
+            self.attr_version.write(&mut w);
+        }
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
-        let (version, mut r) = Reader::record_up_to(key, value, 3)?;
+        let (version, mut r) = Reader::record_up_to(key, value, 4)?;
         let byte = r.u8()?;
-        let record = Self {
+        let mut record = Self {
             kind: kind(&r, byte)?,
             mode: r.varint32()?,
             nlink: r.varint32()?,
@@ -163,7 +172,13 @@ impl Record for InodeRecord {
             erases: r.varint32()?,
             quota: Ino(if version >= 2 { r.varint()? } else { 0 }),
             enclosure: Ino(if version >= 3 { r.varint()? } else { 0 }),
+            version: Version::default(),
+            attr_version: Version::default(),
         };
+        if version >= 4 {
+            record.version = Version::read(&mut r)?;
+            record.attr_version = Version::read(&mut r)?;
+        }
         r.end()?;
         Ok(record)
     }

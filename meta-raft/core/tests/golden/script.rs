@@ -245,6 +245,7 @@ impl Volume {
                     ..v1::Caller::default()
                 }),
                 time: words.or("at", 0)? as i64,
+                known_seq: None,
                 ino: words.or("expect", 0)?,
                 replaces: match words.options.contains_key("replaces") {
                     true => Some(words.or("replaces", 0)?),

@@ -565,6 +565,7 @@ impl Writer {
             changes.push(v1::Change {
                 ino,
                 replaces,
+                known_seq: None,
                 caller: command.caller,
                 time: match at % 7 {
                     0 => 0,

@@ -10,6 +10,7 @@ mod objects;
 mod quota;
 mod random;
 mod remove_tree;
+mod versions;
 
 use std::collections::BTreeMap;
 

@@ -127,12 +127,14 @@ impl Soft {
         self.claims.remove(session, inos);
     }
 
-    /// Whether a session that comes back at `now`, with leases of directories, is late: this is a new leader that has let others in
-    /// meanwhile, or an earlier one may have (`missed`: the session was not attached to the last one, or late there), and these may
-    /// have seen, and changed, what the session had answered for.
-    pub fn comes_late(&self, session: u64, missed: bool, lease: Duration, now: Instant) -> bool {
-        let let_in = missed || self.caches_until(lease, now).is_none();
-        self.grace.is_awaited(session) && let_in
+    /// As [`Soft::claim`], of the other inodes that a command names: nobody begins to hold them with a directory.
+    pub fn name(&mut self, session: u64, inos: &[u64]) {
+        self.named.add(session, inos);
+    }
+
+    /// As [`Soft::unclaim`].
+    pub fn unname(&mut self, session: u64, inos: &[u64]) {
+        self.named.remove(session, inos);
     }
 
     /// Sessions that are silent while somebody waits for their leases: for longer than [`STANDSTILL`], or than [`LEASE_WAIT`] if their stream
@@ -150,21 +152,12 @@ impl Soft {
     }
 
     /// Others are let in past the leases of a session: past all of them, since whoever looks at one of its files looks at others, too. It
-    /// goes on, with its locks and open files; what it has written, or answered, and not sent is late: its commits name the content that
-    /// they belong over.
+    /// goes on, with its locks and open files; what it has written, or answered, and not sent is late: it says what it builds on, and the
+    /// core refuses it over anything else.
     pub fn pass_over(&mut self, session: u64) {
         for lease in self.leases.pass_over(session) {
             self.send(session, Outgoing::Recall(lease));
         }
-        self.late.insert(session);
-    }
-
-    /// Whether the session has yet to return leases that it had when others were let in.
-    pub fn is_late(&mut self, session: u64) -> bool {
-        if !self.leases.owes_directories(session) {
-            self.late.remove(&session);
-        }
-        self.late.contains(&session)
     }
 
     /// Nobody but `by` holds a directory's lease.
@@ -172,13 +165,15 @@ impl Soft {
         self.leases.no_directories_against(by)
     }
 
-    fn grant_directory(&mut self, session: u64, parent: u64, ino: u64) {
+    pub(super) fn grants_directories(&self, session: u64) -> bool {
         let known = self.sessions.get(&session);
         let takes = known.is_some_and(|known| known.facts.takes_directories && !known.ending);
-        let mut claimed = [parent, ALL_DIRECTORIES].into_iter();
-        let claimed = claimed.any(|ino| self.claims.are_against(session, ino));
         let stopped = self.stopped || self.full || self.stops > 0;
-        if takes && !claimed && !stopped && !self.is_late(session) {
+        takes && self.has_versions && !stopped && !self.claims.are_against(session, ALL_DIRECTORIES)
+    }
+
+    fn grant_directory(&mut self, session: u64, parent: u64, ino: u64) {
+        if self.grants_directories(session) && !self.claims.are_against(session, parent) {
             self.leases.grant_directory(session, ino);
         }
     }
@@ -220,6 +215,9 @@ impl Soft {
                     } else if made.kind() == FileKind::Directory && reply.deferrable && !repeated {
                         self.grant_directory(session, made.parent, made.ino);
                     }
+                }
+                if !repeated {
+                    self.follow_covered(session, op, reply);
                 }
             }
             _ => {}

@@ -31,7 +31,8 @@ impl Storing {
 
 impl Session {
     fn may_hold_back(&self) -> bool {
-        !self.storing.met || self.facts.takes_leases || self.facts.takes_directories
+        let facts = &self.facts;
+        !self.storing.met || facts.takes_leases || facts.takes_directories || facts.lacks_versions
     }
 
     /// Of an earlier release: what it has is known to be stored only as far as it returns leases.

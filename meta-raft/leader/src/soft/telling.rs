@@ -125,6 +125,13 @@ impl Soft {
                     .or_insert_with(|| Session::silent_since(now));
                 Wake::default()
             }
+            Some(
+                Op::SettingsUpdate(v1::SettingsUpdate { settings })
+                | Op::VolumeInit(v1::VolumeInit { settings, .. }),
+            ) if !refused => {
+                self.saw_settings(*settings);
+                Wake::default()
+            }
             Some(Op::SessionEnd(end)) if !refused => self.end_session(end.session, now),
             // Whatever it unlinked.
             Some(Op::RemoveTreeStep(_)) => {
@@ -304,6 +311,13 @@ impl Soft {
                 let ino = opened.attr.as_ref().map_or(0, |attr| attr.ino);
                 response.write_lease = self.leases.holds(*session, ino);
                 response.registration = self.opens.number(*session, ino);
+            }
+            if let Some(v1::response::Body::DirPage(page)) = &response.body
+                && response.write_lease != 0
+            {
+                // It may have been recalled since it was granted.
+                let ino = page.dir.map_or(0, |dir| dir.ino);
+                response.write_lease = self.leases.holds(*session, ino);
             }
             own.send(Outgoing::Response(response));
         }

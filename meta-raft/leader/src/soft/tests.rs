@@ -15,11 +15,18 @@ use crate::interest::{Told, What};
 use crate::observer::AppliedItem;
 use crate::outbox::{Frames, outbox};
 
+mod holding;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn soft(known: &[u64], began: Instant) -> Soft {
     let grace = Grace::new(known.iter().copied(), began, TIMEOUT);
-    Soft::new(known, grace, NonZeroUsize::new(100).unwrap())
+    let mut soft = Soft::new(known, grace, NonZeroUsize::new(100).unwrap());
+    soft.saw_settings(Some(v1::VolumeSettings {
+        core_level: CORE_LEVEL_VERSIONS,
+        ..Default::default()
+    }));
+    soft
 }
 
 fn attach(soft: &mut Soft, session: u64, now: Instant) -> Frames {
@@ -336,7 +343,7 @@ async fn who_was_seen_to_leave_is_passed_over_sooner_than_who_stands_still() {
 }
 
 #[tokio::test]
-async fn who_was_passed_over_is_late_until_the_directories_are_returned() {
+async fn who_is_passed_over_loses_all_directories() {
     let now = Instant::now();
     let mut soft = soft(&[1, 2], now);
     let _holder = takes_directories(&mut soft, 1, now);
@@ -345,15 +352,9 @@ async fn who_was_passed_over_is_late_until_the_directories_are_returned() {
     let _ = soft.applied(&mkdir(1, (5, 10), true), now);
     let _ = soft.applied(&mkdir(2, (5, 11), true), now);
     let waits = soft.recall(2, 10).unwrap();
-    assert!(!soft.is_late(1));
     soft.pass_over(1);
     assert!(waits.await.is_err(), "the wait is over");
-    assert!(soft.is_late(1) && soft.no_leases(), "of the other one, too");
-    let lease = |ino, grant| v1::WriteLease { ino, grant };
-    soft.return_lease(1, lease(11, 2));
-    assert!(soft.is_late(1));
-    soft.return_lease(1, lease(10, 1));
-    assert!(!soft.is_late(1));
+    assert!(soft.no_leases(), "of the other one, too");
 }
 
 #[tokio::test]
@@ -486,7 +487,7 @@ fn mkdir(seq: u64, (parent, ino): (u64, u64), deferrable: bool) -> AppliedItem<'
 }
 
 #[tokio::test]
-async fn a_directory_s_lease_comes_with_its_making_alone() {
+async fn a_directory_s_lease_comes_with_its_making() {
     let now = Instant::now();
     let mut soft = soft(&[1, 2], now);
     let mut first = takes_directories(&mut soft, 1, now);
@@ -670,19 +671,49 @@ async fn nobody_is_told_of_a_directory_that_was_leased_since_it_was_read() {
 }
 
 #[test]
-fn who_was_not_at_the_last_leader_is_late_at_once() {
+fn an_earlier_release_takes_away_only_where_nobody_was_let_in() {
     let (began, lease) = (Instant::now(), Duration::from_secs(1));
     let mut soft = soft(&[1, 2, 3], began);
+    let batch = |session, op| v1::Command {
+        session,
+        op: Some(Op::Batch(v1::Batch {
+            changes: vec![v1::Change {
+                op: Some(op),
+                ..Default::default()
+            }],
+        })),
+        ..Default::default()
+    };
+    let removes = |session| batch(session, v1::change::Op::Unlink(v1::Unlink::default()));
+    let adds = |session| batch(session, v1::change::Op::Create(v1::Create::default()));
     for (session, missed, at) in [
         (1, false, began),
         (2, true, began),
         (3, false, began + lease),
     ] {
         let late = soft.comes_late(session, missed, lease, at);
+        let facts = ClientFacts {
+            lacks_versions: true,
+            ..Default::default()
+        };
+        assert!(soft.attach(session, session + 100, outbox().0, facts, at));
         let ino = 10 + session;
         soft.reassert_directories(session, &[v1::WriteLease { ino, grant: 1 }], late);
+        let _ = soft.settle(session, at);
+        assert!(!soft.refuses(&adds(session)));
     }
-    assert!(!soft.is_late(1) && soft.is_late(2) && soft.is_late(3));
+    assert_eq!(
+        [1, 2, 3].map(|it| soft.refuses(&removes(it))),
+        [false, true, true]
+    );
+    assert!(
+        soft.comes_late(2, false, lease, began),
+        "also on its next stream"
+    );
+    soft.pass_over(1);
+    assert!(soft.refuses(&removes(1)));
+    let _ = soft.applied(&mkdir(1, (5, 20), true), began);
+    assert!(soft.no_leases(), "it is granted none");
 }
 
 #[tokio::test]

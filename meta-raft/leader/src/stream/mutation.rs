@@ -8,7 +8,7 @@ use meta_core::{Corruption, View, keys};
 use prost::Message;
 
 use super::{Done, SessionStream};
-use crate::claims::{self, Claim, Way};
+use crate::claims::{Claim, Way};
 use crate::hub::VolumeSessions;
 use crate::outbox::Outgoing;
 use crate::{Failed, Leader, reads};
@@ -52,7 +52,7 @@ impl SessionStream {
     ) -> Option<impl Future<Output = Done> + Send + use<>> {
         command.volume = self.volume.id.0;
         command.session = self.session;
-        let late = claims::takes_away(&command) && self.volume.soft().is_late(self.session);
+        let late = self.volume.soft().refuses(&command);
         let refused = reads::refuse_command(&command, self.read_only);
         let refused = refused.or(forbidden).or(late.then_some(FsError::Stale));
         let again = match refused {

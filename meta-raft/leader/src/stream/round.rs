@@ -1,19 +1,21 @@
 //! Reads of one frame: they share a linearizable round and a view, and wait for the leases that others hold.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use heliofs_proto::ids::{Ino, Position, VolumeId};
 use heliofs_proto::v1::{self, FsError, request::Body};
-use meta_core::Corruption;
+use meta_core::{Corruption, View, query};
 
 use super::{Done, SessionStream};
-use crate::Failed;
-use crate::claims::Claim;
+use crate::claims::{self, Claim};
 use crate::hub::VolumeSessions;
+use crate::interest::StreamId;
 use crate::opens::Registered;
 use crate::outbox::Outgoing;
 use crate::reads::{self, Answer, refusal};
 use crate::write_leases::Returned;
+use crate::{Failed, Leader};
 
 /// Reads answered from one view before others get the thread.
 const READS_PER_TURN: usize = 64;
@@ -66,6 +68,10 @@ impl SessionStream {
                 // Until then somebody whose write lease an earlier leader granted may not be back.
                 volume.caches_known().await;
             }
+            let by_number = round.reads.iter().map(|read| first_named(&read.body));
+            if let Err(found) = claims::cover_anew(&leader, &volume, by_number) {
+                return Done::Leave(Failed::Corrupt(found));
+            }
             for read in &round.reads {
                 if let Body::Open(open) = &read.body
                     && open.write
@@ -75,6 +81,9 @@ impl SessionStream {
                 }
             }
             let mut reads = std::mem::take(&mut round.reads);
+            if let Err(found) = screen_holds(&leader, &volume, (stream, read_only), &mut reads) {
+                return Done::Leave(Failed::Corrupt(found));
+            }
             let patient = round.attempt < RECALLS_MAX;
             if !patient && round.claim.is_none() {
                 round.claim = Some(Claim::of_all_directories(&volume));
@@ -131,6 +140,7 @@ impl SessionStream {
                         leader.hub.wake(&volume, wake);
                     }
                 }
+                grant_holds(&volume, (stream, position), &turn, &mut answers);
                 let by = (session, patient);
                 let (mut told, answers) = held_back_by_name(&volume, by, turn, answers, &mut waits);
                 let by = (session, stream);
@@ -152,6 +162,49 @@ impl SessionStream {
     }
 }
 
+/// Listings that ask for a lease which they won't get ask for next to nothing instead.
+fn screen_holds(
+    leader: &Leader,
+    volume: &VolumeSessions,
+    (stream, read_only): (StreamId, bool),
+    reads: &mut [Read],
+) -> Result<(), Corruption> {
+    for read in reads {
+        if let Body::ReadDir(ask) = &mut read.body
+            && ask.hold
+        {
+            // What is answered ahead is answered without a look at the fence store.
+            let is_plain = |record: v1::Volume| record.fence.is_none();
+            let may_hold = !read_only
+                && leader.records().volume(volume.id).is_some_and(is_plain)
+                && volume.soft().may_hold(stream, ask.ino, Instant::now());
+            let may_defer = |view: &&dyn View| query::may_defer(view, volume.id, Ino(ask.ino));
+            if !(may_hold && leader.records().snapshot_view(may_defer)?) {
+                (ask.hold, ask.entries_max) = (false, 1);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Grants what listings that were read at `position` ask for.
+fn grant_holds(
+    volume: &VolumeSessions,
+    (stream, position): (StreamId, Position),
+    reads: &[Read],
+    answers: &mut [(u64, Answer)],
+) {
+    for (read, (_, Answer { response, .. })) in reads.iter().zip(answers) {
+        if let Body::ReadDir(ask) = &read.body
+            && ask.hold
+            && let Some(v1::response::Body::DirPage(page)) = &mut response.body
+        {
+            let read = (position, ask.after == 0);
+            response.write_lease = volume.soft().hold(stream, read, page, Instant::now());
+        }
+    }
+}
+
 /// Takes out the reads of files and directories whose lease another session holds, and recalls that; of directories alone when the
 /// reader is not `patient` any more.
 fn hold_back(
@@ -165,20 +218,25 @@ fn hold_back(
         return;
     }
     for read in std::mem::take(reads) {
-        let ino = match &read.body {
-            Body::Open(ask) => ask.ino,
-            Body::GetAttr(ask) => ask.ino,
-            Body::GetExtents(ask) => ask.ino,
-            Body::Lookup(ask) => ask.parent,
-            Body::ReadDir(ask) => ask.ino,
-            Body::Find(ask) => ask.directory,
-            Body::ListKeys(ask) => ask.directory,
-            _ => 0,
-        };
+        let ino = first_named(&read.body);
         match soft.recall_for_read(session, ino, patient) {
             Some(returned) => waits.push((read, vec![returned])),
             None => reads.push(read),
         }
+    }
+}
+
+/// The inode that a read is about, or begins at; 0: none.
+fn first_named(body: &Body) -> u64 {
+    match body {
+        Body::Open(ask) => ask.ino,
+        Body::GetAttr(ask) => ask.ino,
+        Body::GetExtents(ask) => ask.ino,
+        Body::Lookup(ask) => ask.parent,
+        Body::ReadDir(ask) => ask.ino,
+        Body::Find(ask) => ask.directory,
+        Body::ListKeys(ask) => ask.directory,
+        _ => 0,
     }
 }
 
@@ -246,7 +304,7 @@ type Answered = (Option<Position>, Vec<(u64, Answer)>);
 
 /// Answers reads from one view, with the position that it shows. `None`, and everything is stale, without the volume.
 fn answer_all(
-    view: &impl meta_core::View,
+    view: &impl View,
     volume: VolumeId,
     enclosure: Option<Ino>,
     reads: &[Read],

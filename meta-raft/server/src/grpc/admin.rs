@@ -300,6 +300,10 @@ impl Admin for AdminService {
         if storage.uuid.is_empty() {
             storage.uuid = format!("{:032x}", rand::random::<u128>());
         }
+        let known = self.ctx.core_levels.ask_nodes(&self.raft).await;
+        if let Some(settings) = &mut create.settings {
+            settings.core_level = settings.core_level.max(known);
+        }
         let name = create.name.clone();
         match self
             .propose_local(local_command::Op::VolumeCreate(create))
@@ -388,7 +392,15 @@ impl Admin for AdminService {
                 "volume `{name}` is a mirror: its settings are changed at the source"
             )));
         }
-        if settings.is_some() {
+        if let Some(mut settings) = settings {
+            let _settings = self.ctx.core_levels.settings.lock().await;
+            // It may have been raised since the caller looked.
+            let now = self
+                .describe(self.named(&name)?)?
+                .settings
+                .unwrap_or_default();
+            settings.core_level = settings.core_level.max(now.core_level);
+            let settings = Some(settings);
             let command = v1::Command {
                 volume: record.id,
                 op: Some(Op::SettingsUpdate(v1::SettingsUpdate { settings })),

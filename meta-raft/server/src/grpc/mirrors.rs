@@ -145,8 +145,10 @@ impl AdminService {
 
     pub(super) async fn slot_reported(&self, report: v1::SlotReport) -> Answer<v1::MirrorSlot> {
         let (volume, mirror) = (report.volume, report.name.clone());
+        let core_level = report.core_level;
         match self.propose_local(Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
+                self.ctx.core_levels.reported(&slot, core_level);
                 let head = self.ctx.state.head(VolumeId(slot.volume));
                 let volume = self.ctx.state.volume(VolumeId(slot.volume));
                 Ok(Response::new(v1::MirrorSlot {

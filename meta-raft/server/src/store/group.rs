@@ -24,7 +24,7 @@ use super::digests::Digest;
 use super::local::{self, Place};
 use super::objects::{VOLUME, same_way, store_followed};
 use super::seal::Seal;
-use super::state::{Generation, Known, Memory, Reigns, State, without_wal};
+use super::state::{Generation, Known, Memory, State, without_wal};
 use super::view::LiveView;
 use crate::levels;
 use crate::observer::AppliedItem;
@@ -266,16 +266,10 @@ impl<'e> Group<'_, 'e> {
             self.expect_known(index, item.level)?;
             let time = UnixNanos(item.time);
             outcomes.push(match &item.item {
-                Some(Item::Command(command)) => {
-                    let known = self.memory.volumes.get_mut(&VolumeId(command.volume));
-                    if let Some(known) = known.filter(|_| command.session != 0) {
-                        known.reigns.saw(entry.log_id.leader_id.term);
-                    }
-                    match self.read_only(command) {
-                        Some(refusal) => refusal,
-                        None => self.command(index, time, Cow::Borrowed(command))?,
-                    }
-                }
+                Some(Item::Command(command)) => match self.read_only(command) {
+                    Some(refusal) => refusal,
+                    None => self.command(index, time, Cow::Borrowed(command))?,
+                },
                 Some(Item::Replay(replay)) => Outcome::local(self.replay(index, replay)?),
                 Some(Item::Beat(beat)) => {
                     let volume = VolumeId(beat.volume);
@@ -580,7 +574,6 @@ impl<'e> Group<'_, 'e> {
             incoming: None,
             loaded: 0,
             watched: BTreeMap::new(),
-            reigns: Reigns::default(),
         };
         self.memory.volumes.insert(volume, known);
         let outcome = self.command(index, time, Cow::Owned(init))?;

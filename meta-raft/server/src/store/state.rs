@@ -119,38 +119,6 @@ pub(super) struct Memory {
     pub dirty: BTreeMap<VolumeId, Dirty>,
 }
 
-/// Under which leaders clients have changed something of a volume.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Reigns {
-    latest: u64,
-    before: u64,
-}
-
-impl Reigns {
-    /// After a start: it is not known whether the last entry was a client's.
-    fn since(applied: Option<LogId>) -> Self {
-        Self {
-            latest: applied.map_or(0, |applied| applied.leader_id.term),
-            before: 0,
-        }
-    }
-
-    /// A client's command of this term is applied.
-    pub(super) fn saw(&mut self, term: u64) {
-        if term > self.latest {
-            (self.before, self.latest) = (self.latest, term);
-        }
-    }
-
-    /// The last such term before this one.
-    fn before(&self, term: u64) -> u64 {
-        match self.latest < term {
-            true => self.latest,
-            false => self.before,
-        }
-    }
-}
-
 impl Memory {
     /// Whether some volume's own bucket lacks something.
     pub(super) fn lacks_any(&self) -> bool {
@@ -194,7 +162,6 @@ pub(super) struct Known {
     pub loaded: u64,
     /// Positions that are pinned on this node; `false`: something of it was removed before it was copied.
     pub watched: BTreeMap<Position, bool>,
-    pub reigns: Reigns,
 }
 
 /// A copy that is being loaded beside what is served.
@@ -434,14 +401,6 @@ impl State {
     pub fn applied(&self) -> (Option<LogId>, StoredMembership) {
         let memory = self.memory();
         (memory.applied, memory.membership.clone())
-    }
-
-    /// The last term before this one in which a client has changed something of the volume; 0: there was none. For a leader that
-    /// has applied what was before it.
-    pub fn last_reign(&self, volume: VolumeId, term: u64) -> u64 {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
-        known.map_or(0, |known| known.reigns.before(term))
     }
 
     /// Index of the last entry whose effects a crash would not lose; `None`: none.
@@ -826,7 +785,6 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
         let mut known = load_volume(generation, seal, volume, record)?;
         // When it was loaded is not known any more: perhaps just now.
         known.loaded = applied.map_or(0, |applied| applied.index);
-        known.reigns = Reigns::since(applied);
         volumes.insert(volume, known);
     }
     let mut away = BTreeSet::new();
@@ -944,25 +902,5 @@ fn load_volume(
         incoming,
         loaded: 0,
         watched: BTreeMap::new(),
-        reigns: Reigns::default(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_leader_under_whom_nobody_changed_anything_is_passed_over() {
-        let mut reigns = Reigns::default();
-        assert_eq!(reigns.before(3), 0);
-        reigns.saw(3);
-        reigns.saw(3);
-        assert_eq!(reigns.before(3), 0);
-        // Elected, and gone before anybody came: 4.
-        assert_eq!(reigns.before(5), 3);
-        reigns.saw(5);
-        assert_eq!(reigns.before(5), 3);
-        assert_eq!(reigns.before(6), 5);
-    }
 }

@@ -16,7 +16,7 @@ use crate::replies::{LocalReply, Proposed};
 use crate::store::digests::Digest;
 use crate::store::local::Place;
 use crate::store::objects::store_followed;
-use crate::store::state::{Incoming, Known, Reigns};
+use crate::store::state::{Incoming, Known};
 use crate::store::{halves, local};
 
 pub(super) fn invalid(why: impl Into<String>) -> LocalReply {
@@ -391,7 +391,6 @@ impl<'e> Group<'_, 'e> {
             incoming: None,
             loaded: 0,
             watched: BTreeMap::new(),
-            reigns: Reigns::default(),
         });
         known.incoming = Some(incoming);
         if let Some(mirror) = &mut known.record.mirror {
@@ -552,7 +551,6 @@ impl<'e> Group<'_, 'e> {
             incoming: None,
             loaded: index,
             watched: BTreeMap::new(),
-            reigns: Reigns::default(),
         };
         self.memory.volumes.insert(volume, known);
         self.swapped.insert(volume);

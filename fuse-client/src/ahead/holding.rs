@@ -1,0 +1,177 @@
+//! Directories that were there before: when it pays to ask for their leases, and what is known of them then.
+
+use std::collections::HashMap;
+use std::num::NonZeroUsize;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::{Position, SessionId};
+use heliofs_proto::v1;
+use lru::LruCache;
+
+use super::{Directory, Entry, NAMES_MAX, Node, State};
+
+/// Changes that begin no further apart belong to one burst.
+const BURST_GAP: Duration = Duration::from_millis(250);
+
+/// A directory is not asked for more often: somebody else may be at work there, or what is done there can't be answered ahead.
+const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// Names of so many bytes are listed in about the time that one change waits for the cluster. A directory is asked for when as much
+/// time was spent waiting there as its listing takes: at worst that doubles it.
+const BYTES_PER_CHANGE: u64 = 1024;
+
+/// Larger directories are not asked for.
+pub(crate) const ENTRIES_MAX: usize = NAMES_MAX / 2;
+
+/// Directories whose changes are counted.
+const COUNTED_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");
+
+#[derive(Debug, Default)]
+struct Counted {
+    /// That have waited for the cluster since it was asked for.
+    changes: u64,
+    asked: Option<Instant>,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Wishes {
+    /// When the last change began, and how many there were in its burst.
+    burst: Option<(Instant, u32)>,
+    counted: LruCache<u64, Counted>,
+    /// Commands that are under way in the usual way, by the directories that they name.
+    proposed: HashMap<u64, usize>,
+    /// Directories that are being asked for, and whether no such command has begun meanwhile.
+    asked: HashMap<u64, bool>,
+}
+
+impl Default for Wishes {
+    fn default() -> Self {
+        Self {
+            burst: None,
+            counted: LruCache::new(COUNTED_MAX),
+            proposed: HashMap::new(),
+            asked: HashMap::new(),
+        }
+    }
+}
+
+impl Wishes {
+    /// A change of names begins. Returns how many came before it in quick succession.
+    pub(crate) fn change_begins(&mut self, now: Instant) -> u32 {
+        let before = match self.burst {
+            Some((last, count)) if now.saturating_duration_since(last) <= BURST_GAP => count,
+            _ => 0,
+        };
+        self.burst = Some((now, before.saturating_add(1)));
+        before
+    }
+
+    /// A change of a burst is about to wait in a directory whose names have `size` bytes. `true`: ask for it first, and then call
+    /// [`Wishes::asked_for`].
+    pub(crate) fn asks_for(&mut self, ino: u64, size: u64, now: Instant) -> bool {
+        let counted = self.counted.get_or_insert_mut(ino, Counted::default);
+        counted.changes += 1;
+        let pays = counted.changes > 1 + size / BYTES_PER_CHANGE;
+        let is_due = counted.asked.is_none_or(|asked| now >= asked + ASK_EVERY);
+        if !pays || !is_due || self.proposed.contains_key(&ino) || self.asked.contains_key(&ino) {
+            return false;
+        }
+        (counted.changes, counted.asked) = (0, Some(now));
+        self.asked.insert(ino, true);
+        true
+    }
+
+    /// The answers have come, or won't.
+    pub(crate) fn asked_for(&mut self, ino: u64) {
+        self.asked.remove(&ino);
+    }
+
+    /// A command that names these directories goes the usual way: a listing may lack what it does.
+    pub(crate) fn proposing(&mut self, directories: &[u64]) {
+        for ino in directories {
+            *self.proposed.entry(*ino).or_default() += 1;
+            self.asked.entry(*ino).and_modify(|quiet| *quiet = false);
+        }
+    }
+
+    /// … and has ended.
+    pub(crate) fn proposed(&mut self, directories: &[u64]) {
+        for ino in directories {
+            match self.proposed.get_mut(ino) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(self.proposed.remove(ino)),
+            }
+        }
+    }
+}
+
+impl State {
+    /// The session was granted the lease of a directory with these `pages`, each as of its position. `false`: they can't be relied on,
+    /// and the lease is to be returned.
+    pub(crate) fn held(&mut self, session: SessionId, pages: Vec<(v1::DirPage, Position)>) -> bool {
+        let Some((attr, at)) = pages.last().and_then(|(page, at)| Some((page.dir?, *at))) else {
+            return false;
+        };
+        let ino = attr.ino;
+        let is_quiet = self.wishes.asked.get(&ino) == Some(&true) && !self.is_pending(ino);
+        // While leases are being given back, they may be those of an earlier session.
+        if !is_quiet || self.frozen > 0 || self.is_leased(ino) {
+            return false;
+        }
+        self.granted(session, attr, at);
+        let mut directory = Directory {
+            used: self.uses,
+            was_shared: true,
+            ..Directory::default()
+        };
+        for (page, at) in pages {
+            for listed in page.entries {
+                if listed.held {
+                    let node = self.nodes.entry(listed.ino).or_insert(Node {
+                        attr: None,
+                        parent: ino,
+                        known_seq: at.seq,
+                    });
+                    node.parent = ino;
+                }
+                let entry = Entry {
+                    ino: listed.ino,
+                    kind: listed.kind(),
+                };
+                directory.names.insert(listed.name, entry);
+            }
+        }
+        self.names += directory.names.len();
+        self.directories.insert(ino, directory);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_ends_a_burst() {
+        let (mut wishes, now) = (Wishes::default(), Instant::now());
+        let begun = [0, 1, 2, 4].map(|gaps| wishes.change_begins(now + BURST_GAP * gaps));
+        assert_eq!(begun, [0, 1, 2, 0]);
+    }
+
+    #[test]
+    fn a_directory_is_asked_for_the_later_the_larger_it_is_and_not_again_at_once() {
+        let (mut wishes, now) = (Wishes::default(), Instant::now());
+        let waited = |wishes: &mut Wishes, ino, size, now| {
+            (0..100).position(|_| wishes.asks_for(ino, size, now))
+        };
+        assert_eq!(waited(&mut wishes, 7, 0, now), Some(1));
+        assert_eq!(waited(&mut wishes, 8, 60 * BYTES_PER_CHANGE, now), Some(61));
+        wishes.asked_for(7);
+        assert_eq!(waited(&mut wishes, 7, 0, now), None);
+        wishes.proposing(&[7, 7]);
+        assert_eq!(waited(&mut wishes, 7, 0, now + ASK_EVERY), None);
+        wishes.proposed(&[7, 7]);
+        assert_eq!(waited(&mut wishes, 7, 0, now + ASK_EVERY), Some(0));
+    }
+}
