@@ -68,6 +68,7 @@ mod mount_posix;
 mod packaging;
 mod proxy_group;
 mod proxy_writeback;
+mod released;
 mod rolling_upgrade;
 mod store_faults;
 mod store_habits;
