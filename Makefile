@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate model wipes planted soak caps fuzz bench-quick bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -89,6 +89,9 @@ fuzz: ## A million rounds of decoding damaged segments and records
 
 bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
 	@benches/quick
+
+bench-alone: ## Making and removing 10,000 files where another mount has looked before; OTHER=PROGRAM: beside another build
+	@benches/alone
 
 bench-objects: ## Small PUTs, a large GET and a long listing, beside juicefs gateway
 	@benches/objects
