@@ -111,8 +111,6 @@ fn full_disk(site: &mut Site, random: &mut StdRng) {
         sleep(lasts);
         std::fs::remove_file(filler).expect("a full disk can be emptied");
         site.comes_back(all_have_room);
-        // The leader asks for room every other second. If it counted two full disks, it would refuse new files.
-        sleep(Duration::from_secs(1));
     });
 }
 

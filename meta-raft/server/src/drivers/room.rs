@@ -53,7 +53,8 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
             continue;
         }
         let voters = admin.voters();
-        if due(asked, ASK_EVERY) {
+        // Its own disk may tip the balance: then not by what another one was a while ago.
+        if ctx.room.is_short() || due(asked, ASK_EVERY) {
             asked = Some(Instant::now());
             ask(&admin, &voters, &mut others).await;
         }
