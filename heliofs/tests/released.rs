@@ -4,7 +4,7 @@ use std::process::Command;
 
 use meta_core::limits::CORE_LEVEL_MAX;
 
-use crate::support::{self, HELIOFS};
+use crate::{HELIOFS, support};
 
 #[test]
 fn its_node_buckets_and_staged_files_open_at_the_new_core_level() {
