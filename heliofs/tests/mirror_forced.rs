@@ -199,7 +199,7 @@ fn what_nobody_heard_of_is_not_called_nothing_and_its_files_are_named() {
     // The source goes on, and nobody hears of it.
     link.cut();
     let load = Load::start(&mount.path, 2);
-    load.wait_for_more(20, Duration::from_secs(60));
+    load.wait_for_more(41, Duration::from_secs(60));
     let lost = load.stop();
     lost.assert_no_errors();
     let end = seq(&head(&source));
