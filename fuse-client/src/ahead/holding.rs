@@ -38,6 +38,8 @@ struct Counted {
 pub(crate) struct Wishes {
     /// When the last change began, and how many there were in its burst.
     burst: Option<(Instant, u32)>,
+    /// A directory was granted in this burst: it goes through a tree, and the next one is asked for at its first change.
+    walks: bool,
     counted: LruCache<u64, Counted>,
     /// Commands that are under way in the usual way, by the directories that they name.
     proposed: HashMap<u64, usize>,
@@ -49,6 +51,7 @@ impl Default for Wishes {
     fn default() -> Self {
         Self {
             burst: None,
+            walks: false,
             counted: LruCache::new(COUNTED_MAX),
             proposed: HashMap::new(),
             asked: HashMap::new(),
@@ -63,6 +66,7 @@ impl Wishes {
             Some((last, count)) if now.saturating_duration_since(last) <= BURST_GAP => count,
             _ => 0,
         };
+        self.walks &= before > 0;
         self.burst = Some((now, before.saturating_add(1)));
         before
     }
@@ -72,7 +76,7 @@ impl Wishes {
     pub(crate) fn asks_for(&mut self, ino: u64, size: u64, now: Instant) -> bool {
         let counted = self.counted.get_or_insert_mut(ino, Counted::default);
         counted.changes += 1;
-        let pays = counted.changes > 1 + size / BYTES_PER_CHANGE;
+        let pays = counted.changes > u64::from(!self.walks) + size / BYTES_PER_CHANGE;
         let is_due = counted.asked.is_none_or(|asked| now >= asked + ASK_EVERY);
         if !pays || !is_due || self.proposed.contains_key(&ino) || self.asked.contains_key(&ino) {
             return false;
@@ -119,6 +123,7 @@ impl State {
         if !is_quiet || self.frozen > 0 || self.is_leased(ino) {
             return false;
         }
+        self.wishes.walks = true;
         self.granted(session, attr, at);
         let mut directory = Directory {
             used: self.uses,
@@ -167,6 +172,8 @@ mod tests {
         };
         assert_eq!(waited(&mut wishes, 7, 0, now), Some(1));
         assert_eq!(waited(&mut wishes, 8, 60 * BYTES_PER_CHANGE, now), Some(61));
+        wishes.walks = true;
+        assert_eq!(waited(&mut wishes, 9, 0, now), Some(0));
         wishes.asked_for(7);
         assert_eq!(waited(&mut wishes, 7, 0, now), None);
         wishes.proposing(&[7, 7]);

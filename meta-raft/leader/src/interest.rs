@@ -59,19 +59,26 @@ struct Holder {
     what: What,
     /// When it was told last, by [`Interest::second`].
     second: u32,
+    /// It was sent "all names" since, and still counts as told: the next change says that once more, and no more.
+    has_dropped: bool,
 }
 
 impl Holder {
+    fn new(stream: StreamId, what: What, second: u32) -> Self {
+        Self {
+            stream,
+            what,
+            second,
+            has_dropped: false,
+        }
+    }
+
     fn of_all(stream: StreamId) -> Self {
         let what = What::ATTR
             .and(What::CONTENT)
             .and(What::XATTR)
             .and(What::ENTRIES);
-        Self {
-            stream,
-            what,
-            second: 0,
-        }
+        Self::new(stream, what, 0)
     }
 }
 
@@ -173,13 +180,16 @@ impl Interest {
 
     /// Everybody but `by` is to forget what he knows of the inode. They stay told, as with [`Interest::outdate`].
     pub fn drop_copies(
-        &self,
+        &mut self,
         ino: u64,
         by: StreamId,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
         for (stream, what) in self.knowing(ino).filter(|(stream, _)| *stream != by) {
             send(stream, everything(ino, what));
+        }
+        for holder in self.inodes.peek_mut(&ino).into_iter().flatten() {
+            holder.has_dropped = holder.stream != by;
         }
     }
 
@@ -220,26 +230,18 @@ impl Interest {
         if let Some(holders) = self.inodes.get_mut(&told.ino) {
             match holders.iter_mut().find(|holder| holder.stream == stream) {
                 Some(holder) => {
-                    (holder.what, holder.second) = (holder.what.and(told.what), self.second)
+                    *holder = Holder::new(stream, holder.what.and(told.what), self.second)
                 }
                 None => {
                     if holders.len() % PRUNE_EVERY == 0 {
                         holders.retain(|holder| self.streams.contains(&holder.stream));
                     }
-                    holders.push(Holder {
-                        stream,
-                        what: told.what,
-                        second: self.second,
-                    });
+                    holders.push(Holder::new(stream, told.what, self.second));
                 }
             }
             return;
         }
-        let holders = vec![Holder {
-            stream,
-            what: told.what,
-            second: self.second,
-        }];
+        let holders = vec![Holder::new(stream, told.what, self.second)];
         if let Some((ino, holders)) = self.inodes.push(told.ino, holders) {
             for holder in holders {
                 if self.streams.contains(&holder.stream) {
@@ -308,16 +310,8 @@ impl Interest {
         };
         for (stream, what) in self.knowing(ino) {
             if Some(stream) != by
-                && let Some(message) = invalidate(
-                    ino,
-                    &effect,
-                    &mut Holder {
-                        stream,
-                        what,
-                        second: 0,
-                    },
-                    false,
-                )
+                && let Some(message) =
+                    invalidate(ino, &effect, &mut Holder::new(stream, what, 0), false)
             {
                 send(stream, message);
             }
@@ -337,11 +331,7 @@ impl Interest {
             let Some(Holder { what, .. }) = holders.find(|holder| holder.stream == stream) else {
                 continue;
             };
-            let mut told = Holder {
-                stream,
-                what: *what,
-                second: 0,
-            };
+            let mut told = Holder::new(stream, *what, 0);
             if let Some(message) = invalidate(*ino, effect, &mut told, false) {
                 send(message);
             }
@@ -378,7 +368,7 @@ fn invalidate(
     holder: &mut Holder,
     crowded: bool,
 ) -> Option<v1::Invalidation> {
-    let what = holder.what;
+    let (what, crowded) = (holder.what, crowded || holder.has_dropped);
     let names = what.has(What::ENTRIES) && !effect.names.is_empty();
     let message = v1::Invalidation {
         position: None,

@@ -75,6 +75,20 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
     assert_eq!(hold(&mut soft, &[], now), Some(vec![]));
     let dropped = other.next().await.unwrap().unwrap().invalidations.remove(0);
     assert!(dropped.ino == DIRECTORY && dropped.all_names);
+    // Not name after name: it knows none.
+    for seq in [1, 2] {
+        let touched = Touched::Entry {
+            parent: Ino(DIRECTORY),
+            name: "made".into(),
+        };
+        let op = Op::Unlink(v1::Unlink::default());
+        let _ = soft.applied(
+            &applied(seq, 1, op, v1::Reply::default(), vec![touched]),
+            now,
+        );
+    }
+    let told = other.next().await.unwrap().unwrap().invalidations;
+    assert!(told.len() == 1 && told[0].all_names, "{told:?}");
     assert!(!soft.may_hold(102, DIRECTORY, now) && !soft.may_hold(101, Ino::ROOT.0, now));
 }
 
