@@ -60,7 +60,7 @@ pub(crate) struct Options {
     /// File with an RSA key (the public one is enough) that opens the volume from now on instead of what did before.
     #[arg(long, value_name = "FILE", conflicts_with = "new_passphrase_file")]
     new_encrypt_key: Option<PathBuf>,
-    /// Lets the volume use what releases brought since it was created: quotas and snapshots need 2. All metadata nodes and mirrors
+    /// Raises the volume to at least this level, where the leader does not do that by itself. All metadata nodes and mirrors
     /// must know it; there is no way back.
     #[arg(long, value_name = "N")]
     core_level: Option<u32>,

@@ -64,7 +64,7 @@ pub(crate) struct Serving {
     #[arg(long)]
     pub(crate) close_sync: bool,
     /// Every create, mkdir, rename and unlink waits until it is on the disks of a majority. Without it those in directories that
-    /// this mount made, and that nobody else has looked into, are answered at once and follow within milliseconds, in order; fsync
+    /// this mount made, or is busy in and alone with, are answered at once and follow within milliseconds, in order; fsync
     /// of any file or directory waits for them, and so does whoever looks.
     #[arg(long)]
     pub(crate) dir_sync: bool,
