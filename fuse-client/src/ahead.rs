@@ -217,6 +217,11 @@ impl State {
         self.directories.contains_key(&ino)
     }
 
+    /// Whether it has, or changes about it are under way that were answered when it had.
+    pub fn is_known(&self, ino: u64) -> bool {
+        self.is_leased(ino) || self.is_pending(ino)
+    }
+
     /// Whether it has had it since it made the directory: nobody else expects anything there.
     pub fn was_never_shared(&self, ino: u64) -> bool {
         self.directories.get(&ino).is_some_and(|it| !it.was_shared)
@@ -432,7 +437,9 @@ impl State {
             for ino in queued.all_inos() {
                 if self.pending.get(&ino) == Some(&queued.number) {
                     self.pending.remove(&ino);
-                    known.extend(self.nodes.get(&ino).and_then(|node| node.attr));
+                    // While leases are given back the changes may be late, and others have made theirs.
+                    let node = self.nodes.get(&ino).filter(|_| self.frozen == 0);
+                    known.extend(node.and_then(|node| node.attr));
                 }
             }
         }
@@ -443,26 +450,48 @@ impl State {
         self.nodes.get_mut(&ino)?.attr.as_mut()
     }
 
-    /// These changes, and all that were answered after them, did not take effect. Whatever was known here is forgotten. Returns
-    /// the directories that were leased.
-    pub fn failed(&mut self, changes: &[Queued], errno: Errno) -> Vec<u64> {
-        let lost: Vec<Queued> = self.queue.drain(..).collect();
-        for queued in changes.iter().chain(&lost) {
-            let concerned: HashSet<u64> = queued.all_inos().collect();
-            for ino in concerned {
-                let failure = Failure { errno, told: false };
-                self.failures.insert(ino, failure);
+    /// Of the changes that were `taken`, the first is refused, and with it all that build on it: those that name an inode which a lost
+    /// one names. `all`: every change is. The others wait to be sent again. Whatever was known here is forgotten. Returns the lost
+    /// changes, and the directories that were leased.
+    pub fn refused_from(
+        &mut self,
+        taken: &[Queued],
+        all: bool,
+        errno: Errno,
+    ) -> (Vec<Queued>, Vec<u64>) {
+        let mut spoilt: HashSet<u64> = taken.iter().take(1).flat_map(Queued::all_inos).collect();
+        let unsettled = taken.iter().cloned().chain(std::mem::take(&mut self.queue));
+        let mut lost = Vec::new();
+        self.pending.clear();
+        for queued in unsettled {
+            if all || queued.all_inos().any(|ino| spoilt.contains(&ino)) {
+                spoilt.extend(queued.all_inos());
+                lost.push(queued);
+            } else {
+                self.pending
+                    .extend(queued.all_inos().map(|ino| (ino, queued.number)));
+                self.queue.push_back(queued);
             }
         }
+        let failure = Failure { errno, told: false };
+        self.failures
+            .extend(spoilt.into_iter().map(|ino| (ino, failure)));
         let leased = self.leased();
         self.directories.clear();
         self.nodes.clear();
         self.names = 0;
-        self.pending.clear();
         self.inos.clear();
-        self.since = None;
-        self.settled = self.answered;
-        leased
+        self.since = self.queue.front().map(|_| Instant::now());
+        self.settle_before_queue();
+        (lost, leased)
+    }
+
+    /// Nothing is under way: all before the first change that waits has its outcome.
+    pub fn settle_before_queue(&mut self) {
+        self.settled = self
+            .queue
+            .front()
+            .map_or(self.answered, |next| next.number - 1);
     }
 
     /// Inodes and directories of which answered changes were lost, and those of which it isn't known yet.

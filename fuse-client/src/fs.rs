@@ -98,6 +98,8 @@ pub struct Entry {
 /// See the module. Shared by `Arc`.
 pub struct Fs {
     pub(crate) session: ArcSwap<Session>,
+    /// The same, or the next one while that takes over: changes that were answered are sent in it.
+    newest: tokio::sync::watch::Sender<Session>,
     pub(crate) volume: VolumeId,
     /// Another one when the volume has moved to a region with another bucket.
     store: ArcSwap<SegmentStore>,
@@ -156,11 +158,15 @@ impl Fs {
         options: FsOptions,
         metrics: Metrics,
     ) -> Arc<Self> {
+        if let Some(staging) = &staging {
+            session.act_as(staging.mount());
+        }
         let (abandoned, unnamed) = tokio::sync::mpsc::unbounded_channel();
         let (lines, written) = tokio::sync::mpsc::channel(paths::LINES_MAX);
         let fs = Arc::new(Self {
             abandoned,
             volume: session.volume_id(),
+            newest: tokio::sync::watch::Sender::new(session.clone()),
             session: ArcSwap::from_pointee(session),
             store: ArcSwap::new(store),
             coherence,

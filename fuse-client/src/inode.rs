@@ -1,6 +1,6 @@
 //! An inode that this mount has open or holds uncommitted data of.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +15,9 @@ use crate::errno::Errno;
 use crate::read::extents::ExtentMap;
 use crate::write::batches::Batches;
 use crate::write::budget::{Budget, Share};
+use crate::write::conflict::Base;
 use crate::write::pieces::Pieces;
-use crate::write::staging::{Place, StagedRecord};
+use crate::write::staging::StagedRecord;
 use crate::write::stored::Stored;
 
 /// See the module.
@@ -39,8 +40,30 @@ pub struct Content {
     pub size: u64,
     /// Identifies the content.
     pub data_seq: u64,
+    /// Up to here nobody else has changed it since.
+    pub known_seq: u64,
     /// Where the bytes are.
     pub extents: ExtentMap,
+}
+
+impl Content {
+    /// That of `attr`, as of `at`; no extents are known.
+    pub fn of(attr: &v1::Attr, at: Position) -> Self {
+        Self {
+            size: attr.size,
+            data_seq: attr.data_seq,
+            known_seq: at.seq,
+            extents: ExtentMap::default(),
+        }
+    }
+
+    /// For data that is written over it.
+    pub fn base(&self) -> Base {
+        Base {
+            data_seq: self.data_seq,
+            known_seq: self.known_seq,
+        }
+    }
 }
 
 /// Whether a write must clear something.
@@ -70,11 +93,10 @@ pub struct InodeState {
     pub batches: Batches,
     /// `None`: must be fetched.
     pub content: Option<Content>,
-    /// What identified the content when it was last known, unless somebody else changed it since.
-    pub base_seq: Option<u64>,
-    /// What identified the content that uncommitted data was written over, as far as this mount's own changes have taken it; `None`:
-    /// that is not known. See [`InodeState::condition`].
-    pub written_over: Option<u64>,
+    /// The content when it was last known, unless somebody else changed it since.
+    pub forgotten: Option<Base>,
+    /// The content that uncommitted data was written over; `None`: that is not known. See [`InodeState::condition`].
+    pub written_over: Option<Base>,
     /// Uncommitted data was not stored when its write lease was returned, or its session lost: others may have written since.
     pub is_overdue: bool,
     /// Answers about the content that are older than this are stale.
@@ -117,11 +139,6 @@ pub struct InodeState {
     pub records: VecDeque<Arc<StagedRecord>>,
     /// Bytes were committed that no record has, over bytes of records: those alone would bring back what was before.
     pub committed_beside: bool,
-    /// What identifies the content that the records' bytes belong over, as far as this mount's own changes have taken it: they
-    /// are committed over nothing else. `None` without records.
-    pub staged_base: Option<u64>,
-    /// Where commits that are not known to be answered were to put segments.
-    pub proposed: HashSet<Place>,
     /// An earlier mount's records are being taken over.
     pub resuming: bool,
     /// When something was staged last.
@@ -138,7 +155,7 @@ impl Inode {
                 pieces: Pieces::default(),
                 batches: Batches::default(),
                 content: None,
-                base_seq: None,
+                forgotten: None,
                 written_over: None,
                 is_overdue: false,
                 content_floor: Position::START,
@@ -161,8 +178,7 @@ impl Inode {
                 quota_room: u64::MAX,
                 records: VecDeque::new(),
                 committed_beside: false,
-                staged_base: None,
-                proposed: HashSet::new(),
+
                 resuming: false,
                 staged_at: None,
             }),
@@ -269,7 +285,6 @@ impl InodeState {
     pub fn loose_records(&mut self) -> Vec<Arc<StagedRecord>> {
         if self.pieces.is_empty() {
             self.pieces.clear();
-            self.staged_base = None;
             return self.records.drain(..).collect();
         }
         let mut loose = Vec::new();
@@ -279,9 +294,7 @@ impl InodeState {
         {
             loose.extend(self.records.pop_front());
         }
-        if self.records.is_empty() {
-            self.staged_base = None;
-        }
+
         loose
     }
 
@@ -320,7 +333,7 @@ impl InodeState {
             .is_some_and(|content| content.data_seq < attr.data_seq)
         {
             self.content = None;
-            self.base_seq = None;
+            self.forgotten = None;
             self.content_floor = at;
         }
     }
@@ -338,15 +351,11 @@ impl InodeState {
         }
         self.size_hint = attr.size;
         match &mut self.content {
-            Some(content) if content.data_seq == attr.data_seq => {}
-            Some(content) if content.data_seq > attr.data_seq => return false,
-            _ => {
-                self.content = Some(Content {
-                    size: attr.size,
-                    data_seq: attr.data_seq,
-                    extents: ExtentMap::default(),
-                });
+            Some(content) if content.data_seq == attr.data_seq => {
+                content.known_seq = content.known_seq.max(at.seq);
             }
+            Some(content) if content.data_seq > attr.data_seq => return false,
+            _ => self.content = Some(Content::of(attr, at)),
         }
         if let Some(content) = &mut self.content {
             content.extents.insert_page(range, extents);
@@ -365,28 +374,22 @@ impl InodeState {
     ) -> Option<u64> {
         self.changed_at = self.changed_at.max(at);
         // Also if another answer told of it earlier.
-        self.staged_base = self.staged_base.map(|base| base.max(attr.data_seq));
-        self.written_over = self.written_over.map(|base| base.max(attr.data_seq));
+        let now = Base::of(attr, at);
+        self.written_over = self.written_over.map(|base| base.max(now));
         if at < self.content_floor {
             return None;
         }
         self.content_floor = at;
         self.size_hint = attr.size;
-        if self.base_seq.is_some() {
-            self.base_seq = Some(attr.data_seq);
-        }
+        self.forgotten = self.forgotten.and(Some(now));
         let Some(content) = &mut self.content else {
-            self.content = current.then(|| Content {
-                size: attr.size,
-                data_seq: attr.data_seq,
-                extents: ExtentMap::default(),
-            });
+            self.content = current.then(|| Content::of(attr, at));
             return None;
         };
         let before = content.data_seq;
         edit(content);
         content.size = attr.size;
-        content.data_seq = attr.data_seq;
+        (content.data_seq, content.known_seq) = (attr.data_seq, at.seq);
         Some(before)
     }
 
@@ -395,30 +398,29 @@ impl InodeState {
         self.content_floor = self.content_floor.max(at);
         // Even if it is newer: the server no longer remembers that we know.
         self.content = None;
-        self.base_seq = None;
+        self.forgotten = None;
     }
 
-    /// What identifies the content, as far as this mount knows.
-    pub fn known_seq(&self) -> Option<u64> {
-        let known = self.content.as_ref().map(|content| content.data_seq);
-        known.or(self.base_seq)
+    /// The content, as far as this mount knows.
+    pub fn known(&self) -> Option<Base> {
+        self.content.as_ref().map(Content::base).or(self.forgotten)
     }
 
     /// Whether a first write must learn before what it is written over. What was known before the stream broke counts only until it is
     /// back (`trusted`): others may have been let in meanwhile.
     pub fn must_learn(&self, trusted: bool) -> bool {
-        trusted && self.content.is_none() && self.base_seq.is_some() && self.pieces.is_empty()
+        trusted && self.content.is_none() && self.forgotten.is_some() && self.pieces.is_empty()
     }
 
-    /// What must still identify the content for uncommitted data to be committed over it; `None`: whatever it is, since others write
+    /// What no other mount may have changed since for uncommitted data to be committed; `None`: whatever it is, since others write
     /// to the file as well. `leased`: under its write lease, which others may have been let in past all the same, by a new leader
     /// that has not heard of this mount in time.
-    pub fn condition(&self, leased: bool) -> Option<u64> {
+    pub fn condition(&self, leased: bool) -> Option<Base> {
         // A file in a private directory is closed early also before its lease has come, and that may never come.
         let is_checked = leased || self.is_overdue || self.is_held_back();
         // What was staged may have waited for long, and leases can be lost meanwhile.
-        self.staged_base
-            .or(self.written_over.filter(|_| is_checked))
+        self.written_over
+            .filter(|_| is_checked || !self.records.is_empty())
     }
 
     /// Whether it was closed with data that is not stored yet.
@@ -429,7 +431,7 @@ impl InodeState {
     /// Others may write from here on, though not everything is stored.
     pub fn let_others_in(&mut self) {
         if !self.pieces.is_empty() {
-            self.written_over = self.written_over.or(self.known_seq());
+            self.written_over = self.written_over.or(self.known());
             self.is_overdue = true;
         }
     }
@@ -437,9 +439,9 @@ impl InodeState {
     /// Everything that the server told may be outdated.
     pub fn forget(&mut self) {
         if let Some(content) = self.content.take() {
-            self.base_seq = Some(content.data_seq);
+            self.forgotten = Some(content.base());
             if !self.pieces.is_empty() {
-                self.written_over.get_or_insert(content.data_seq);
+                self.written_over.get_or_insert(content.base());
             }
         }
     }

@@ -13,7 +13,7 @@
 pub mod batches;
 pub mod budget;
 mod calls;
-pub(crate) mod conflict;
+pub mod conflict;
 pub mod flush;
 pub mod flusher;
 pub mod pack;

@@ -187,6 +187,20 @@ impl From<v1::Position> for Position {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct UnixNanos(pub i64);
 
+/// A mount, over all its sessions; random. 0: none. A session without one counts as the mount of its own number.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
+pub struct MountId(pub u64);
+
+impl crate::v1::Version {
+    /// The seq of the last change that `mount` has not made itself; 0: there was none.
+    pub fn last_by_others(self, mount: MountId) -> u64 {
+        match self.mount == mount.0 {
+            true => self.others_seq,
+            false => self.seq,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

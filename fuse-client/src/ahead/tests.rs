@@ -191,7 +191,7 @@ fn changes_are_settled_in_order_and_fail_from_the_first_on() {
     assert_eq!(state.at(), at(9));
     create(&mut state, 10, "c", FileKind::File);
     let sent = state.take(1);
-    let mut lost = state.failed(&sent, Errno::STALE);
+    let (_, mut lost) = state.refused_from(&sent, true, Errno::STALE);
     lost.sort_unstable();
     assert_eq!(lost, [10, 101]);
     assert!(state.is_settled() && !state.is_leased(10));
@@ -211,6 +211,32 @@ fn changes_are_settled_in_order_and_fail_from_the_first_on() {
         Some(Errno::STALE),
         "fsync says it every time"
     );
+}
+
+#[test]
+fn a_refusal_takes_along_just_the_changes_that_build_on_it() {
+    let mut state = leased();
+    let [x, y, z] = ["x", "y", "z"].map(|it| create(&mut state, 10, it, FileKind::Directory).ino);
+    let sent = state.take(3);
+    state.took_effect(&sent, at(2));
+    create(&mut state, x, "refused", FileKind::File);
+    let before = create(&mut state, y, "before", FileKind::File).ino;
+    let moved = state.rename((x, &name("refused")), (y, &name("moved")), false, BY);
+    assert!(matches!(moved, Plan::Answered(Ok(_))));
+    create(&mut state, y, "behind", FileKind::File);
+    let apart = create(&mut state, z, "apart", FileKind::File).ino;
+
+    let sent = state.take(3);
+    let (lost, _) = state.refused_from(&sent, false, Errno::EXIST);
+    let numbers = |changes: &[Queued]| changes.iter().map(|it| it.number).collect::<Vec<_>>();
+    assert_eq!(numbers(&lost), [4, 6, 7]);
+    assert!(state.has_settled(4) && !state.has_settled(state.mark_of(&[before])));
+    let failures = [x, y, z, before, apart].map(|ino| state.failure(ino).is_some());
+    assert_eq!(failures, [true, true, false, false, false]);
+    let rest = state.take(64);
+    assert_eq!(numbers(&rest), [5, 8]);
+    state.took_effect(&rest, at(3));
+    assert!(state.is_settled() && state.unsettled().is_empty());
 }
 
 #[test]

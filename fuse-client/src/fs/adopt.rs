@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
 use super::Fs;
 use super::background::RENEW_PAUSE;
 use crate::errno::Errno;
-use crate::write::conflict::Overtaken;
-use crate::write::staging::Place;
+use crate::write::conflict::{Base, Overtaken};
 
 /// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a
 /// leader.
@@ -52,7 +52,7 @@ impl Fs {
         tokio::time::timeout(RENEWED_WITHIN, another).await.is_ok()
     }
 
-    /// Goes on with a new session: what is open or dirty here is opened there. Uncommitted data of files that nobody else changed
+    /// Goes on with a new session: changes of names that were answered are sent, and what is open or dirty here is opened there. Uncommitted data of files that nobody else changed
     /// since is uploaded and committed again, under new segment ids. Leases ended with the old session, so what others have written
     /// since stays, and ours is lost, or kept aside if it was staged: whoever syncs or opens such a file learns it. So did locks: files
     /// that were locked fail until they are closed, and what is uncommitted of them is lost.
@@ -62,6 +62,8 @@ impl Fs {
     ///
     /// Errors: the new session ended meanwhile; nothing is lost by that.
     pub(super) async fn adopt(&self, session: &Session) -> Result<(), ClientError> {
+        // First, and without a lock: files that are open here may be yet to be made, and calls that hold locks wait for that.
+        self.send_in(session).await?;
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.adoption.write().await;
         self.segment_ids.discard().await;
@@ -78,23 +80,20 @@ impl Fs {
         for inode in self.coherence.inodes.all() {
             // Not while a flush is under way under the old session.
             let _changing = inode.changing.lock().await;
-            let (opens, base, dirty, sent) = {
+            let (opens, base, dirty) = {
                 let mut state = inode.lock();
                 state.forget();
+                let base = state.condition(false).or(state.forgotten);
                 (
                     state.handles + state.owed_releases,
-                    state
-                        .condition(false)
-                        .or(state.base_seq)
-                        .or(state.written_over),
+                    base.or(state.written_over).unwrap_or_default(),
                     !state.pieces.is_empty(),
-                    state.proposed.clone(),
                 )
             };
-            let (mut content, mut at, mut gone) = (base, Position::START, false);
+            let (mut now, mut gone) = (None, false);
             for _ in 0..opens {
                 match self.open_again(session, inode.ino).await? {
-                    Some((data_seq, now)) => (content, at) = (Some(data_seq), now),
+                    Some(opened) => now = Some(opened),
                     None => gone = true,
                 }
             }
@@ -124,16 +123,10 @@ impl Fs {
                 lost.push((inode.clone(), Overtaken::Superseded));
                 continue;
             }
-            // The outcome of a commit that was under way is unknown: it may have been the last change.
-            let unchanged = content == base
-                || match content {
-                    Some(data_seq) => {
-                        self.ours_for_sure(session, inode.ino, (data_seq, at), &sent)
-                            .await?
-                    }
-                    None => false,
-                };
-            if !unchanged {
+            if now
+                .as_ref()
+                .is_some_and(|(opened, _)| !base.stands(opened, session.mount()))
+            {
                 lost.push((inode.clone(), Overtaken::Changed));
                 continue;
             }
@@ -146,9 +139,11 @@ impl Fs {
             state.pieces.unsend_all();
             state.retry = None;
             state.failure = None;
-            state.base_seq = content.or(state.base_seq);
-            state.staged_base = state.staged_base.and(content);
-            (state.written_over, state.is_overdue) = (content, true);
+            let base = now
+                .and_then(|(opened, at)| Some(Base::of(&opened.attr?, at)))
+                .unwrap_or(base);
+            (state.forgotten, state.written_over) = (Some(base), Some(base));
+            state.is_overdue = true;
         }
         // Before anybody could commit it in the new session.
         for (inode, why) in &lost {
@@ -172,7 +167,7 @@ impl Fs {
         Ok(())
     }
 
-    /// Opens a file once more, for as long as it takes. What identifies its content, and where the volume is; `None`: it is gone.
+    /// Opens a file once more, for as long as it takes. `None`: it is gone.
     ///
     /// Without its write lease: a recall would be answered in the old session, and two mounts that adopt at the same time could
     /// wait for each other. What is dirty is stored at once, staged data only over what it was staged over.
@@ -180,63 +175,18 @@ impl Fs {
         &self,
         session: &Session,
         ino: u64,
-    ) -> Result<Option<(u64, Position)>, ClientError> {
+    ) -> Result<Option<(v1::Opened, Position)>, ClientError> {
         loop {
             match session.open(Ino(ino), 0, false).await {
-                Ok((opened, at)) => {
-                    return Ok(Some((opened.attr.map_or(0, |attr| attr.data_seq), at)));
-                }
-                Err(error) => {
-                    if self.is_final(ino, error).await? {
-                        return Ok(None);
-                    }
-                }
+                Ok(opened) => return Ok(Some(opened)),
+                Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => return Ok(None),
+                Err(error @ ClientError::SessionGone(_)) => return Err(error),
+                Err(error) if self.stop.is_cancelled() => return Err(error),
+                Err(error) => self.log_of(ino, move |path| {
+                    tracing::warn!(path, %error, "an open file could not be opened again yet");
+                }),
             }
-        }
-    }
-
-    /// As [`Fs::changed_it_last`], for as long as it takes.
-    async fn ours_for_sure(
-        &self,
-        session: &Session,
-        ino: u64,
-        change: (u64, Position),
-        sent: &HashSet<Place>,
-    ) -> Result<bool, ClientError> {
-        loop {
-            match self.changed_it_last(session, ino, change, sent).await {
-                Ok(ours) => return Ok(ours),
-                Err(error) => {
-                    if self.is_final(ino, error).await? {
-                        return Ok(false);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Whether `error` says that the file is gone; otherwise it is time to ask again.
-    ///
-    /// Errors: the session ended, or the mount does.
-    async fn is_final(&self, ino: u64, error: ClientError) -> Result<bool, ClientError> {
-        match error {
-            ClientError::Verdict(FsError::Stale | FsError::NotFound) => Ok(true),
-            ClientError::SessionGone(_) => Err(error),
-            ClientError::Verdict(_)
-            | ClientError::Unavailable { .. }
-            | ClientError::Unknown { .. }
-            | ClientError::Refused(_)
-            | ClientError::Invalid(_) => {
-                let why = error.clone();
-                self.log_of(ino, move |path| {
-                    tracing::warn!(path, error = %why, "an open file could not be opened again yet");
-                });
-                if self.stop.is_cancelled() {
-                    return Err(error);
-                }
-                tokio::time::sleep(RENEW_PAUSE).await;
-                Ok(false)
-            }
+            tokio::time::sleep(RENEW_PAUSE).await;
         }
     }
 }

@@ -449,37 +449,56 @@ impl Fs {
         self.coherence.ahead.wake();
     }
 
+    /// Sends what was answered in a new session, and waits for its outcome.
+    ///
+    /// Errors: that session has ended, too.
+    pub(super) async fn send_in(&self, session: &Session) -> Result<(), ClientError> {
+        self.newest.send_replace(session.clone());
+        let mark = self.coherence.ahead.lock().mark();
+        tokio::select! {
+            () = self.settle_up_to(mark) => Ok(()),
+            why = session.ended() => Err(ClientError::SessionGone(why)),
+        }
+    }
+
+    /// Sends a batch in one session after the other, until one is answered.
+    ///
+    /// Errors: it is refused as a whole, or a forced promotion has fenced what was answered before it.
+    async fn send_surely(&self, changes: &[Queued]) -> FsResult<(Session, v1::Reply)> {
+        let batch = v1::Batch {
+            changes: changes.iter().map(|queued| queued.change.clone()).collect(),
+            id: rand::random(),
+        };
+        let mut newest = self.newest.subscribe();
+        loop {
+            let (session, answered_in) = (newest.borrow_and_update().clone(), self.session());
+            if session.seen().epoch > answered_in.seen().epoch && session.id() != answered_in.id() {
+                return Err(Errno::IO);
+            }
+            match session.send_batch(batch.clone()).await {
+                Ok(reply) if reply.error() == FsError::None => return Ok((session, reply)),
+                Ok(reply) => return Err(reply.error().into()),
+                Err(ClientError::SessionGone(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+            let renewed = self.stop.run_until_cancelled(newest.changed()).await;
+            renewed.and_then(Result::ok).ok_or(Errno::IO)?;
+        }
+    }
+
     async fn send_changes(self: &Arc<Self>, changes: Vec<Queued>) {
         if changes.is_empty() {
             return;
         }
-        let session = self.session();
-        if self.coherence.ahead.lock().session() != Some(session.id()) {
-            // Another session can't know what it may do.
-            return self.changes_failed(&session, &changes, Errno::IO).await;
-        }
         self.tell_opens_surely(|state| state.untold_of(&changes))
             .await;
         let generation = self.coherence.cache.generation();
-        let sent = changes.iter().map(|queued| queued.change.clone()).collect();
-        let reply = match session.batch(sent).await {
-            Ok(reply) => reply,
-            Err(error) => {
-                tracing::error!(%error, "changes that were answered did not take effect, as far as is known");
-                let errno = match error {
-                    ClientError::Verdict(verdict) => verdict.into(),
-                    _ => Errno::IO,
-                };
-                return self.changes_failed(&session, &changes, errno).await;
-            }
+        let (session, reply) = match self.send_surely(&changes).await {
+            Ok(answered) => answered,
+            Err(errno) => return self.changes_failed(&changes, true, errno),
         };
         let at = reply.position.map(Position::from).unwrap_or_default();
         self.saw_epoch(at);
-        if reply.error() != FsError::None {
-            return self
-                .changes_failed(&session, &changes, reply.error().into())
-                .await;
-        }
         self.metrics.ahead_batches.inc();
         let (done, refused) = changes.split_at((reply.applied as usize).min(changes.len()));
         self.forget_changed(done, at);
@@ -487,6 +506,9 @@ impl Fs {
         let known = {
             let mut state = self.coherence.ahead.lock();
             let (known, made) = state.took_effect(done, at);
+            if refused.is_empty() {
+                state.settle_before_queue();
+            }
             for ino in made {
                 // Without a lease of its own it is this mount's only as long as the directory that names it is.
                 if !session.holds_directory(Ino(ino)) {
@@ -508,20 +530,21 @@ impl Fs {
             }
         }
         for queued in done {
-            if let Some(change::Op::Unlink(op)) = &queued.change.op
-                && op.directory
-            {
-                queued
-                    .inos
-                    .iter()
-                    .for_each(|ino| session.return_directory(Ino(*ino)));
+            let directory = match &queued.change.op {
+                Some(change::Op::Unlink(op)) => op.directory,
+                Some(change::Op::Create(op)) => op.kind() == v1::FileKind::Directory,
+                _ => false,
+            };
+            // It is gone, or what was known of it is.
+            let is_kept = |ino| {
+                session.id() == self.session().id() && self.coherence.ahead.lock().is_known(ino)
+            };
+            if directory && !is_kept(queued.inos[0]) {
+                session.return_directory(Ino(queued.inos[0]));
             }
         }
         if !refused.is_empty() {
-            let why = reply.refused();
-            tracing::error!(?why, "the cluster refuses a change that was answered");
-            self.changes_failed(&session, refused, reply.refused().into())
-                .await;
+            self.changes_failed(refused, false, reply.refused().into());
         } else if !reply.deferrable {
             self.coherence.return_all_directories();
         }
@@ -568,36 +591,35 @@ impl Fs {
                 }
                 // Forgotten meanwhile.
                 let state = &mut *state;
-                for base in [&mut state.base_seq, &mut state.written_over] {
-                    if *base == Some(0) {
-                        *base = Some(at.seq);
+                for base in [&mut state.forgotten, &mut state.written_over]
+                    .into_iter()
+                    .flatten()
+                {
+                    if base.data_seq == 0 {
+                        base.data_seq = at.seq;
                     }
                 }
             }
         }
     }
 
-    /// These changes, and whatever was answered after them, did not take effect.
-    async fn changes_failed(&self, session: &Session, changes: &[Queued], errno: Errno) {
-        let (leased, behind) = {
+    /// The first of these changes is refused, or `all` that were answered are. What builds on them is lost, too.
+    fn changes_failed(&self, changes: &[Queued], all: bool, errno: Errno) {
+        let lost = {
             let mut state = self.coherence.ahead.lock();
-            let behind = state.queued();
-            (state.failed(changes, errno), behind)
+            let (lost, leased) = state.refused_from(changes, all, errno);
+            for ino in leased {
+                state.freeze();
+                self.coherence.return_directory(ino);
+            }
+            lost
         };
-        let lost = changes.len() + behind;
-        self.metrics.ahead_lost.inc_by(lost as u64);
-        if behind > 0 {
-            tracing::error!(behind, "later changes were lost as well");
-        }
-        for queued in changes {
+        self.metrics.ahead_lost.inc_by(lost.len() as u64);
+        for queued in lost {
             let (ino, change) = paths::describe(&queued.change);
             self.log_of(ino, move |path| {
                 tracing::error!(path, change, %errno, "a change that was answered did not take effect");
             });
-        }
-        self.tell_opens_surely(State::untold).await;
-        for ino in leased {
-            session.return_directory(Ino(ino));
         }
         self.coherence.forget_all();
         self.coherence.ahead.wake();

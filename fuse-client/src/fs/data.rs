@@ -138,7 +138,7 @@ impl Fs {
                 state.dirty_since = Some(Instant::now());
                 state.is_overdue = false;
                 state.stored_closes = state.early_closes;
-                state.written_over = state.known_seq();
+                state.written_over = state.known();
             }
             if filled as u64 >= segment_bytes {
                 self.seal(inode, &mut state, true);

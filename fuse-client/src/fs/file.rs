@@ -17,7 +17,6 @@ use super::{Caller, Entry, Fs};
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Content, Inode};
 use crate::options::AtimePolicy;
-use crate::read::extents::ExtentMap;
 
 /// Extents that come with an open: enough for a file of 256 MiB that was written in one go.
 const OPEN_EXTENTS: u32 = 64;
@@ -304,13 +303,9 @@ impl Fs {
             state.saw(&entry.attr, entry.at, false);
             state.quota_room = quota_room.unwrap_or(u64::MAX);
             if state.content.is_none() && entry.at >= state.content_floor {
-                let mut extents = ExtentMap::default();
-                extents.truncate(0);
-                state.content = Some(Content {
-                    size: 0,
-                    data_seq: entry.attr.data_seq,
-                    extents,
-                });
+                let mut content = Content::of(&entry.attr, entry.at);
+                content.extents.truncate(0);
+                state.content = Some(content);
             }
         }
         cache.keep_pages(ino, entry.attr.data_seq);

@@ -4,7 +4,6 @@
 //! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use heliofs_proto::error::FsError;
@@ -17,7 +16,7 @@ use meta_client::ClientError;
 use super::batches::Upload;
 use super::conflict::Overtaken;
 use super::pieces::{Frame, SentPiece, concat};
-use super::staging::{Place, StagedRecord};
+use super::staging::StagedRecord;
 use super::stored::Stored;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Fs, unsettled};
@@ -35,7 +34,7 @@ const COMMIT_INLINE_BYTES_MAX: usize = 256 << 10;
 pub(crate) enum Refused {
     /// The segment ids were closed or the segments freed: upload again under new ids.
     Fenced,
-    /// The content was changed, by an earlier commit of this mount whose answer never came: once more, over that.
+    /// The content was changed, and what is left to commit does not depend on it any more.
     Again,
     /// For this reason.
     Failed(Errno),
@@ -250,7 +249,10 @@ impl Fs {
                         state.failure = None;
                         state.stored_closes = state.stored_closes.max(flushed.closes);
                         if flushed.overdue {
-                            (state.is_overdue, state.written_over) = (false, None);
+                            state.is_overdue = false;
+                            if state.records.is_empty() {
+                                state.written_over = None;
+                            }
                         }
                         outcomes[place] = Some(Ok(()));
                     }
@@ -350,7 +352,7 @@ impl Fs {
         if group.files.is_empty() {
             return;
         }
-        // Before the conditions are read: a file's content has its number, and the file its lease, once its create is answered.
+        // Before the conditions are read: a file has its lease once its create is answered.
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
         let settled = self.settled(&inos).await;
         let session = self.session();
@@ -362,6 +364,7 @@ impl Fs {
                 .iter()
                 .map(|extent| extent.offset + extent.length);
             let state = file.inode.lock();
+            let base = state.condition(leased);
             v1::FileCommit {
                 ino: file.inode.ino,
                 extents: file.extents.clone(),
@@ -369,7 +372,8 @@ impl Fs {
                 mtime: state.mtime_on_wire(),
                 // Cleared at once when the write was made.
                 kill_suidgid: false,
-                base_seq: state.condition(leased),
+                base_seq: base.map(|base| base.data_seq),
+                known_seq: base.map(|base| base.known_seq),
                 uid: state.writer,
             }
         });
@@ -377,11 +381,6 @@ impl Fs {
             files: commits.collect(),
             segments: group.segments.clone(),
         });
-        for part in &group.files {
-            let places = part.extents.iter().filter_map(Place::of);
-            part.inode.lock().proposed.extend(places);
-        }
-        let noted = self.note_commit(&group.files).await;
         let generation = self.coherence().cache.generation();
         let committed = match settled {
             Ok(()) => self.commit(op).await,
@@ -408,9 +407,6 @@ impl Fs {
                 Box::pin(self.publish(&mut alone, files)).await;
             }
             return;
-        }
-        if let Ok((reply, _)) = &committed {
-            self.note_answers(&noted, &reply.files).await;
         }
         for (at, part) in group.files.iter().enumerate() {
             let verdict = match &committed {
@@ -451,60 +447,6 @@ impl Fs {
         }
     }
 
-    /// Before a commit of staged data is proposed: after a crash it must be known as this mount's own. Returns the inodes that this
-    /// was noted for.
-    async fn note_commit(&self, files: &[FilePart<'_>]) -> HashSet<u64> {
-        let Some(staging) = self.staging() else {
-            return HashSet::new();
-        };
-        let mut inos = HashSet::new();
-        let mut commits = Vec::new();
-        for file in files {
-            // One may be on its way.
-            if !staging.is_active() && file.inode.lock().records.is_empty() {
-                continue;
-            }
-            inos.insert(file.inode.ino);
-            let places: HashSet<Place> = file.extents.iter().filter_map(Place::of).collect();
-            commits.extend(places.into_iter().map(|place| (file.inode.ino, place)));
-        }
-        if commits.is_empty() {
-            return inos;
-        }
-        let staging = Arc::clone(staging);
-        let noted = self
-            .runtime()
-            .spawn_blocking(move || staging.note(&commits));
-        match noted.await {
-            Ok(Ok(())) => {}
-            // What is staged after this commit would be put aside after a crash: no reason to hold up the commit.
-            Ok(Err(error)) => tracing::error!(%error, "the staging folder takes no notes"),
-            Err(error) => tracing::error!(%error, "the staging folder takes no notes"),
-        }
-        inos
-    }
-
-    /// What commits that were noted have led to: from now on others' copies of what they brought can't be taken for them.
-    async fn note_answers(&self, noted: &HashSet<u64>, files: &[v1::CommittedFile]) {
-        let attrs = files.iter().filter_map(|file| file.attr);
-        let answers: Vec<(u64, u64)> = attrs
-            .filter(|attr| noted.contains(&attr.ino))
-            .map(|attr| (attr.ino, attr.data_seq))
-            .collect();
-        let Some(staging) = self.staging().filter(|_| !answers.is_empty()).cloned() else {
-            return;
-        };
-        let done = self
-            .runtime()
-            .spawn_blocking(move || staging.note_answers(&answers));
-        match done.await {
-            Ok(Ok(())) => {}
-            // The places decide after a crash.
-            Ok(Err(error)) => tracing::warn!(%error, "the staging folder takes no notes"),
-            Err(error) => tracing::warn!(%error, "the staging folder takes no notes"),
-        }
-    }
-
     /// A file's part of a commit took effect.
     fn committed(
         &self,
@@ -515,7 +457,7 @@ impl Fs {
         let inode = part.inode;
         let mut state = inode.lock();
         let current = generation == self.coherence().cache.generation();
-        state.proposed.clear();
+
         let before = state.moved(attr, at, current, |content| {
             for extent in &part.extents {
                 content.extents.overlay(extent);

@@ -260,7 +260,12 @@ impl Fs {
             recalled.dedup_by(|again, recall| again == recall && recall.grant != 0);
             let directory = {
                 let state = self.coherence().ahead.lock();
-                move |recall: &Recalled| recall.grant == 0 || state.is_leased(recall.ino)
+                let session = self.session();
+                move |recall: &Recalled| {
+                    recall.grant == 0
+                        || state.is_leased(recall.ino)
+                        || session.owes_directory(Ino(recall.ino))
+                }
             };
             let (directories, files) = recalled.into_iter().partition(directory);
             self.return_directories(directories);

@@ -7,8 +7,10 @@ use std::time::Instant;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
 use meta_client::ClientError;
 
+use super::conflict::Base;
 use super::pieces::StagedAt;
 use super::staging::record::Header;
 use super::staging::{StagedRecord, Staging};
@@ -129,31 +131,17 @@ impl Fs {
             Err(error) => return Err(error),
         };
         let attr = opened.attr.unwrap_or_default();
-        let mut ours = None;
+        let noted = self.noted_base(staging, &opened).await;
+        let noted = noted.inspect_err(|_| session.release(Ino(ino)))?;
+        // No commit leaves a file empty: the mount ended while it cut off what it had staged.
+        let is_cut = |base: Base| attr.size == 0 && ![0, attr.data_seq].contains(&base.data_seq);
         let mut accepted = Vec::new();
         for (header, record) in records {
-            let fits = header.epoch == u64::from(at.epoch.0)
-                && (!accepted.is_empty() || header.base_seq == attr.data_seq || {
-                    if staging.has_led_to(ino, attr.data_seq) {
-                        ours = Some(true);
-                    }
-                    if ours.is_none() {
-                        let change = attr.data_seq;
-                        let asked = async {
-                            let placed = |place| staging.may_have_placed(ino, place);
-                            let placed = self.placed_last(&session, ino, change, placed).await?;
-                            match placed {
-                                // It was made here, and the answer never came.
-                                None if header.base_seq == 0 => {
-                                    self.is_as_made(&session, (change, at)).await
-                                }
-                                placed => Ok(placed == Some(true)),
-                            }
-                        };
-                        ours = Some(asked.await.inspect_err(|_| session.release(Ino(ino)))?);
-                    }
-                    ours == Some(true)
-                });
+            let base = header.base().max(noted);
+            // Without a version, an empty file that was made ahead is taken to be as it was made.
+            let is_as_made = base.data_seq == 0 && header.known_seq == 0 && attr.size == 0;
+            let stands = base.stands(&opened, session.mount()) && !is_cut(base) || is_as_made;
+            let fits = header.epoch == u64::from(at.epoch.0) && (!accepted.is_empty() || stands);
             if fits {
                 accepted.push((header, record));
             } else {
@@ -180,7 +168,7 @@ impl Fs {
                 state.learn(&attr, at, 0..page.complete_to, &page.extents);
             }
             // Somebody may write to it before this is stored, if it has no lease: not over that.
-            state.staged_base = Some(attr.data_seq);
+            state.written_over = Some(Base::of(&attr, at));
             for (header, record) in accepted {
                 let mut offset = 0;
                 for (place, length) in header.ranges {
@@ -206,6 +194,32 @@ impl Fs {
         }
         self.dirty().lock().insert(ino, inode.clone());
         Ok(true)
+    }
+
+    /// The last change of a file by another mount, if that was one of an earlier release which used the folder before.
+    async fn noted_base(
+        &self,
+        staging: &Staging,
+        opened: &v1::Opened,
+    ) -> Result<Base, ClientError> {
+        let (session, attr) = (self.session(), opened.attr.unwrap_or_default());
+        let Some(notes) = staging.notes(attr.ino) else {
+            return Ok(Base::default());
+        };
+        let version = opened.version.filter(|it| it.mount == session.mount().0);
+        let seq = version.map_or(attr.data_seq, |it| it.others_seq);
+        let (mut extents, mut from) = (Vec::new(), 0);
+        while from < attr.size {
+            let asked = session.get_extents(Ino(attr.ino), from, u64::MAX - from, EXTENTS);
+            let (page, _) = asked.await?;
+            extents.extend(page.extents.into_iter().filter(|it| it.seq == seq));
+            from = page.complete_to.max(from + 1);
+        }
+        let seq = if notes.made(seq, &extents) { seq } else { 0 };
+        Ok(Base {
+            data_seq: seq,
+            known_seq: seq,
+        })
     }
 
     /// The epoch that staged records belong to.

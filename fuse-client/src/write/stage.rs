@@ -9,12 +9,13 @@ use futures::StreamExt;
 use heliofs_proto::ids::{Ino, SegmentId};
 use heliofs_proto::limits::INLINE_BYTES_MAX;
 
+use super::conflict::Base;
 use super::pieces::{Lent, Pieces};
 use super::staging::record::Header;
 use super::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
 use crate::errno::FsResult;
 use crate::fs::Fs;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{Content, Inode, InodeState};
 
 /// Attempts to stage a file while it is written to.
 const PASSES_MAX: usize = 4;
@@ -141,7 +142,7 @@ impl Fs {
                     Next::Learn => break,
                     Next::Again => {}
                     Next::Write(record, header, parts) => {
-                        let base_seq = header.base_seq;
+                        let base = header.base();
                         let written = self.write_record(staging, &record, header, parts).await;
                         let mut state = inode.lock();
                         if let Err(why) = written {
@@ -156,9 +157,11 @@ impl Fs {
                             state.pieces.hide(pass.hidden);
                             return Ok(false);
                         }
-                        let moved = state.known_seq() != Some(base_seq);
+                        let moved = state
+                            .known()
+                            .is_none_or(|now| now.data_seq != base.data_seq);
                         if moved && whose == Stage::Private {
-                            // Something was committed meanwhile: after a crash nobody could tell that the record belongs to it.
+                            // Something was committed meanwhile: after a crash the record might come to lie over that.
                             state.pieces.unassign(&record);
                             staging.remove(&[record]);
                             rewritten += 1;
@@ -170,8 +173,10 @@ impl Fs {
                             state.pieces.hide(pass.hidden);
                             return Ok(false);
                         }
+                        if state.records.is_empty() {
+                            state.written_over = state.written_over.max(Some(base));
+                        }
                         state.records.push_back(record);
-                        state.staged_base.get_or_insert(base_seq);
                     }
                 }
             }
@@ -217,17 +222,17 @@ impl Fs {
             state.pieces.hide(std::mem::take(&mut pass.hidden));
             return Ok(Next::Refused);
         }
-        let base_seq = match whose {
+        let base = match whose {
             // Not what was known before the stream broke: others may have been let in meanwhile.
-            Stage::Private => state.content.as_ref().map(|content| content.data_seq),
+            Stage::Private => state.content.as_ref().map(Content::base),
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
-            Stage::All => state.condition(false).or_else(|| state.known_seq()),
+            Stage::All => state.condition(false).or_else(|| state.known()),
         };
-        let Some(base_seq) = base_seq else {
+        let Some(base) = base else {
             return Ok(Next::Learn);
         };
-        let mut bases = state.staged_base.iter().chain(&state.written_over);
-        if whose == Stage::Private && bases.any(|base| *base != base_seq) {
+        let is_other = |over: Base| over.data_seq != base.data_seq;
+        if whose == Stage::Private && state.written_over.is_some_and(is_other) {
             // Others have changed the file since this was written, or earlier records were staged: those are not for what it is now.
             // The commit, which depends on their base, finds out whose data stays.
             state.pieces.hide(std::mem::take(&mut pass.hidden));
@@ -270,7 +275,8 @@ impl Fs {
             epoch: self.epoch(),
             ino: inode.ino,
             number: record.number(),
-            base_seq,
+            base_seq: base.data_seq,
+            known_seq: base.known_seq,
             mtime: state.mtime_on_wire(),
             ranges: parts
                 .iter()

@@ -3,7 +3,10 @@
 //! - this file: [`Staging`], the folder: written, read, emptied; one mount at a time
 //! - [`record`]: one file's data, as it is staged
 //! - [`look`]: what is in a folder, for whoever does not mount it
-//! - [`notes`]: where commits of this folder's data have put what
+//! - [`notes`]: what an earlier release has left beside its records
+//!
+//! The file `mount` has the id under which the records are committed, 8 bytes. Who takes them over goes on under it, so that the cluster
+//! can tell commits of before a crash from those of other mounts.
 //!
 //! A record is on disk (file and directory synced) before anybody is told so, and goes once its bytes are committed, or
 //! overwritten by bytes that are committed or in a later record. Of one inode records go in the order in which they came: were
@@ -13,7 +16,7 @@ pub mod look;
 pub mod notes;
 pub mod record;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
@@ -24,12 +27,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use blockstore::{EncodedSegment, SegmentStore, StoreError};
 use bytes::{Bytes, BytesMut};
-use heliofs_proto::ids::SegmentId;
+use heliofs_proto::ids::{MountId, SegmentId};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
 use notes::Notes;
-pub use notes::Place;
+
 use record::{Frames, Header};
 pub use record::{RecordFile, StagedRecord};
 
@@ -47,9 +50,6 @@ const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// Records of a file that can't be read back, or that others have changed since.
 const ASIDE: &str = "conflicts";
-
-/// Notes beyond which those of files that have nothing staged any more are dropped.
-const NOTES_MAX: usize = 1 << 16;
 
 /// How a record's file is named.
 const EXTENSION: &str = "staged";
@@ -89,8 +89,6 @@ pub enum StagingError {
 /// A record in the folder.
 #[derive(Debug)]
 struct Listed {
-    /// Unknown of those that an earlier mount has left, until they are read.
-    ino: u64,
     /// On disk.
     bytes: u64,
     since: SystemTime,
@@ -106,7 +104,8 @@ pub struct Staging {
     records: Mutex<BTreeMap<u64, Listed>>,
     /// What they take.
     bytes: AtomicU64,
-    notes: Mutex<Notes>,
+    mount: MountId,
+    notes: HashMap<u64, Notes>,
     /// The last attempt to stage something failed, or found no room.
     refuses: AtomicBool,
     /// Records that were ever removed, and how many of them a power failure can't bring back.
@@ -190,20 +189,25 @@ impl Staging {
             let stat = fs::metadata(path).map_err(failed)?;
             let since = stat.modified().unwrap_or_else(|_| SystemTime::now());
             let listed = Listed {
-                ino: 0,
                 bytes: stat.len(),
                 since,
             };
             records.insert(*number, listed);
         }
-        let notes = Notes::open(&directory.join("notes"), found.is_empty()).map_err(failed)?;
+        let left = |name| left(&directory.join(name), !found.is_empty()).map_err(failed);
+        let notes = notes::read(&left("notes")?);
+        let mount = match left("mount")?.try_into() {
+            Ok(id) => MountId(u64::from_le_bytes(id)),
+            Err(_) => new_mount(&directory).map_err(failed)?,
+        };
         let staging = Self {
             options,
             _lock: lock,
             next: AtomicU64::new(last + 1),
             bytes: AtomicU64::new(records.values().map(|listed| listed.bytes).sum()),
             records: Mutex::new(records),
-            notes: Mutex::new(notes),
+            mount,
+            notes,
             refuses: AtomicBool::new(false),
             removed: AtomicU64::new(0),
             removed_for_good: AtomicU64::new(0),
@@ -289,7 +293,6 @@ impl Staging {
             return Err(error);
         }
         let listed = Listed {
-            ino: record.ino(),
             bytes,
             since: SystemTime::now(),
         };
@@ -317,9 +320,6 @@ impl Staging {
         store: &SegmentStore,
     ) -> Result<(Header, Arc<StagedRecord>), String> {
         let (header, record) = read_record(path, store)?;
-        if let Some(listed) = self.records.lock().get_mut(&record.number()) {
-            listed.ino = header.ino;
-        }
         Ok((header, Arc::new(record)))
     }
 
@@ -396,42 +396,19 @@ impl Staging {
     }
 
     fn unlist(&self, number: u64) {
-        let mut records = self.records.lock();
-        if let Some(listed) = records.remove(&number) {
+        if let Some(listed) = self.records.lock().remove(&number) {
             self.bytes.fetch_sub(listed.bytes, Ordering::Relaxed);
         }
-        if records.is_empty() {
-            // Under the lock: no record comes in between whose notes would be lost.
-            self.notes.lock().clear();
-        }
     }
 
-    /// Where commits of these inodes are about to put what: after a crash they are known by it. Blocks.
-    pub fn note(&self, commits: &[(u64, Place)]) -> io::Result<()> {
-        let mut notes = self.notes.lock();
-        if notes.len() >= NOTES_MAX {
-            drop(notes);
-            let records = self.records.lock();
-            let staged: HashSet<u64> = records.values().map(|listed| listed.ino).collect();
-            notes = self.notes.lock();
-            notes.keep(|ino| staged.contains(&ino))?;
-        }
-        notes.propose(commits)
+    /// Under which the records are committed.
+    pub fn mount(&self) -> MountId {
+        self.mount
     }
 
-    /// Commits of these inodes were answered, and what identifies their content since. Blocks.
-    pub fn note_answers(&self, commits: &[(u64, u64)]) -> io::Result<()> {
-        self.notes.lock().reach(commits)
-    }
-
-    /// Whether a commit of this folder's data, whose answer is not known, was to put bytes of this inode there.
-    pub fn may_have_placed(&self, ino: u64, place: Place) -> bool {
-        self.notes.lock().is_proposed(ino, place)
-    }
-
-    /// Whether the last commit of this folder's data to this inode has led to this `data_seq`.
-    pub fn has_led_to(&self, ino: u64, data_seq: u64) -> bool {
-        self.notes.lock().is_reached(ino, data_seq)
+    /// What a mount of an earlier release has noted of its commits to a file.
+    pub fn notes(&self, ino: u64) -> Option<&Notes> {
+        self.notes.get(&ino)
     }
 
     /// See [`StagingOptions::recall_wait`].
@@ -450,6 +427,29 @@ impl Staging {
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
+}
+
+/// What an earlier mount has left in a file beside its records. Without any of those it is removed.
+fn left(path: &Path, has_records: bool) -> io::Result<Vec<u8>> {
+    let left = match has_records {
+        true => fs::read(path),
+        false => fs::remove_file(path).map(|()| Vec::new()),
+    };
+    match left {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        left => left,
+    }
+}
+
+fn new_mount(directory: &Path) -> io::Result<MountId> {
+    let (mount, mut file) = (
+        MountId(rand::random()),
+        File::create(directory.join("mount"))?,
+    );
+    file.write_all(&mount.0.to_le_bytes())?;
+    file.sync_all()?;
+    File::open(directory)?.sync_all()?;
+    Ok(mount)
 }
 
 fn read_record(path: &Path, store: &SegmentStore) -> Result<(Header, StagedRecord), String> {

@@ -103,7 +103,7 @@ impl Cluster {
     fn apply(&self, commands: Vec<v1::Command>) -> Vec<AppliedItem<'static>> {
         let apply = |command| self.memory.apply(command);
         let items: Vec<_> = commands.into_iter().map(apply).collect();
-        items.iter().for_each(invariants::refusals::note);
+
         invariants::after_entry(&self.memory.0.read().records, &self.bucket, &items);
         items
     }

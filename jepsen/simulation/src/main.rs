@@ -41,9 +41,6 @@ struct Cli {
     /// Prints every operation, command and fault, and the logs of mounts and leaders.
     #[arg(long)]
     trace: bool,
-    /// Also fails for promises that heliofs does not keep yet.
-    #[arg(long)]
-    strict: bool,
     /// Breaks a rule on purpose, and stops at the first seed that shows it.
     #[arg(long)]
     variant: Option<Variant>,
@@ -64,7 +61,6 @@ fn many(cli: &Cli) -> anyhow::Result<(u64, u64)> {
         {
             let output = Command::new(&program)
                 .args(["--seed", &seed.to_string()])
-                .args(cli.strict.then_some("--strict"))
                 .args(variant.iter().chain(&scene))
                 .output()?;
             ran.fetch_add(1, Ordering::Relaxed);
@@ -109,7 +105,7 @@ fn main() -> anyhow::Result<ExitCode> {
         1 => {
             let broken = schedule::run(cli.seed, cli.trace, async move || match cli.scene {
                 Some(scene) => scene.play().await,
-                None => schedule::play(cli.strict).await,
+                None => schedule::play().await,
             })?;
             broken.iter().for_each(|promise| eprintln!("{promise}"));
             broken.is_empty()

@@ -14,7 +14,7 @@ use fuse_client::fs::lock::LockRange;
 use fuse_client::fs::namespace::{Looked, NewNode};
 use fuse_client::fs::{Caller, Entry};
 use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
-use heliofs_proto::ids::{Ino, SessionId};
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{FileKind, LockKind};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
@@ -41,7 +41,7 @@ pub(crate) struct Mount {
     pub(crate) fs: Arc<Fs>,
     pub(crate) link: Arc<Link>,
     pub(crate) bucket: Arc<FailingStore>,
-    pub(crate) first_session: SessionId,
+
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
@@ -110,7 +110,6 @@ impl Mount {
         );
         let fs = Fs::start(&runtime, session, coherence, store, None, options, metrics);
         Ok(Self {
-            first_session: fs.session().id(),
             fs,
             link,
             bucket,

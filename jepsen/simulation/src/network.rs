@@ -3,12 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, join};
+use futures::future::join;
 use futures::stream::once;
 use futures::{Stream, StreamExt, TryStreamExt};
-use heliofs_proto::ids::Position;
-use heliofs_proto::v1;
-use meta_client::ClusterError;
 use meta_client::wire::{Connection, Outgoing, Received, Wire};
 use meta_leader::Leader;
 use parking_lot::Mutex;
@@ -82,20 +79,6 @@ impl Wire for Link {
             );
             received
         }))
-    }
-
-    fn command_at(
-        &self,
-        position: Position,
-    ) -> BoxFuture<'_, Result<Option<v1::Command>, ClusterError>> {
-        Box::pin(async move {
-            for way in &self.ways {
-                way.travel().await;
-            }
-            let state = self.cluster.memory.0.read();
-            let at = (position.seq as usize).checked_sub(1);
-            Ok(at.and_then(|at| state.changelog.get(at)).cloned())
-        })
     }
 }
 

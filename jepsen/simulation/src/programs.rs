@@ -25,8 +25,6 @@ const LENGTHS: [u64; 3] = [60, 5_000, 20_000];
 pub(crate) struct Seen {
     /// Mounts may be passed over, or die: only an fsync confirms.
     pub(crate) harsh: bool,
-    /// Promises that heliofs does not keep yet are checked, too.
-    pub(crate) strict: bool,
     pub(crate) grown: RefCell<History<Growing>>,
     pub(crate) published: RefCell<History<Op>>,
     pub(crate) counted: RefCell<History<Counting>>,
@@ -48,10 +46,9 @@ pub(crate) struct Seen {
 pub(crate) struct Moment(u64);
 
 impl Seen {
-    pub(crate) fn new(harsh: bool, strict: bool) -> Self {
+    pub(crate) fn new(harsh: bool) -> Self {
         Self {
             harsh,
-            strict,
             sharers: [1, 2, 100][rand::random_range(0..3)],
             ..Self::default()
         }
@@ -150,7 +147,7 @@ impl Program {
         for file in 0..self.seen.streams.get() {
             let length = self.read_stream(file).await?;
             if let Some((mount, closed)) = self.seen.closed.borrow().get(&file) {
-                refusals::check(mount, &self.seen, length >= *closed, || {
+                refusals::check(mount, length >= *closed, || {
                     format!("stream {file} has {length} of {closed} bytes")
                 });
             }

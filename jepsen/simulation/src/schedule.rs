@@ -113,7 +113,7 @@ impl World {
     }
 }
 
-pub(crate) async fn play(strict: bool) {
+pub(crate) async fn play() {
     let all = [
         Work::Stream,
         Work::Publish,
@@ -125,7 +125,7 @@ pub(crate) async fn play(strict: bool) {
     let world = Rc::new(World {
         cluster: Cluster::start(),
         mounts: RefCell::default(),
-        seen: Rc::new(Seen::new(harsh, strict)),
+        seen: Rc::new(Seen::new(harsh)),
         work: all
             .get(rand::random_range(0..8))
             .map_or(all.into(), |one| vec![*one]),

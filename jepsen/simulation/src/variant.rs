@@ -18,6 +18,10 @@ pub(crate) enum Variant {
     NoCheck,
     /// The cluster forgets which commands it has applied.
     SentAgain,
+    /// It forgets a mount's last batch with the session.
+    Forgetful,
+    /// A mount is another one in each session.
+    NewId,
     /// A lease is returned before what was held back under it is sent.
     EarlyYield,
     /// A mount that is cut off goes on answering by itself.
@@ -75,6 +79,8 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) {
             let changes = batch.changes.iter_mut();
             changes.for_each(|change| change.known_seq = None);
         }
+        (Some(Variant::Forgetful), Some(Op::Batch(batch))) => batch.id = 0,
+        (Some(Variant::NewId), _) => command.mount = 0,
         (Some(Variant::SentAgain), _) => {
             let reply = keys::reply(VOLUME, SessionId(command.session), command.sequence);
             state.records.remove(&reply);

@@ -40,6 +40,8 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, by) in [
         ("no-check", "covering"),
         ("sent-again", ""),
+        ("forgetful", "refusals"),
+        ("new-id", "refusals"),
         ("early-yield", ""),
         ("trust-stays", ""),
         ("quiet-change", ""),

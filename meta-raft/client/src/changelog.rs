@@ -12,7 +12,7 @@ use prost::Message;
 use tonic::Streaming;
 
 use crate::cluster::{Answer, Cluster, Search, root_cause};
-use crate::error::{ClusterError, ErrorKind};
+use crate::error::ClusterError;
 
 /// A followed replica sends beats when idle, every second or so; one that is silent for this long is left for another.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
@@ -61,39 +61,6 @@ impl Cluster {
             stream: None,
             traffic: Traffic::default(),
             items: VecDeque::new(),
-        }
-    }
-
-    /// The command that took `volume` to `position`. `None`: no log reaches back that far any more, or the position is of another
-    /// history.
-    ///
-    /// Errors: no node answers within the deadline, or it refuses the token.
-    pub async fn command_at(
-        &self,
-        volume: &str,
-        position: Position,
-    ) -> Result<Option<v1::Command>, ClusterError> {
-        if let Some(wire) = self.wire() {
-            return wire.command_at(position).await;
-        }
-        let Some(before) = position.seq.checked_sub(1) else {
-            return Ok(None);
-        };
-        let after = Position {
-            seq: before,
-            ..position
-        };
-        let mut follower = self.follow(volume, after, false);
-        loop {
-            return match follower.next().await {
-                Ok(Some(ChangelogItem::Beat(_))) => continue,
-                Ok(Some(ChangelogItem::Entry(entry))) => Ok(entry.command),
-                Ok(None) => Ok(None),
-                Err(error) => match error.kind() {
-                    ErrorKind::NotFound | ErrorKind::Invalid => Ok(None),
-                    _ => Err(error),
-                },
-            };
         }
     }
 }

@@ -27,17 +27,17 @@ pub mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use heliofs_proto::ids::{Ino, Position, SessionId, VolumeId};
+use heliofs_proto::ids::{Ino, MountId, Position, SessionId, VolumeId};
 use heliofs_proto::v1;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
-use crate::error::{AttachError, ClientError, ClusterError};
+use crate::error::{AttachError, ClusterError};
 use crate::regions::{Region, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
@@ -235,7 +235,9 @@ impl Session {
             directory: Some(self.welcome().directory),
             ..shared.options.clone()
         };
-        Self::begin(shared.regions.clone(), options, shared.reign()).await
+        let renewed = Self::begin(shared.regions.clone(), options, shared.reign()).await?;
+        renewed.act_as(self.mount());
+        Ok(renewed)
     }
 
     /// The latest position that the session was told of; its epoch from the beginning, if there are several clusters.
@@ -307,18 +309,14 @@ impl Session {
         region.cluster.get_volume(&region.volume).await
     }
 
-    /// The command that took the volume to `position`: it names the session that sent it, also one that has ended. `None`: no log
-    /// reaches back that far any more.
-    ///
-    /// Errors: `Unavailable`.
-    pub async fn command_at(&self, position: Position) -> Result<Option<v1::Command>, ClientError> {
-        let region = self.shared().region();
-        let begun = Instant::now();
-        let found = region.cluster.command_at(&region.volume, position).await;
-        found.map_err(|error| ClientError::Unavailable {
-            waited: begun.elapsed(),
-            detail: error.to_string(),
-        })
+    /// Whose commands these are. The same in the sessions that follow by [`Session::renew`].
+    pub fn mount(&self) -> MountId {
+        self.shared().state.lock().mount
+    }
+
+    /// From now on commands are those of an earlier mount, whose staged data is taken over.
+    pub fn act_as(&self, mount: MountId) {
+        self.shared().state.lock().mount = mount;
     }
 
     /// Whether cached answers may be used: a ping that was answered after a quorum confirmed the leader was sent less than
@@ -335,6 +333,12 @@ impl Session {
     /// Whether the session has ended; why, when it has.
     pub fn gone(&self) -> Option<String> {
         self.shared().state.lock().gone().map(str::to_owned)
+    }
+
+    /// Waits until the session has ended; why it has.
+    pub async fn ended(&self) -> String {
+        self.shared().ended.cancelled().await;
+        self.gone().unwrap_or_default()
     }
 
     /// Events from now on. Taken once; a second call returns `None`. Unbounded: without a [`Watcher`] whoever takes it must
@@ -386,6 +390,11 @@ impl Session {
     /// session is valid ([`Session::lease_valid`]), nobody else sees what is in it.
     pub fn holds_directory(&self, ino: Ino) -> bool {
         self.shared().state.lock().holds_directory(ino.0)
+    }
+
+    /// As [`Session::owes_write_lease`], of a directory.
+    pub fn owes_directory(&self, ino: Ino) -> bool {
+        self.shared().state.lock().owes_directory(ino.0)
     }
 
     /// Returns the write lease of a directory, wanted back or not: all changes that were answered under it have taken effect, or

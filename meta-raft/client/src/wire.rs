@@ -2,17 +2,14 @@
 
 use std::io;
 
-use futures::future::BoxFuture;
 use futures::stream::{BoxStream, once};
 use futures::{StreamExt, TryStreamExt};
-use heliofs_proto::ids::Position;
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1;
 use heliofs_proto::v1::sessions_client::SessionsClient;
 use tonic::{Response, Status};
 
 use crate::cluster::{Answer, Cluster};
-use crate::error::ClusterError;
 pub use crate::session::outgoing::Outgoing;
 
 /// What a node sends on a session's stream; an error: it refuses the stream, or that broke. Dropping it hangs up.
@@ -25,12 +22,6 @@ pub type Connection = Box<dyn FnOnce(Outgoing) -> Received + Send>;
 pub trait Wire: Send + Sync {
     /// Errors: nobody listens at `peer`, or it can't be reached.
     fn connect(&self, peer: &str) -> io::Result<Connection>;
-
-    /// See [`Cluster::command_at`].
-    fn command_at(
-        &self,
-        position: Position,
-    ) -> BoxFuture<'_, Result<Option<v1::Command>, ClusterError>>;
 }
 
 impl Cluster {

@@ -99,6 +99,10 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
     let reply = match once(&txn, command)? {
         Once::Refused(error) => refused(error),
         Once::Repeated(reply) => *reply,
+        Once::First if let Some(reply) = ops::mount::answered(&txn, command)? => {
+            remember(&mut txn, command, &reply)?;
+            reply
+        }
         Once::First => {
             let fresh = || Txn::new(view, command, &head, level);
             let done = match &command.op {
@@ -118,6 +122,7 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
                     refused(error)
                 }
             };
+            ops::mount::remember(&mut txn, command, &reply)?;
             remember(&mut txn, command, &reply)?;
             reply
         }

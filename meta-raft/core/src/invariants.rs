@@ -24,7 +24,7 @@ use crate::digest::Sums;
 use crate::keys::{self, Tag};
 use crate::ops::charge::is_counted;
 use crate::records::{
-    CountersRecord, EraseRecord, HeadRecord, InodeRecord, OrphanRecord, QuotaRecord,
+    CountersRecord, EraseRecord, HeadRecord, InodeRecord, MountRecord, OrphanRecord, QuotaRecord,
     QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord, SessionRecord,
     SettingsRecord,
 };
@@ -205,6 +205,7 @@ impl Records {
                 put(&mut self.remove_trees, pending, key, value)?;
             }
             Tag::Session => put(&mut self.sessions, SessionId(number(0)?), key, value)?,
+            Tag::Mount => drop(MountRecord::decode(key, value)?),
             Tag::Reply if self.part.is_first() => {
                 let request = (SessionId(number(0)?), number(1)?);
                 self.replies.insert(request, value.clone());

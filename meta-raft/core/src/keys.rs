@@ -20,9 +20,10 @@
 //! | 0x1c | session, sequence | cached reply |
 //! | 0x1d | kind, id | quota of a directory (kind 1, its inode), a user (2, uid) or a group (3, gid) |
 //! | 0x1e | quota's directory, ino | directory whose entries are still to be charged anew |
+//! | 0x1f | mount | mount: its reserved inode numbers, and its last batch |
 
 use bytes::{BufMut, Bytes, BytesMut};
-use heliofs_proto::ids::{Ino, SegmentId, SessionId, VolumeId};
+use heliofs_proto::ids::{Ino, MountId, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1::QuotaKind;
 
 /// What kind of record a key names; the byte after the volume.
@@ -48,11 +49,12 @@ pub enum Tag {
     Reply = 0x1c,
     Quota = 0x1d,
     QuotaWalk = 0x1e,
+    Mount = 0x1f,
 }
 
 impl Tag {
     /// Every tag, in key order.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Head,
         Self::Settings,
         Self::Counters,
@@ -71,6 +73,7 @@ impl Tag {
         Self::Reply,
         Self::Quota,
         Self::QuotaWalk,
+        Self::Mount,
     ];
 
     /// The tag of a key; `None` if the key is too short or the tag unknown.
@@ -179,6 +182,11 @@ pub fn remove_tree(volume: VolumeId, intent: u64, ino: Ino) -> Bytes {
 /// Key of a session.
 pub fn session(volume: VolumeId, session: SessionId) -> Bytes {
     numbers(volume, Tag::Session, [session.0])
+}
+
+/// Key of a mount.
+pub fn mount(volume: VolumeId, mount: MountId) -> Bytes {
+    numbers(volume, Tag::Mount, [mount.0])
 }
 
 /// Key of a cached reply.

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The highest behaviour that this build can apply. A volume's `core_level` is raised only by a logged command.
-pub const CORE_LEVEL_MAX: u32 = 10;
+pub const CORE_LEVEL_MAX: u32 = 11;
 
 /// What [`core_level_known`] answers.
 static KNOWN: AtomicU32 = AtomicU32::new(CORE_LEVEL_MAX);
@@ -46,6 +46,17 @@ pub const CORE_LEVEL_OBJECTS: u32 = 9;
 
 /// From this level on inodes say who changed them last, and a change that was answered ahead never covers one that its mount missed.
 pub const CORE_LEVEL_VERSIONS: u32 = 10;
+
+/// From this level on a mount is the same in all its sessions: its own changes are never in its way, and none takes effect twice.
+pub const CORE_LEVEL_MOUNTS: u32 = 11;
+
+/// How long a mount's record outlives its last change, if its session has ended; nanoseconds: a week.
+pub const MOUNT_AGE_MAX: i64 = 7 * 24 * 3600 * 1_000_000_000;
+
+/// Records of other mounts that a new one looks at, and how many of them it removes at most.
+pub const MOUNTS_EXAMINED_MAX: usize = 1024;
+/// See [`MOUNTS_EXAMINED_MAX`].
+pub const MOUNTS_REMOVED_MAX: usize = 16;
 
 /// Changes of one `Batch`; a rename over something changes some ten records, a create in the place of another fewer.
 pub const CHANGES_PER_BATCH_MAX: usize = 64;

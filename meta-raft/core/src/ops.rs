@@ -16,6 +16,7 @@ pub(crate) mod erase;
 pub(crate) mod extents;
 pub(crate) mod fallocate;
 pub(crate) mod link;
+pub(crate) mod mount;
 pub(crate) mod object;
 pub(crate) mod posix_acl;
 pub(crate) mod privileges;

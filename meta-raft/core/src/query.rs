@@ -23,7 +23,7 @@ pub mod work;
 pub use data::get_extents;
 pub use deferring::may_defer;
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
-pub use inode::{enclosure, get_attr, get_xattr, list_xattr, read_link};
+pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};
 pub use segments::{Claim, Placed, claim, extents_of, segments};

@@ -17,7 +17,7 @@ pub use inode::{InodeRecord, SNAPSHOT};
 pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};
 pub use segment::{SegmentBlockRecord, SegmentRecord};
-pub use session::SessionRecord;
+pub use session::{MountRecord, SessionRecord};
 pub use version::Version;
 pub use volume::{Accounting, CountersRecord, HeadRecord, QuotaCounters, SettingsRecord};
 

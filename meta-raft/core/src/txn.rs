@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::{Epoch, Ino, Position, SegmentId, SessionId, UnixNanos, VolumeId};
+use heliofs_proto::ids::{
+    Epoch, Ino, MountId, Position, SegmentId, SessionId, UnixNanos, VolumeId,
+};
 use heliofs_proto::v1;
 
 use crate::change::{Change, Corruption, Touched};
 use crate::keys;
-use crate::limits::CORE_LEVEL_VERSIONS;
+use crate::limits::{CORE_LEVEL_MOUNTS, CORE_LEVEL_VERSIONS};
 use crate::ops::charge::Charges;
 use crate::records::{
     CountersRecord, HeadRecord, InodeRecord, NameRecord, Record, SettingsRecord, Version,
@@ -48,8 +50,9 @@ pub(crate) struct Txn<V> {
     pub(crate) time: UnixNanos,
     pub(crate) session: SessionId,
     pub(crate) caller: v1::Caller,
-    /// Whether the volume's inodes have versions.
-    has_versions: bool,
+    /// Whose command it is, if it says so and the volume knows of mounts.
+    pub(crate) mount: Option<MountId>,
+    pub(crate) core_level: u32,
     freed: Vec<SegmentId>,
     touched: Vec<Touched>,
     counters: Option<CountersRecord>,
@@ -71,7 +74,9 @@ impl<V: View> Txn<V> {
             volume: VolumeId(command.volume),
             position: head.position,
             time: head.time,
-            has_versions: core_level >= CORE_LEVEL_VERSIONS,
+            mount: (core_level >= CORE_LEVEL_MOUNTS && command.mount != 0)
+                .then_some(MountId(command.mount)),
+            core_level,
             session: SessionId(command.session),
             caller: command.caller.unwrap_or_default(),
             freed: Vec::new(),
@@ -206,11 +211,30 @@ impl<V: View> Txn<V> {
         self.put(keys::inode(self.volume, ino), inode)
     }
 
+    /// Whom versions name for this command.
+    pub(crate) fn author(&self) -> MountId {
+        self.mount.unwrap_or(MountId(self.session.0))
+    }
+
     /// This command changes what `version` is of.
     pub(crate) fn advance(&self, version: &mut Version) {
-        if self.has_versions {
-            *version = version.next(self.session, self.position.seq);
+        if self.core_level >= CORE_LEVEL_VERSIONS {
+            *version = version.next(self.author(), self.position.seq);
         }
+    }
+
+    /// The version of an inode's content, as the volume's core level has it.
+    pub(crate) fn content_version(&self, inode: &InodeRecord) -> Version {
+        match self.core_level >= CORE_LEVEL_MOUNTS {
+            true => inode.content_version(),
+            false => inode.version,
+        }
+    }
+
+    /// This command changes an inode's content; before `data_seq` says so.
+    pub(crate) fn advance_content(&self, inode: &mut InodeRecord) {
+        inode.version = self.content_version(inode);
+        self.advance(&mut inode.version);
     }
 
     pub(crate) fn entry(&self, parent: Ino, name: &[u8]) -> Result<Option<NameRecord>, Corruption> {

@@ -4,13 +4,13 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Epoch, Ino, Position, SegmentId, SessionId, UnixNanos};
+use heliofs_proto::ids::{Epoch, Ino, MountId, Position, SegmentId, SessionId, UnixNanos};
 use heliofs_proto::v1::{FileKind, VolumeSettings};
 use meta_core::records::{
     Accounting, CookieRecord, CountersRecord, EraseRecord, ErasedRange, ExtentData, ExtentRecord,
-    HeadRecord, InodeRecord, NameRecord, OrphanRecord, QuotaCounters, QuotaRecord, QuotaState,
-    QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord, SessionRecord,
-    SettingsRecord, Version,
+    HeadRecord, InodeRecord, MountRecord, NameRecord, OrphanRecord, QuotaCounters, QuotaRecord,
+    QuotaState, QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord,
+    SessionRecord, SettingsRecord, Version,
 };
 
 /// splitmix64
@@ -159,9 +159,7 @@ fn corpus() -> Vec<Bytes> {
         }
         .encode(),
         InodeRecord {
-            version: Version::default()
-                .next(SessionId(7), 70)
-                .next(SessionId(8), 77),
+            version: Version::default().next(MountId(7), 70).next(MountId(8), 77),
             ..inode.clone()
         }
         .encode(),
@@ -191,6 +189,13 @@ fn corpus() -> Vec<Bytes> {
         }
         .encode(),
         QuotaWalkRecord { after: 300 }.encode(),
+        MountRecord {
+            inos: vec![5..9, 300..400],
+            batch: 7,
+            reply: "reply".into(),
+            ..Default::default()
+        }
+        .encode(),
         SettingsRecord(VolumeSettings {
             core_level: 1,
             trash_days: 7,
@@ -217,6 +222,7 @@ fn records_of_any_bytes_are_refused_or_read_back() {
         }
         let bytes = Bytes::from(bytes);
         reads_back::<InodeRecord>(&bytes);
+        reads_back::<MountRecord>(&bytes);
         reads_back::<ExtentRecord>(&bytes);
         reads_back::<NameRecord>(&bytes);
         reads_back::<CookieRecord>(&bytes);

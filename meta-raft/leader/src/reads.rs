@@ -173,7 +173,7 @@ fn open(
     ask: v1::Open,
     was_held: bool,
 ) -> Result<v1::Opened, QueryError> {
-    let attr = query::get_attr(view, volume, Ino(ask.ino))?;
+    let (attr, version) = query::get_version(view, volume, Ino(ask.ino))?;
     if attr.nlink == 0 && !was_held {
         // Nobody kept it: it may be reaped at any moment.
         return Err(FsError::Stale.into());
@@ -203,6 +203,7 @@ fn open(
         attr: Some(attr),
         extents,
         quota_room,
+        version: Some(version),
     })
 }
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
-use meta_core::limits::CORE_LEVEL_VERSIONS;
+use meta_core::limits::CORE_LEVEL_MOUNTS;
 
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
@@ -54,7 +54,7 @@ pub struct ClientFacts {
     pub takes_leases: bool,
     /// It takes those of directories.
     pub takes_directories: bool,
-    /// It is of an earlier release, and may have directories of an earlier leader: see [`Soft::refuses`].
+    /// It is of an earlier release, and may have leases of an earlier leader: see [`Soft::refuses`].
     pub lacks_versions: bool,
     /// Which of its hellos said so; 0: it does not number them.
     pub attempt: u64,
@@ -165,7 +165,7 @@ pub struct Soft {
     claims: Claims,
     /// As `claims`, of what is named without that: it only keeps directories from being held anew.
     named: Claims,
-    /// The volume's core can judge changes that come late. Until then no leases of directories are granted.
+    /// The volume's core can judge changes that come late. Until then no leases are granted.
     has_versions: bool,
     /// The volume is about to be written elsewhere: no leases of directories are granted.
     stopped: bool,
@@ -235,7 +235,7 @@ impl Soft {
 
     /// The volume has these settings.
     pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
-        self.has_versions |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_VERSIONS);
+        self.has_versions |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_MOUNTS);
     }
 
     /// Whether there is such a session.

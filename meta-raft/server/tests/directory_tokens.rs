@@ -222,6 +222,7 @@ fn changes(inside: (u64, u64), outside: (u64, u64)) -> Vec<Op> {
             name: "user.secret".into(),
         }),
         Op::Batch(v1::Batch {
+            id: 0,
             changes: vec![answered_ahead],
         }),
         Op::Commit(v1::Commit {
@@ -449,7 +450,7 @@ async fn a_session_that_comes_back_is_told_and_given_nothing_from_outside() {
             grant: 1,
         }];
         hello.locks = vec![v1::HeldLock { lock: Some(lock) }];
-        (hello.takes_leases, hello.holds_directories) = (true, true);
+        (hello.holds_files, hello.holds_directories) = (true, true);
     };
     let mut client = place
         .cluster

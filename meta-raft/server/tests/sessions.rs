@@ -361,7 +361,7 @@ fn commit(files: &[(u64, &str)]) -> Op {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_waits_keeps_others_from_leases_of_all_that_it_names() {
     let cluster = Cluster::start().await;
-    let takes_leases = |hello: &mut v1::Hello| hello.takes_leases = true;
+    let takes_leases = |hello: &mut v1::Hello| hello.holds_files = true;
     let mut holder = cluster.attach_as(takes_leases).await;
     let mut opener = cluster.attach_as(takes_leases).await;
     let mut changer = cluster.attach().await;
@@ -403,7 +403,7 @@ async fn a_change_that_waits_keeps_others_from_leases_of_all_that_it_names() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_others_leases_are_in_the_way_of_is_not_applied_later() {
     let cluster = Cluster::start().await;
-    let mut holder = cluster.attach_as(|hello| hello.takes_leases = true).await;
+    let mut holder = cluster.attach_as(|hello| hello.holds_files = true).await;
     let mut writer = cluster.attach_as(|hello| hello.asks_again = true).await;
     let mut files = Vec::new();
     for name in ["held", "free"] {
@@ -503,7 +503,7 @@ async fn who_comes_back_when_others_have_his_locks_is_told_that_the_session_is_o
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_is_stored_before_another_mount_lets_it_take_the_place_of_another_one() {
     let cluster = Cluster::start().await;
-    let mut holder = cluster.attach_as(|hello| hello.takes_leases = true).await;
+    let mut holder = cluster.attach_as(|hello| hello.holds_files = true).await;
     let mut mover = cluster.attach().await;
     for name in ["new", "old"] {
         let made = mover.mutate(create(1, name, v1::FileKind::File)).await;

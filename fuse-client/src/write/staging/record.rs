@@ -17,7 +17,7 @@
 //! | 48 | 8 | `data_seq` of the file when it was staged |
 //! | 56 | 8 | mtime of the newest write, nanoseconds since 1970; 0: unknown |
 //! | 64 | 8 | number of ranges n |
-//! | 72 | 8 | 0 |
+//! | 72 | 8 | seq up to which others' changes of the file were known; 0: that `data_seq` |
 //! | 80 | 16 n | file offset and length of each range |
 //! | 16 + L | | a segment whose id is the record's number; its frames, end to end, hold the ranges, end to end |
 
@@ -28,6 +28,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use blockstore::segment::object::FrameEntry;
+
+use crate::write::conflict::Base;
 
 const MAGIC: &[u8; 8] = b"HELIOWBK";
 const VERSION: u16 = 1;
@@ -149,6 +151,8 @@ pub struct Header {
     pub number: u64,
     /// What identified the file's content when the data was staged.
     pub base_seq: u64,
+    /// Up to here all was known that other mounts had done to the file. 0 in records of an earlier release.
+    pub known_seq: u64,
     /// When the newest of it was written, nanoseconds since 1970; 0: unknown.
     pub mtime: i64,
     /// File offset and length of its parts, in the order of the data.
@@ -156,6 +160,14 @@ pub struct Header {
 }
 
 impl Header {
+    /// What the data belongs over.
+    pub fn base(&self) -> Base {
+        Base {
+            data_seq: self.base_seq,
+            known_seq: self.known_seq.max(self.base_seq),
+        }
+    }
+
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(FIXED_BYTES + 16 * self.ranges.len());
@@ -167,7 +179,7 @@ impl Header {
         }
         body.extend_from_slice(&self.mtime.to_le_bytes());
         body.extend_from_slice(&(self.ranges.len() as u64).to_le_bytes());
-        body.resize(FIXED_BYTES, 0);
+        body.extend_from_slice(&self.known_seq.to_le_bytes());
         for (offset, length) in &self.ranges {
             body.extend_from_slice(&offset.to_le_bytes());
             body.extend_from_slice(&length.to_le_bytes());
@@ -227,6 +239,7 @@ impl Header {
             ino: u64_at(&body, 16),
             number: u64_at(&body, 24),
             base_seq: u64_at(&body, 32),
+            known_seq: u64_at(&body, 56),
             mtime: u64_at(&body, 40).cast_signed(),
             ranges,
         })
@@ -253,6 +266,7 @@ mod tests {
             ino: 1 << 50,
             number: 12,
             base_seq: 99,
+            known_seq: 120,
             mtime: -5,
             ranges: vec![(0, 10), (1 << 40, 4096)],
         };

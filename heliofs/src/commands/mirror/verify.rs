@@ -107,6 +107,7 @@ fn name(key: &bytes::Bytes) -> String {
         Tag::Orphan => format!("orphan {}", number(0)),
         Tag::RemoveTree => format!("tree removal {} at directory {}", number(0), number(1)),
         Tag::Session => format!("session {:016x}", number(0)),
+        Tag::Mount => format!("mount {:016x}", number(0)),
         Tag::Reply => format!("reply {} of session {:016x}", number(1), number(0)),
         Tag::Quota => format!("quota {}/{}", number(0), number(1)),
         Tag::QuotaWalk => format!("walk of quota {} at directory {}", number(0), number(1)),

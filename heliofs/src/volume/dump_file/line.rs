@@ -214,7 +214,7 @@ impl Line {
         let tag = Tag::of(key).ok_or_else(|| why("this release does not know the record"))?;
         Ok(Some(match tag {
             // The last line has it; sessions do not outlive their cluster; entries have a record more.
-            Tag::Head | Tag::Session | Tag::Reply | Tag::Cookie => return Ok(None),
+            Tag::Head | Tag::Session | Tag::Reply | Tag::Mount | Tag::Cookie => return Ok(None),
             Tag::Settings => {
                 let settings = SettingsRecord::decode(key, value)?.0;
                 Self::Settings {

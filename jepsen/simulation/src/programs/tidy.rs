@@ -92,12 +92,7 @@ impl Program {
         listings::check(directory, least, &names);
         if is_last {
             let what = || format!("directory {number} lacks answered changes: it has {names:?}");
-            refusals::check(
-                &directory.mount,
-                &self.seen,
-                directory.may_show(answered, &names),
-                what,
-            );
+            refusals::check(&directory.mount, directory.may_show(answered, &names), what);
         }
         Ok(())
     }

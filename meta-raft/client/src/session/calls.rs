@@ -184,7 +184,7 @@ impl Session {
                     let opened = v1::Opened {
                         attr,
                         extents: Some(page),
-                        quota_room: None,
+                        ..v1::Opened::default()
                     };
                     (opened, position)
                 }
@@ -232,8 +232,13 @@ impl Session {
     ///
     /// Errors: `SessionGone`, and then nobody knows whether they took effect.
     pub async fn batch(&self, changes: Vec<v1::Change>) -> Result<v1::Reply, ClientError> {
+        self.send_batch(v1::Batch { changes, id: 0 }).await
+    }
+
+    /// As [`Session::batch`]. With an id it can be sent again in the next session, and takes effect once.
+    pub async fn send_batch(&self, batch: v1::Batch) -> Result<v1::Reply, ClientError> {
         let command = v1::Command {
-            op: Some(v1::command::Op::Batch(v1::Batch { changes })),
+            op: Some(v1::command::Op::Batch(batch)),
             ..Default::default()
         };
         let answer = self.shared().submit_batch(command)?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::Position;
+use heliofs_proto::ids::{MountId, Position};
 use heliofs_proto::limits::{IN_FLIGHT_MAX, WIRE_VERSION};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
@@ -100,6 +100,7 @@ enum Out {
 /// See the module.
 pub(super) struct State {
     pub(super) welcome: Arc<v1::Welcome>,
+    pub(super) mount: MountId,
     /// The latest position that was told.
     pub(super) seen: Position,
     phase: Phase,
@@ -132,6 +133,7 @@ impl State {
     pub(super) fn new(now: BootInstant) -> Self {
         Self {
             welcome: Arc::default(),
+            mount: MountId(rand::random()),
             seen: Position::START,
             phase: Phase::Broken,
             last_line: 0,
@@ -332,6 +334,11 @@ impl State {
             .is_some_and(|(_, recalled)| !recalled)
     }
 
+    /// Whether it was granted and not returned.
+    pub(super) fn owes_directory(&self, ino: u64) -> bool {
+        self.directories.contains_key(&ino)
+    }
+
     /// Returns a directory's write lease, wanted back or not. Nothing happens if it is not held.
     pub(super) fn return_directory(&mut self, ino: u64) {
         if let Some((grant, _)) = self.directories.remove(&ino) {
@@ -453,9 +460,10 @@ impl State {
             volume_token: options.volume_token.clone(),
             leases: self.opens.leases(),
             short_lived: options.short_lived,
-            takes_leases: options.takes_leases,
+            holds_files: options.takes_leases,
             holds_directories: options.takes_directories,
             // A leader of an earlier release would heed these.
+            takes_leases: false,
             takes_directories: false,
             last_term: 0,
             asks_again: true,
@@ -668,6 +676,7 @@ impl State {
                 }
             }
             command.acknowledged_below = self.window.acknowledged_below();
+            command.mount = self.mount.0;
         }
         let body = Some(pending.body.clone());
         let request = v1::Request { id, body };

@@ -144,9 +144,11 @@ fn not_before<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos>
         let (covered, content, attributes) = covers;
         let is_unseen = |version: Version| {
             let known = change.known_seq.unwrap_or(u64::MAX);
-            ino == covered && version.last_by_others(txn.session) > known
+            ino == covered && version.is_unseen(txn.author(), known)
         };
-        if content && is_unseen(inode.version) || attributes && is_unseen(inode.attr_version) {
+        if content && is_unseen(txn.content_version(&inode))
+            || attributes && is_unseen(inode.attr_version)
+        {
             return Err(FsError::Stale.into());
         }
     }

@@ -14,7 +14,7 @@ use heliofs_proto::v1;
 use super::segments::Balance;
 use super::{extents, privileges};
 use crate::keys;
-use crate::limits::CORE_LEVEL_CONDITIONS;
+use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -206,9 +206,7 @@ fn check<V: View>(
         };
         records.push((extent.offset, record));
     }
-    if file.base_seq.is_some_and(|base| base != inode.data_seq)
-        && txn.settings()?.core_level >= CORE_LEVEL_CONDITIONS
-    {
+    if covers_unseen(txn, file, &inode) {
         return Err(FsError::Changed.into());
     }
     // Last: whoever is told so uploads again, which helps only if all else is in order.
@@ -216,6 +214,16 @@ fn check<V: View>(
         return Err(FsError::SegmentFenced.into());
     }
     Ok((inode, records))
+}
+
+/// Whether the commit was made for another content, and not only its own mount has changed that since.
+fn covers_unseen<V: View>(txn: &Txn<V>, file: &v1::FileCommit, inode: &InodeRecord) -> bool {
+    let known = file
+        .known_seq
+        .filter(|_| txn.core_level >= CORE_LEVEL_MOUNTS);
+    txn.core_level >= CORE_LEVEL_CONDITIONS
+        && file.base_seq.is_some_and(|base| base != inode.data_seq)
+        && known.is_none_or(|known| inode.content_version().is_unseen(txn.author(), known))
 }
 
 fn commit_file<V: View>(

@@ -10,7 +10,9 @@ use super::posix_acl::{self, Acl};
 use super::{dir, privileges, session, trash, xattr};
 use crate::change::Corruption;
 use crate::keys;
-use crate::limits::{CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_QUOTAS};
+use crate::limits::{
+    CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_MOUNTS, CORE_LEVEL_QUOTAS,
+};
 use crate::query::deferring;
 use crate::records::{InodeRecord, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
@@ -89,6 +91,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
             put_target(txn, ino, &mut inode, op)?;
         }
         FileKind::CharDevice | FileKind::BlockDevice => inode.rdev = op.rdev,
+        FileKind::File if txn.core_level >= CORE_LEVEL_MOUNTS => txn.advance(&mut inode.version),
         FileKind::File | FileKind::Fifo | FileKind::Socket => {}
         FileKind::Unspecified => return Err(FsError::Invalid.into()),
     }

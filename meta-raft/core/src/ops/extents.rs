@@ -152,8 +152,8 @@ pub(crate) fn truncate<V: View>(
 
 /// Marks the content as changed by this command.
 pub(crate) fn content_changed<V: View>(txn: &mut Txn<V>, ino: Ino, inode: &mut InodeRecord) {
+    txn.advance_content(inode);
     inode.data_seq = txn.position.seq;
-    txn.advance(&mut inode.version);
     txn.touch(ino, true, true, false);
 }
 

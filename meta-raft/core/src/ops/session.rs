@@ -1,15 +1,18 @@
 //! Sessions begin and end.
 
+use std::ops::Range;
+
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{ClusterId, Ino, SessionId};
 use heliofs_proto::v1;
 
+use super::mount;
 use crate::keys::{self, Tag};
 use crate::limits::{
     CORE_LEVEL_BATCHES, INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END,
 };
 use crate::records::SessionRecord;
-use crate::txn::{OpError, OpResult, Txn};
+use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// Gives out a session id that the volume never had before.
@@ -74,27 +77,41 @@ pub(crate) fn reserve_inos<V: View>(txn: &mut Txn<V>, op: &v1::InosReserve) -> O
     let first = Ino::new(epoch, first).ok_or(FsError::NoSpace)?;
     let last = Ino::new(epoch, last).ok_or(FsError::NoSpace)?;
     counters.next_ino += u64::from(op.count);
-    let key = keys::session(txn.volume, txn.session);
-    let mut record: SessionRecord = txn.get(&key)?.unwrap_or_default();
-    if record.inos.len() >= INO_RANGES_MAX {
-        record.inos.remove(0);
-    }
-    record.inos.push(first.0..last.0 + 1);
-    txn.put(key, &record)?;
+    change_inos(txn, |inos| {
+        if inos.len() >= INO_RANGES_MAX {
+            inos.remove(0);
+        }
+        inos.push(first.0..last.0 + 1);
+        Ok(())
+    })?;
     Ok(v1::Reply {
         value: first.0,
         ..v1::Reply::default()
     })
 }
 
-/// Takes a number out of those that the session reserved, and all below it in its range. Refused (`INVALID`): it is none of them.
-pub(crate) fn take_ino<V: View>(txn: &mut Txn<V>, ino: Ino) -> Result<(), OpError> {
+/// Takes a number out of those that were reserved, and all below it in its range. Refused (`INVALID`): it is none of them.
+pub(crate) fn take_ino<V: View>(txn: &mut Txn<V>, ino: Ino) -> OpResult<()> {
+    change_inos(txn, |inos| {
+        let range = inos.iter_mut().find(|range| range.contains(&ino.0));
+        range.ok_or(FsError::Invalid)?.start = ino.0 + 1;
+        inos.retain(|range| !range.is_empty());
+        Ok(())
+    })
+}
+
+/// Changes the reserved numbers of the command's mount; without one, of its session.
+fn change_inos<V: View>(
+    txn: &mut Txn<V>,
+    change: impl FnOnce(&mut Vec<Range<u64>>) -> Result<(), FsError>,
+) -> OpResult<()> {
+    if let Some(id) = txn.mount {
+        let mut record = mount::record(txn, id)?;
+        change(&mut record.inos)?;
+        return Ok(txn.put(keys::mount(txn.volume, id), &record)?);
+    }
     let key = keys::session(txn.volume, txn.session);
-    let record: Option<SessionRecord> = txn.get(&key)?;
-    let mut record = record.ok_or(FsError::Invalid)?;
-    let range = record.inos.iter_mut().find(|range| range.contains(&ino.0));
-    range.ok_or(FsError::Invalid)?.start = ino.0 + 1;
-    record.inos.retain(|range| !range.is_empty());
-    txn.put(key, &record)?;
-    Ok(())
+    let mut record: SessionRecord = txn.get(&key)?.ok_or(FsError::Invalid)?;
+    change(&mut record.inos)?;
+    Ok(txn.put(key, &record)?)
 }

@@ -57,7 +57,7 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
         inode.ctime = txn.time;
     }
     if sets_content(op) {
-        txn.advance(&mut inode.version);
+        txn.advance_content(&mut inode);
     }
     if sets_attributes(op) {
         txn.advance(&mut inode.attr_version);

@@ -17,6 +17,16 @@ pub fn get_attr(view: &impl View, volume: VolumeId, ino: Ino) -> Result<v1::Attr
     Ok(inode_record(view, volume, ino)?.attr(ino))
 }
 
+/// Attributes, and the version of the content. Errors: `STALE`.
+pub fn get_version(
+    view: &impl View,
+    volume: VolumeId,
+    ino: Ino,
+) -> Result<(v1::Attr, v1::Version), QueryError> {
+    let inode = inode_record(view, volume, ino)?;
+    Ok((inode.attr(ino), inode.content_version().0))
+}
+
 /// The enclosure that an inode belongs to; 0: none. Errors: `STALE`.
 pub fn enclosure(view: &impl View, volume: VolumeId, ino: Ino) -> Result<Ino, QueryError> {
     Ok(inode_record(view, volume, ino)?.enclosure)

@@ -1,7 +1,7 @@
 //! Inodes.
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, UnixNanos};
+use heliofs_proto::ids::{Ino, MountId, UnixNanos};
 use heliofs_proto::v1::{self, FileKind};
 
 use super::{Record, Version, kind};
@@ -80,6 +80,14 @@ impl InodeRecord {
         match self.enclosure == ino {
             true => Ino(0),
             false => self.enclosure,
+        }
+    }
+
+    /// [`InodeRecord::version`]. A file without one was last written by somebody unknown.
+    pub fn content_version(&self) -> Version {
+        match self.kind == FileKind::File && self.version == Version::default() {
+            true => self.version.next(MountId::default(), self.data_seq),
+            false => self.version,
         }
     }
 

@@ -1,6 +1,9 @@
-//! Sessions: who may send mutations, and which replies are still kept.
+//! Sessions and mounts: who may send mutations, and which replies are still kept.
+
+use std::ops::Range;
 
 use bytes::Bytes;
+use heliofs_proto::ids::{SessionId, UnixNanos};
 
 use super::Record;
 use crate::change::Corruption;
@@ -13,7 +16,7 @@ pub struct SessionRecord {
     /// The client holds the replies of all sequences below this one.
     pub acknowledged_below: u64,
     /// Inode numbers that were given to it and that it has not used, oldest first; none is empty.
-    pub inos: Vec<std::ops::Range<u64>>,
+    pub inos: Vec<Range<u64>>,
 }
 
 impl Record for SessionRecord {
@@ -22,10 +25,7 @@ impl Record for SessionRecord {
         let mut w = Writer::record(if self.inos.is_empty() { 1 } else { 2 });
         w.varint(self.acknowledged_below);
         if !self.inos.is_empty() {
-            w.varint(self.inos.len() as u64);
-            for range in &self.inos {
-                w.varint(range.start).varint(range.end);
-            }
+            write_inos(&self.inos, &mut w);
         }
         w.finish()
     }
@@ -37,19 +37,67 @@ impl Record for SessionRecord {
             inos: Vec::new(),
         };
         if version == 2 {
-            let count = r.varint()?;
-            if count == 0 || count > INO_RANGES_MAX as u64 {
+            record.inos = read_inos(&mut r)?;
+            if record.inos.is_empty() {
                 return Err(r.corrupt("number of ranges"));
-            }
-            for _ in 0..count {
-                let range = r.varint()?..r.varint()?;
-                if range.is_empty() {
-                    return Err(r.corrupt("an empty range"));
-                }
-                record.inos.push(range);
             }
         }
         r.end()?;
         Ok(record)
     }
+}
+
+/// Under a mount's id. It outlives sessions, so that the mount can send in its next one what it has answered.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct MountRecord {
+    /// In which it was changed last, and when.
+    pub session: SessionId,
+    /// See `session`.
+    pub time: UnixNanos,
+    /// As [`SessionRecord::inos`].
+    pub inos: Vec<Range<u64>>,
+    /// The id of its last batch; 0: there was none.
+    pub batch: u64,
+    /// That one's reply, encoded.
+    pub reply: Bytes,
+}
+
+impl Record for MountRecord {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.varint(self.session.0).i64(self.time.0);
+        write_inos(&self.inos, &mut w);
+        w.varint(self.batch).rest(&self.reply);
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        Ok(Self {
+            session: SessionId(r.varint()?),
+            time: UnixNanos(r.i64()?),
+            inos: read_inos(&mut r)?,
+            batch: r.varint()?,
+            reply: r.rest(),
+        })
+    }
+}
+
+fn write_inos(inos: &[Range<u64>], w: &mut Writer) {
+    w.varint(inos.len() as u64);
+    for range in inos {
+        w.varint(range.start).varint(range.end);
+    }
+}
+
+fn read_inos(r: &mut Reader<'_>) -> Result<Vec<Range<u64>>, Corruption> {
+    let count = r.varint()?;
+    if count > INO_RANGES_MAX as u64 {
+        return Err(r.corrupt("number of ranges"));
+    }
+    let read = |_| match r.varint()?..r.varint()? {
+        range if range.is_empty() => Err(r.corrupt("an empty range")),
+        range => Ok(range),
+    };
+    (0..count).map(read).collect()
 }

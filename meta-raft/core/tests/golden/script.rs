@@ -176,6 +176,7 @@ impl Volume {
             None => ("0", "0"),
         };
         let command = v1::Command {
+            mount: 0,
             volume: VOLUME.0,
             session,
             sequence: if session == 0 { 0 } else { sequence },
@@ -255,7 +256,7 @@ impl Volume {
             })
         });
         let changes = changes.collect::<Result<_, Failure>>()?;
-        Ok(Op::Batch(v1::Batch { changes }))
+        Ok(Op::Batch(v1::Batch { changes, id: 0 }))
     }
 
     fn op(&self, words: &Words<'_>) -> Result<Op, Failure> {
@@ -389,6 +390,7 @@ impl Volume {
                     mtime: 0,
                     kill_suidgid: words.flag("kill"),
                     base_seq: words.number("base")?,
+                    known_seq: None,
                     uid: None,
                 };
                 Op::Commit(v1::Commit {

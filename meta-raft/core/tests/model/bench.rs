@@ -55,6 +55,7 @@ impl Bench {
         self.sequence += 1;
         self.acknowledged_below = self.sequence;
         self.world.apply(Command {
+            mount: 0,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,

@@ -254,6 +254,7 @@ impl Writer {
     fn client(&mut self, op: Op) -> Command {
         self.sequence += 1;
         let command = Command {
+            mount: 0,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,
@@ -574,7 +575,7 @@ impl Writer {
                 op: Some(op),
             });
         }
-        Some(Op::Batch(v1::Batch { changes }))
+        Some(Op::Batch(v1::Batch { changes, id: 0 }))
     }
 
     /// Moves of bytes that lie where they are said to; rarely not, as if they had been overwritten meanwhile.
@@ -698,6 +699,7 @@ impl Writer {
                 kill_suidgid: flags & 1 != 0,
                 // No content has this number: what a right one does, other tests show.
                 base_seq: (size_min % 17 == 5).then_some(u64::MAX),
+                known_seq: None,
                 // Nothing depends on it.
                 uid: flags.is_multiple_of(2).then_some(u32::from(*size_min)),
             });

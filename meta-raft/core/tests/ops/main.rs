@@ -6,6 +6,7 @@ mod bounds;
 mod enclosure;
 mod exactly_once;
 mod listing;
+mod mounts;
 mod objects;
 mod quota;
 mod random;
@@ -79,6 +80,7 @@ impl Volume {
             sequence,
             acknowledged_below,
             caller: Some(v1::Caller::default()),
+            mount: 0,
             op: Some(op),
         };
         self.apply(&command).reply

@@ -58,7 +58,7 @@ impl Scene {
             op: Some(op),
             ..Default::default()
         }];
-        let reply = self.send(0, Op::Batch(v1::Batch { changes }));
+        let reply = self.send(0, Op::Batch(v1::Batch { changes, id: 0 }));
         self.volume.check();
         assert!(
             reply.applied == 1 || reply.refused() == FsError::Stale,

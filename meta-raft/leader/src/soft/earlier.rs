@@ -1,4 +1,4 @@
-//! Mounts of an earlier release. They are granted no directories, but may come with those of an earlier leader, and with changes that the
+//! Mounts of an earlier release. They are granted no leases, but may come with those of an earlier leader, and with changes that the
 //! core can't judge: these don't say what their mount knew.
 
 use std::time::{Duration, Instant};

@@ -25,17 +25,16 @@ impl Soft {
     /// Gives a file's write lease to a session that has it open for writing, if nobody else has it open, or is about to change it. Not
     /// before the leases that an earlier leader granted are known.
     pub fn grant_lease(&mut self, session: u64, ino: u64) {
-        let Some(known) = self.sessions.get(&session) else {
-            return;
-        };
         let is_alone = self.opens.is_open(session, ino) && self.opens.is_alone(session, ino);
-        let is_free = self.stops == 0 && !self.claims.are_against(session, ino);
-        if !known.facts.takes_leases || !is_alone || !is_free {
-            return;
-        }
-        if self.leases.grant(session, ino) {
+        let is_free = is_alone && !self.claims.are_against(session, ino);
+        if is_free && self.grants_files(session) && self.leases.grant(session, ino) {
             self.outdate(session, ino);
         }
+    }
+
+    fn grants_files(&self, session: u64) -> bool {
+        let known = self.sessions.get(&session);
+        known.is_some_and(|known| known.facts.takes_leases) && self.has_versions && self.stops == 0
     }
 
     /// From here on nothing that others know of the file's size and times is sure: they are to ask, which recalls the lease.
@@ -200,16 +199,12 @@ impl Soft {
                 }
             }
             Some(Op::Batch(op)) => {
-                let takes_leases = self
-                    .sessions
-                    .get(&session)
-                    .is_some_and(|known| known.facts.takes_leases);
                 for made in made_by(op, reply) {
                     if made.kind() == FileKind::File {
                         self.opens.pin(session, command.sequence, made.ino);
                         if repeated {
                             self.grant_lease(session, made.ino);
-                        } else if takes_leases && self.stops == 0 {
+                        } else if self.grants_files(session) {
                             self.leases.grant(session, made.ino);
                         }
                     } else if made.kind() == FileKind::Directory && reply.deferrable && !repeated {

@@ -23,7 +23,7 @@ fn soft(known: &[u64], began: Instant) -> Soft {
     let grace = Grace::new(known.iter().copied(), began, TIMEOUT);
     let mut soft = Soft::new(known, grace, NonZeroUsize::new(100).unwrap());
     soft.saw_settings(Some(v1::VolumeSettings {
-        core_level: CORE_LEVEL_VERSIONS,
+        core_level: CORE_LEVEL_MOUNTS,
         ..Default::default()
     }));
     soft
@@ -568,6 +568,7 @@ async fn a_batch_opens_its_files_and_its_response_names_the_leases() {
         ..Default::default()
     });
     let op = Op::Batch(v1::Batch {
+        id: 0,
         changes: changes.collect(),
     });
     // The third was refused; the first has lost its name again.
@@ -677,6 +678,7 @@ fn an_earlier_release_takes_away_only_where_nobody_was_let_in() {
     let batch = |session, op| v1::Command {
         session,
         op: Some(Op::Batch(v1::Batch {
+            id: 0,
             changes: vec![v1::Change {
                 op: Some(op),
                 ..Default::default()

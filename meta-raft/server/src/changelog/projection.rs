@@ -283,7 +283,7 @@ mod tests {
                 }
                 let [logged, time] = [leader, mount].map(|tenths| tenths * 100_000_000);
                 let changes = vec![v1::Change { time, ..Default::default() }];
-                let op = Some(v1::command::Op::Batch(v1::Batch { changes }));
+                let op = Some(v1::command::Op::Batch(v1::Batch { changes, id: 0 }));
                 let command = v1::Command { volume: 3, op, ..Default::default() };
                 let mut found = Found::default();
                 reader.command(logged, command.clone(), &mut found);

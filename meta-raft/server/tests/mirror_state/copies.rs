@@ -120,6 +120,7 @@ impl World {
         self.sequence += u64::from(self.session != 0);
         self.time += 1;
         let command = v1::Command {
+            mount: 0,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,

@@ -166,7 +166,13 @@ fn a_file_that_is_moved_is_covered_where_it_is_then() {
         applied: 1,
         ..Default::default()
     };
-    let moved = applied(2, 1, Op::Batch(v1::Batch { changes }), reply, Vec::new());
+    let moved = applied(
+        2,
+        1,
+        Op::Batch(v1::Batch { changes, id: 0 }),
+        reply,
+        Vec::new(),
+    );
     let _ = soft.applied(&moved, now);
     soft.return_lease(
         1,
