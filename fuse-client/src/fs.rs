@@ -202,6 +202,11 @@ impl Fs {
         Session::clone(&self.session.load())
     }
 
+    /// The session that recalls are answered in: also the next one, while that takes over.
+    pub(crate) fn newest(&self) -> Session {
+        self.newest.borrow().clone()
+    }
+
     /// The volume's data is in `store` from now on. What is on its way into the one before is committed nevertheless.
     pub fn move_to(&self, store: Arc<SegmentStore>) {
         self.store.store(store);

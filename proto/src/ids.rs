@@ -187,6 +187,12 @@ impl From<v1::Position> for Position {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct UnixNanos(pub i64);
 
+/// In a recall, in the place of an inode: all directories that the session holds.
+pub const ALL_DIRECTORIES: u64 = 0;
+
+/// The same: all that it holds.
+pub const ALL_HOLDS: u64 = u64::MAX;
+
 /// A mount, over all its sessions; random. 0: none. A session without one counts as the mount of its own number.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct MountId(pub u64);

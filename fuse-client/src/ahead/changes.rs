@@ -150,6 +150,7 @@ impl State {
             data_seq: 0,
             parent,
             flags: 0,
+            held: false,
         };
         if dir.mode & SETGID != 0 {
             attr.gid = dir.gid;
@@ -173,7 +174,7 @@ impl State {
             symlink_target: node.target.clone(),
             exclusive: true,
             ino,
-            enclosure: false,
+            ..v1::Create::default()
         });
         self.push(caller, time, op, vec![ino]);
         let entry = Entry {

@@ -281,7 +281,7 @@ impl Fs {
                 let mut state = fs.coherence.ahead.lock();
                 directories.iter().for_each(|ino| state.dropped(*ino));
             }
-            let session = fs.session();
+            let session = fs.newest();
             for ino in directories {
                 session.return_directory(Ino(ino));
             }

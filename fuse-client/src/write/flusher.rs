@@ -260,7 +260,7 @@ impl Fs {
             recalled.dedup_by(|again, recall| again == recall && recall.grant != 0);
             let directory = {
                 let state = self.coherence().ahead.lock();
-                let session = self.session();
+                let session = self.newest();
                 move |recall: &Recalled| {
                     recall.grant == 0
                         || state.is_leased(recall.ino)
@@ -274,7 +274,7 @@ impl Fs {
     }
 
     fn answer_recalls(self: &Arc<Self>, recalled: Vec<Recalled>) {
-        let session = self.session();
+        let session = self.newest();
         // A file may have been closed and opened again in between, so that two grants of it are wanted back.
         let mut dirty: Vec<(Arc<Inode>, u64, Vec<Recalled>)> = Vec::new();
         for recall in recalled {

@@ -224,6 +224,14 @@ pub(crate) fn describe(op: &Op) -> (&'static str, Value) {
                     .collect::<Vec<_>>(),
             }),
         ),
+        Op::Hold(op) => (
+            "hold",
+            json!({ "session": format!("{:016x}", op.session), "inodes": op.inos }),
+        ),
+        Op::Yielded(op) => {
+            let inodes: Vec<u64> = op.grants.iter().map(|grant| grant.ino).collect();
+            ("yield", json!({ "inodes": inodes }))
+        }
         Op::Reap(op) => ("reap", json!({ "inode": op.ino })),
         Op::EraseStep(op) => ("erase-step", json!({ "inode": op.ino })),
         Op::RemoveTree(op) => (

@@ -68,6 +68,7 @@ impl Memory {
             };
         }
         state.dead.extend(applied.freed.iter().map(|dead| dead.0));
+        variant::applied(&applied.reply, &mut state);
         state.changelog.push(command.clone());
         AppliedItem {
             volume: VOLUME,

@@ -3,9 +3,11 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
-use fuse_client::FsResult;
+use fuse_client::{Errno, FsResult};
 use heliofs_proto::v1::command::Op;
+use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::invariants::broken;
@@ -29,6 +31,10 @@ pub(crate) enum Scene {
     /// Another mount has listed a directory and left. The first one empties it; meanwhile the other one comes back to a file by its number,
     /// and the leader may change.
     AloneAgain,
+    /// A mount has closed a file, or removed one, when the leader dies. It finds the next one seconds later than another mount does.
+    SlowReturn,
+    /// A mount answers changes of names, of which some reach the leader, and is cut off until its session is over.
+    LostSession,
 }
 
 impl Scene {
@@ -41,6 +47,8 @@ impl Scene {
             Self::QuickSave => quick_save(&cluster, &a).await,
             Self::LateRemoval => late_removal(&a, &b).await,
             Self::RemovalOfWritten => removal_of_written(&a, &b).await,
+            Self::SlowReturn => slow_return(&cluster, &a, &b).await,
+            Self::LostSession => lost_session(&a, &b).await,
             Self::AloneAgain => alone_again(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
@@ -201,11 +209,8 @@ async fn alone_again(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<(
     };
     let elected = async {
         pause(0..150).await;
-        if let Some(leader) = cluster.leader().filter(|_| interferes && rand::random()) {
-            leader.cut_off.cancel();
-            leader.died.cancel();
-            cluster.elect();
-            leader.step_down();
+        if interferes && rand::random() {
+            elect(cluster);
         }
     };
     // The file may be gone when the other mount comes.
@@ -220,6 +225,78 @@ async fn alone_again(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<(
     let ahead = a.fs.metrics().ahead_changes.get() - before;
     if !interferes && before > 0 && ahead == 0 {
         broken("liveness", "all removals have waited for the cluster");
+    }
+    Ok(())
+}
+
+/// The leader dies, and the next one is there at once.
+fn elect(cluster: &Arc<Cluster>) {
+    let leader = cluster.leader().expect("one is elected at the start");
+    leader.cut_off.cancel();
+    leader.died.cancel();
+    cluster.elect();
+    leader.step_down();
+}
+
+async fn slow_return(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = a.directory("own").await?;
+    a.open(place, "removed", true).await?.close().await?;
+    pause(1_000..1_200).await;
+    let open = a.open(place, "file", true).await?;
+    open.write_at(0, b"closed".into()).await?;
+    open.close().await?;
+    a.unlink(place, "removed").await?;
+    a.link.set(false, false);
+    elect(cluster);
+    let back = async {
+        pause(2_000..6_000).await;
+        a.link.set(true, true);
+        Ok(())
+    };
+    let seen = async {
+        let names = b.list(place).await?;
+        Ok::<_, Errno>((names, b.open(place, "file", false).await?.read_all().await?))
+    };
+    let ((), (names, found)) = tokio::try_join!(back, seen)?;
+    if names.len() != 1 || found != b"closed" {
+        broken(
+            "histories",
+            format!("another mount finds {names:?} and {found:?}"),
+        );
+    }
+    Ok(())
+}
+
+async fn lost_session(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = a.directory("own").await?;
+    pause(1_000..1_200).await;
+    let (session, before) = (a.fs.session(), a.fs.metrics().ahead_changes.get());
+    a.link.set(rand::random(), false);
+    let changed = async {
+        for name in ["a", "b", "c"] {
+            let open = a.open(place, name, true).await?;
+            open.write_at(0, name.into()).await?;
+            open.close().await?;
+            pause(0..5).await;
+        }
+        a.unlink(place, "a").await
+    };
+    // With other options the mount waits for the cluster, and promises nothing.
+    if !matches!(
+        timeout(Duration::from_millis(200), changed).await,
+        Ok(Ok(()))
+    ) || before == a.fs.metrics().ahead_changes.get()
+    {
+        return Ok(());
+    }
+    a.link.set(false, false);
+    pause(35_000..36_000).await;
+    a.link.set(true, true);
+    session.ended().await;
+    a.fs.settled_all(Some(place)).await?;
+    let names = b.list(place).await?;
+    if names != ["b", "c"].map(String::from).into() {
+        broken("refusals", format!("the directory has {names:?}"));
     }
     Ok(())
 }

@@ -2,9 +2,10 @@
 
 use std::sync::OnceLock;
 
-use heliofs_proto::ids::SessionId;
+use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::v1::{self, command::Op, request::Body};
 use meta_core::keys;
+use meta_core::records::{InodeRecord, Record};
 
 use crate::records::{State, VOLUME};
 
@@ -22,6 +23,8 @@ pub(crate) enum Variant {
     Forgetful,
     /// A mount is another one in each session.
     NewId,
+    /// The records name no holder, though a mount is told that it is one.
+    NoHolder,
     /// A lease is returned before what was held back under it is sent.
     EarlyYield,
     /// A mount that is cut off goes on answering by itself.
@@ -64,6 +67,26 @@ pub(crate) fn answered(frame: &mut v1::ServerFrame) -> Option<v1::ClientFrame> {
         _ => {}
     }
     None
+}
+
+/// Changes the records after a command was applied.
+pub(crate) fn applied(reply: &v1::Reply, state: &mut State) {
+    for ino in reply
+        .holds
+        .iter()
+        .filter(|_| VARIANT.get() == Some(&Variant::NoHolder))
+    {
+        let key = keys::inode(VOLUME, Ino(*ino));
+        let inode = InodeRecord::decode(&key, &state.records[&key]).expect("it was just written");
+        state.records.insert(
+            key,
+            InodeRecord {
+                holder: None,
+                ..inode
+            }
+            .encode(),
+        );
+    }
 }
 
 /// Changes a command, or the records, before it is applied.

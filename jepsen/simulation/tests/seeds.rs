@@ -40,8 +40,8 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, by) in [
         ("no-check", "covering"),
         ("sent-again", ""),
-        ("forgetful", "refusals"),
         ("new-id", "refusals"),
+        ("no-holder", ""),
         ("early-yield", ""),
         ("trust-stays", ""),
         ("quiet-change", ""),
@@ -101,4 +101,23 @@ fn a_late_removal_leaves_what_others_have_written_since() {
 fn a_mount_that_is_alone_again_answers_ahead_and_loses_nothing_to_who_comes_back() {
     let (is_valid, said) = simulate(&["--scene", "alone-again", "--seeds", "300"]);
     assert!(is_valid, "{said}");
+}
+
+#[test]
+fn a_new_leader_lets_nobody_past_a_holder_that_is_some_seconds_late() {
+    let (is_valid, said) = simulate(&["--scene", "slow-return", "--seeds", "50"]);
+    assert!(is_valid, "{said}");
+}
+
+#[test]
+fn names_that_were_answered_take_effect_once_after_their_session_has_ended() {
+    let scene = ["--scene", "lost-session", "--seeds", "50"];
+    let (is_valid, said) = simulate(&scene);
+    assert!(is_valid, "{said}");
+    for variant in ["forgetful", "new-id"] {
+        assert!(
+            !simulate(&[&scene[..], &["--variant", variant]].concat()).0,
+            "{variant}"
+        );
+    }
 }

@@ -5,7 +5,7 @@
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
-//! - [`window`], [`lease`], [`locks`], `opens`, `pulse` (pings): pure parts
+//! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `pulse` (pings): pure parts
 //!
 //! **Order.** Frames are taken in the order of the wire by one task. Of one frame, invalidations come before responses. A
 //! response that follows an invalidation on the wire is completed after [`Watcher::invalidated`] returned. The other way
@@ -15,6 +15,7 @@
 mod calls;
 mod clock;
 mod driver;
+mod holds;
 pub mod lease;
 pub mod locks;
 mod opens;
@@ -377,24 +378,24 @@ impl Session {
     /// Whether this session holds the file's write lease, so that whoever wants to see what was written asks here first. False
     /// while the leader has not been heard for a lease.
     pub fn holds_write_lease(&self, ino: Ino) -> bool {
-        self.lease_valid() && self.shared().state.lock().holds_lease(ino.0)
+        self.lease_valid() && self.hold(ino).is_some_and(|hold| !hold.is_recalled)
     }
 
     /// Whether this session was granted a file's write lease and has not returned it: also when it is wanted back, or was cut off
     /// since, so that others may have been let in.
     pub fn owes_write_lease(&self, ino: Ino) -> bool {
-        self.shared().state.lock().owes_lease(ino.0)
+        self.hold(ino).is_some()
     }
 
     /// Whether this session holds the write lease of a directory, and nobody wants it back. For as long as the lease of the
     /// session is valid ([`Session::lease_valid`]), nobody else sees what is in it.
     pub fn holds_directory(&self, ino: Ino) -> bool {
-        self.shared().state.lock().holds_directory(ino.0)
+        self.hold(ino).is_some_and(|hold| !hold.is_recalled)
     }
 
     /// As [`Session::owes_write_lease`], of a directory.
     pub fn owes_directory(&self, ino: Ino) -> bool {
-        self.shared().state.lock().owes_directory(ino.0)
+        self.hold(ino).is_some_and(|hold| hold.is_directory)
     }
 
     /// Returns the write lease of a directory, wanted back or not: all changes that were answered under it have taken effect, or
@@ -417,6 +418,10 @@ impl Session {
     /// Answers [`Watcher::store_all`]: what was held back then is stored and committed, but for so many `files`, and why.
     pub fn stored(&self, call: u64, files: u64, why: String) {
         self.shared().stored(v1::Stored { call, files, why });
+    }
+
+    fn hold(&self, ino: Ino) -> Option<holds::Hold> {
+        self.shared().state.lock().holds.get(ino.0)
     }
 
     fn shared(&self) -> &Arc<Shared> {

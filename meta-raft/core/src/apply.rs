@@ -110,20 +110,29 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
                 _ => dispatch(&mut txn, command),
             };
             let done = done.and_then(|reply| ops::charge::settle(&mut txn, command, reply));
+            let (held, is_refused) = (ops::hold::in_the_way(&txn)?, done.is_err());
             let reply = match done {
-                Ok(mut reply) => {
-                    reply.position = Some(head.position.into());
-                    reply
-                }
                 Err(OpError::Corrupt(corruption)) => return Err(corruption),
-                Err(OpError::Refused(error)) => {
-                    // What the op changed before it refused is dropped with its transaction.
-                    txn = Txn::new(view, command, &head, level);
-                    refused(error)
-                }
+                _ if !held.is_empty() => v1::Reply {
+                    held,
+                    ..refused(FsError::Busy)
+                },
+                Ok(reply) => v1::Reply {
+                    position: Some(head.position.into()),
+                    ..reply
+                },
+                Err(OpError::Refused(error)) => refused(error),
             };
-            ops::mount::remember(&mut txn, command, &reply)?;
-            remember(&mut txn, command, &reply)?;
+            if is_refused || !reply.held.is_empty() {
+                // What the op changed before it was refused is dropped with its transaction.
+                txn = fresh();
+            }
+            if reply.held.is_empty() {
+                ops::mount::remember(&mut txn, command, &reply)?;
+            }
+            if reply.held.is_empty() || command.asks_again {
+                remember(&mut txn, command, &reply)?;
+            }
             reply
         }
     };
@@ -180,7 +189,10 @@ fn changes<V: View>(txn: &mut Txn<V>, batch: &v1::Batch, fresh: impl Fn() -> Txn
         Ran::Whole(reply) => return Ok(*reply),
         Ran::Stopped(count, refused) => (count, refused),
     };
+    // The refusal depends on these, too.
+    let named = txn.named.take();
     *txn = fresh();
+    txn.named.replace(named);
     match run(txn, batch, count)? {
         Ran::Whole(mut reply) => {
             reply.refused = refused as i32;
@@ -277,6 +289,8 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::SessionEnd(op) => ops::session::end(txn, op),
         Op::SegmentsAllocate(op) => ops::segments::allocate(txn, op),
         Op::InosReserve(op) => ops::session::reserve_inos(txn, op),
+        Op::Hold(op) => ops::hold::hold(txn, op),
+        Op::Yielded(op) => ops::hold::end(txn, op),
         // Of changes, not of one.
         Op::Batch(_) => Err(FsError::NotSupported.into()),
         Op::Create(op) => ops::create::create(txn, op),

@@ -47,8 +47,12 @@ pub const CORE_LEVEL_OBJECTS: u32 = 9;
 /// From this level on inodes say who changed them last, and a change that was answered ahead never covers one that its mount missed.
 pub const CORE_LEVEL_VERSIONS: u32 = 10;
 
-/// From this level on a mount is the same in all its sessions: its own changes are never in its way, and none takes effect twice.
+/// From this level on inodes have holders, and a mount is the same in all its sessions: its own changes are never in its way, and none
+/// takes effect twice.
 pub const CORE_LEVEL_MOUNTS: u32 = 11;
+
+/// Inodes of one `Hold` or `Yield`.
+pub const HOLDS_PER_COMMAND_MAX: usize = 500;
 
 /// How long a mount's record outlives its last change, if its session has ended; nanoseconds: a week.
 pub const MOUNT_AGE_MAX: i64 = 7 * 24 * 3600 * 1_000_000_000;

@@ -15,6 +15,7 @@ pub(crate) mod dir;
 pub(crate) mod erase;
 pub(crate) mod extents;
 pub(crate) mod fallocate;
+pub(crate) mod hold;
 pub(crate) mod link;
 pub(crate) mod mount;
 pub(crate) mod object;

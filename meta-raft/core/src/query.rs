@@ -5,7 +5,7 @@
 //! - [`dir`]: lookups, listings, walks, children for summaries
 //! - [`segments`]: for gc, fsck and compaction
 //! - [`data`]: which extents hold a range of a file
-//! - [`deferring`]: where changes may be answered ahead
+//! - [`deferring`]: who may answer changes ahead, and where
 //! - [`objects`]: files by keys, in their order
 //! - [`quota`]: quotas, and the room that they leave
 //! - [`work`]: what drivers still have to finish
@@ -21,7 +21,7 @@ pub mod volume;
 pub mod work;
 
 pub use data::get_extents;
-pub use deferring::may_defer;
+pub use deferring::{hold, may_defer, passed_over};
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
 pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};

@@ -13,7 +13,7 @@ mod volume;
 
 pub use dentry::{CookieRecord, NameRecord};
 pub use extent::{ExtentData, ExtentRecord};
-pub use inode::{InodeRecord, SNAPSHOT};
+pub use inode::{Holder, InodeRecord, SNAPSHOT};
 pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};
 pub use segment::{SegmentBlockRecord, SegmentRecord};

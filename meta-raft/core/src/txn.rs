@@ -1,5 +1,8 @@
 //! One command's reads and writes: typed records over an overlay, and what they imply.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{
@@ -12,7 +15,7 @@ use crate::keys;
 use crate::limits::{CORE_LEVEL_MOUNTS, CORE_LEVEL_VERSIONS};
 use crate::ops::charge::Charges;
 use crate::records::{
-    CountersRecord, HeadRecord, InodeRecord, NameRecord, Record, SettingsRecord, Version,
+    CountersRecord, HeadRecord, Holder, InodeRecord, NameRecord, Record, SettingsRecord, Version,
 };
 use crate::view::{Overlay, View};
 
@@ -40,6 +43,9 @@ impl From<FsError> for OpError {
 /// What an op returns.
 pub(crate) type OpResult<T = v1::Reply> = Result<T, OpError>;
 
+/// An inode's holder, and the directory that covers it.
+type Named = (Option<Holder>, Option<Ino>);
+
 /// One command in the making. Changes are dropped unless the op succeeds.
 pub(crate) struct Txn<V> {
     overlay: Overlay<V>,
@@ -53,6 +59,8 @@ pub(crate) struct Txn<V> {
     /// Whose command it is, if it says so and the volume knows of mounts.
     pub(crate) mount: Option<MountId>,
     pub(crate) core_level: u32,
+    /// The inodes that a session's command has read.
+    pub(crate) named: RefCell<BTreeMap<Ino, Named>>,
     freed: Vec<SegmentId>,
     touched: Vec<Touched>,
     counters: Option<CountersRecord>,
@@ -79,6 +87,7 @@ impl<V: View> Txn<V> {
             core_level,
             session: SessionId(command.session),
             caller: command.caller.unwrap_or_default(),
+            named: RefCell::default(),
             freed: Vec::new(),
             touched: Vec::new(),
             counters: None,
@@ -180,8 +189,22 @@ impl<V: View> Txn<V> {
 
     /// The inode, or `STALE`: the caller holds an inode number, so it existed.
     pub(crate) fn inode(&self, ino: Ino) -> OpResult<InodeRecord> {
-        self.get(&keys::inode(self.volume, ino))?
-            .ok_or(OpError::Refused(FsError::Stale))
+        self.name(ino)?.ok_or(OpError::Refused(FsError::Stale))
+    }
+
+    /// Reads an inode on which the command's outcome depends.
+    fn name(&self, ino: Ino) -> Result<Option<InodeRecord>, Corruption> {
+        let inode: Option<InodeRecord> = self.get(&keys::inode(self.volume, ino))?;
+        if let Some(inode) = &inode
+            && self.session != SessionId::SYSTEM
+            && self.core_level >= CORE_LEVEL_MOUNTS
+        {
+            let mut named = self.named.borrow_mut();
+            named
+                .entry(ino)
+                .or_insert((inode.holder, inode.covered_by()));
+        }
+        Ok(inode)
     }
 
     /// The inode of a directory: `STALE` if it is gone, `NOT_DIRECTORY` if it is none.
@@ -196,7 +219,7 @@ impl<V: View> Txn<V> {
 
     /// The inode that an entry names: its absence is a contradiction.
     pub(crate) fn named_inode(&self, ino: Ino) -> OpResult<InodeRecord> {
-        self.get(&keys::inode(self.volume, ino))?.ok_or_else(|| {
+        self.name(ino)?.ok_or_else(|| {
             let what = format!(
                 "volume {}: an entry names inode {ino}, which does not exist",
                 self.volume

@@ -8,9 +8,9 @@ use heliofs_proto::ids::{Epoch, Ino, MountId, Position, SegmentId, SessionId, Un
 use heliofs_proto::v1::{FileKind, VolumeSettings};
 use meta_core::records::{
     Accounting, CookieRecord, CountersRecord, EraseRecord, ErasedRange, ExtentData, ExtentRecord,
-    HeadRecord, InodeRecord, MountRecord, NameRecord, OrphanRecord, QuotaCounters, QuotaRecord,
-    QuotaState, QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord,
-    SessionRecord, SettingsRecord, Version,
+    HeadRecord, Holder, InodeRecord, MountRecord, NameRecord, OrphanRecord, QuotaCounters,
+    QuotaRecord, QuotaState, QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord,
+    SegmentRecord, SessionRecord, SettingsRecord, Version,
 };
 
 /// splitmix64
@@ -87,6 +87,7 @@ fn corpus() -> Vec<Bytes> {
         enclosure: Ino(0),
         version: Version::default(),
         attr_version: Version::default(),
+        holder: None,
     };
     let in_segment = ExtentData::Segment {
         segment: SegmentId(300),
@@ -134,11 +135,13 @@ fn corpus() -> Vec<Bytes> {
         }
         .encode(),
         SessionRecord {
+            passed_over: 0,
             acknowledged_below: 12,
             inos: vec![],
         }
         .encode(),
         SessionRecord {
+            passed_over: 70,
             acknowledged_below: 12,
             inos: vec![7..9, 1 << 40..1 << 41],
         }
@@ -153,6 +156,14 @@ fn corpus() -> Vec<Bytes> {
         }
         .encode(),
         CountersRecord::default().encode(),
+        InodeRecord {
+            holder: Some(Holder {
+                session: SessionId(1 << 40),
+                grant: 300,
+            }),
+            ..inode.clone()
+        }
+        .encode(),
         InodeRecord {
             quota: Ino(1 << 48 | 9),
             ..inode.clone()

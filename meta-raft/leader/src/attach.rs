@@ -80,14 +80,14 @@ impl Leader {
     /// Does the session exist?
     async fn exists(&self, volume: VolumeId, session: u64) -> Result<bool, Status> {
         self.node.linearizable().await.map_err(status::read)?;
-        let Some(before) = session.checked_sub(1) else {
-            return Ok(false);
-        };
-        let found = self
-            .records()
-            .snapshot_view(|view| query::sessions(view, volume, SessionId(before), 1))
-            .map_err(|found| status::corrupt(&self.damage, "a session", &found))?;
-        Ok(found.first().is_some_and(|(id, _)| id.0 == session))
+        Ok(self.passed_over(volume, session)?.is_some())
+    }
+
+    /// See [`query::passed_over`].
+    fn passed_over(&self, volume: VolumeId, session: u64) -> Result<Option<u64>, Status> {
+        self.records()
+            .snapshot_view(|view| query::passed_over(view, volume, SessionId(session)))
+            .map_err(|found| status::corrupt(&self.damage, "a session", &found))
     }
 
     /// Whether a later epoch began without what was there up to `seen`.
@@ -127,6 +127,7 @@ impl Leader {
             term,
             // Known when its stream is tied to it.
             late: false,
+            passed_over: self.passed_over(id, session)?.unwrap_or(0),
             mirror: volume.mirror.is_some(),
             prefix: match &volume.mirror {
                 Some(mirror) => mirror.prefix.clone(),
@@ -209,6 +210,9 @@ impl Leader {
             // It was never granted any.
             hello.leases.clear();
             hello.directories.clear();
+        }
+        if rights.read_only || hello.read_only {
+            (hello.holds_files, hello.holds_directories) = (false, false);
         }
         let volume = self
             .hub
@@ -329,7 +333,7 @@ impl Leader {
             build: hello.build.clone(),
             pid: hello.pid,
             takes_leases: hello.holds_files,
-            takes_directories: hello.holds_directories,
+            takes_directories: hello.holds_directories && !hello.takes_leases,
             lacks_versions: hello.takes_directories || hello.takes_leases,
             attempt: hello.attempt,
             stores_when_asked: hello.stores_when_asked,
@@ -361,6 +365,7 @@ impl Leader {
                 && !hello.directories.is_empty()
                 && soft.comes_late(session, hello.last_term + 1 < welcome.term, lease, now);
             welcome.late = late;
+            welcome.passed_over = welcome.passed_over.max(soft.passed_over(session));
             outbox.send(Outgoing::Welcome(Box::new(welcome)));
             if !soft.attach(session, stream, outbox.clone(), facts, now) {
                 return Ok(None);
@@ -368,9 +373,9 @@ impl Leader {
             if hello.session != 0 {
                 soft.follow_all(stream, now + lease);
             }
-            soft.reassert_directories(session, &hello.directories, late);
-            soft.reassert(session, &hello.opens, &hello.leases, &locks)
-                .and(soft.settle(session, now))
+            let wake = soft.reassert(session, &hello.opens, &locks);
+            soft.bring_along(session, hello, late);
+            wake.and(soft.settle(session, now))
         };
         volume.returned();
         self.hub.wake(volume, wake);

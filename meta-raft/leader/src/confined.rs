@@ -291,6 +291,8 @@ impl Confined {
             applied: _,
             refused: _,
             orphans: _,
+            holds: _,
+            held: _,
         } = reply;
         let attrs = [attr, parent, new_parent, replaced];
         self.show_attrs(attrs.into_iter().flatten());
@@ -338,7 +340,8 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
     Ok(Numbers::Of(vec![one]))
 }
 
-fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u64>, FsError> {
+/// The same of a command.
+pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u64>, FsError> {
     if command.caller.is_some_and(|caller| caller.snapshot) {
         // They lie outside.
         return Err(FsError::NotPermitted);
@@ -386,6 +389,8 @@ fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u64>, FsErro
         | Op::Reap(_)
         | Op::EraseStep(_)
         | Op::RemoveTreeStep(_)
+        | Op::Hold(_)
+        | Op::Yielded(_)
         | Op::EpochBegin(_) => return Err(FsError::NotPermitted),
     })
 }

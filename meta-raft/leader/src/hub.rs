@@ -19,7 +19,6 @@ use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::reads::{self, Answer};
 use crate::soft::{Soft, Telling, Wake};
-use crate::write_leases::Returned;
 
 /// Inodes per volume of which it is remembered who was told about them: about 100 bytes each.
 const INODES_TOLD_MAX: NonZeroUsize = NonZeroUsize::new(500_000).expect("the number is not 0");
@@ -122,15 +121,8 @@ impl VolumeSessions {
         }
     }
 
-    /// Queues the answers of reads that were made at `position`, each behind the invalidations of what the view showed. Returns
-    /// those that can't be told, with what to wait for before they are read again: see [`crate::soft::Soft::tell`].
-    pub async fn tell(
-        &self,
-        (session, stream): (u64, StreamId),
-        position: Position,
-        answers: Vec<(u64, Answer)>,
-        patient: bool,
-    ) -> Vec<(u64, Vec<Returned>)> {
+    /// Queues the answers of reads that were made at `position`, each behind the invalidations of what the view showed.
+    pub async fn tell(&self, stream: StreamId, position: Position, answers: Vec<(u64, Answer)>) {
         let mut answers: VecDeque<_> = answers
             .into_iter()
             .map(|(id, answer)| {
@@ -138,34 +130,25 @@ impl VolumeSessions {
                     id,
                     ..answer.response
                 };
-                (id, Some(response), answer.told)
+                (Some(response), answer.told)
             })
             .collect();
-        let mut leased = Vec::new();
         loop {
             {
                 let mut soft = self.soft();
-                while let Some((id, response, told)) = answers.front_mut() {
-                    match soft.tell(stream, position, (&*told, patient), response) {
-                        Telling::Told => {}
-                        Telling::TooEarly => break,
-                        Telling::Leased => {
-                            let recalled = told
-                                .iter()
-                                .filter_map(|told| soft.recall(session, told.ino));
-                            leased.push((*id, recalled.collect()));
-                        }
-                    }
+                while let Some((response, told)) = answers.front_mut()
+                    && soft.tell(stream, position, told, response) == Telling::Told
+                {
                     answers.pop_front();
                 }
             }
             if answers.is_empty() {
-                return leased;
+                return;
             }
             // The group is written and visible, and its effects are on their way to us.
             let mut seen = self.seen.subscribe();
             if seen.wait_for(|seen| *seen >= position.seq).await.is_err() {
-                return leased;
+                return;
             }
         }
     }

@@ -118,9 +118,14 @@ impl Effects {
         effects
     }
 
-    /// The inodes.
-    pub fn inos(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().map(|(ino, _)| *ino)
+    /// Of inodes that somebody has begun to hold.
+    pub fn held(inos: &[u64]) -> Self {
+        let effect = Effect {
+            attr: true,
+            content: true,
+            ..Effect::default()
+        };
+        Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
     }
 
     fn entry(&mut self, ino: u64) -> &mut Effect {
@@ -178,18 +183,19 @@ impl Interest {
         })
     }
 
-    /// Everybody but `by` is to forget what he knows of the inode. They stay told, as with [`Interest::outdate`].
+    /// Everybody but `by` is to forget what he knows of the inode. They stay told: an answer that is on its way is
+    /// corrected by the change that comes.
     pub fn drop_copies(
         &mut self,
         ino: u64,
-        by: StreamId,
+        by: Option<StreamId>,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
-        for (stream, what) in self.knowing(ino).filter(|(stream, _)| *stream != by) {
+        for (stream, what) in self.knowing(ino).filter(|(stream, _)| Some(*stream) != by) {
             send(stream, everything(ino, what));
         }
         for holder in self.inodes.peek_mut(&ino).into_iter().flatten() {
-            holder.has_dropped = holder.stream != by;
+            holder.has_dropped = Some(holder.stream) != by;
         }
     }
 
@@ -291,29 +297,6 @@ impl Interest {
             });
             if holders.is_empty() {
                 self.inodes.pop(ino);
-            }
-        }
-    }
-
-    /// Attributes and content of a file are to be asked for anew by everybody but `by`. They stay told: an answer that is on its
-    /// way may be taken for newer than this, and is corrected by the change that comes.
-    pub fn outdate(
-        &mut self,
-        ino: u64,
-        by: Option<StreamId>,
-        mut send: impl FnMut(StreamId, v1::Invalidation),
-    ) {
-        let effect = Effect {
-            attr: true,
-            content: true,
-            ..Effect::default()
-        };
-        for (stream, what) in self.knowing(ino) {
-            if Some(stream) != by
-                && let Some(message) =
-                    invalidate(ino, &effect, &mut Holder::new(stream, what, 0), false)
-            {
-                send(stream, message);
             }
         }
     }

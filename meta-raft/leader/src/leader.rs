@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::{self, FsError, command::Op};
+use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use tokio::sync::watch;
 
 use crate::damage::Damage;
@@ -28,6 +29,21 @@ pub struct Leader {
 impl Leader {
     pub(crate) fn records(&self) -> &dyn Records {
         &**self.hub.records()
+    }
+
+    /// Logs the holds that are over; `if_urgent`: only if one of them is in somebody's way. What can't be logged now is kept.
+    pub(crate) async fn log_yields(&self, volume: &VolumeSessions, if_urgent: bool) {
+        let ended = volume.soft().recalls.take_unlogged(if_urgent);
+        let logged = ended.chunks(HOLDS_PER_COMMAND_MAX).map(async |holds| {
+            let op = Op::Yielded(v1::Yield {
+                grants: holds.to_vec(),
+            });
+            if let Err(error) = self.node.propose(volume.id, op).await {
+                tracing::debug!(%error, "returned holds are not logged yet");
+                volume.soft().recalls.put_back(holds);
+            }
+        });
+        futures::future::join_all(logged).await;
     }
 
     /// Ends a session that is marked as ending: by a command, whose application drops the soft state on the way.

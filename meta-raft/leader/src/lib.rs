@@ -1,11 +1,11 @@
-//! What the leader of a metadata cluster keeps and decides for sessions: opens, locks, leases and their recalls, and who was told
+//! What the leader of a metadata cluster keeps and decides for sessions: opens, locks, recalls of holds, and who was told
 //! what. It has no disk, socket or consensus of its own, so that a simulation runs the same code as a node.
 //!
 //! - what it is given: [`Records`] to read, a [`Node`] that commits, the [`Caller`] of a stream, and what was applied ([`observer`])
 //! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
 //! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
-//! - [`locks`], [`opens`], [`write_leases`], [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
-//! - `claims`: what commands wait for; [`gather`]: gets in what mounts hold back
+//! - [`locks`], [`opens`], [`recalls`], [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
+//! -  [`gather`]: gets in what mounts hold back
 //! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
 //! - [`confined`]: what a token shows that opens one directory
 //! - [`drivers`]: what a leader does without being asked
@@ -13,7 +13,7 @@
 mod attach;
 mod caller;
 pub mod chores;
-mod claims;
+
 pub mod clock;
 pub mod confined;
 pub mod damage;
@@ -31,12 +31,12 @@ pub mod opens;
 pub mod orphans;
 pub mod outbox;
 pub mod reads;
+pub mod recalls;
 mod records;
 pub mod soft;
 pub mod status;
 mod stream;
 mod summary;
-pub mod write_leases;
 
 pub use attach::Inbound;
 pub use caller::{Caller, Rights};

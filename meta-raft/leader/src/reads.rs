@@ -272,6 +272,8 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             | Op::QuotaSet(_)
             | Op::QuotaRemove(_)
             | Op::QuotaStep(_)
+            | Op::Hold(_)
+            | Op::Yielded(_)
             | Op::Put(_)
             | Op::EpochBegin(_),
         )
@@ -336,6 +338,8 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::EraseStep(_)
         | Op::RemoveTreeStep(_)
         | Op::QuotaStep(_)
+        | Op::Hold(_)
+        | Op::Yielded(_)
         | Op::EpochBegin(_) => Some(FsError::NotPermitted),
         Op::SegmentsAllocate(_)
         | Op::InosReserve(_)
@@ -392,6 +396,8 @@ mod tests {
             Op::EraseStep(Default::default()),
             Op::RemoveTreeStep(Default::default()),
             Op::QuotaStep(Default::default()),
+            Op::Hold(Default::default()),
+            Op::Yielded(Default::default()),
             Op::EpochBegin(Default::default()),
         ];
         for op in system {

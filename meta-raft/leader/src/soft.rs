@@ -14,24 +14,26 @@ use meta_core::limits::CORE_LEVEL_MOUNTS;
 
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
-use crate::claims::Claims;
+
 use crate::grace::Grace;
 use crate::interest::{Effects, Interest, StreamId};
 use crate::locks::{LockTable, Ticket};
 use crate::opens::Opens;
 use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
-use crate::write_leases::WriteLeases;
+use crate::recalls::Recalls;
 
 mod earlier;
 mod holders;
 mod holding;
-mod leases;
 mod locking;
+mod opening;
 mod storing;
 mod telling;
 #[cfg(test)]
 mod tests;
+
+pub use opening::Makes;
 
 /// Commands whose effects are remembered for answers that were read before them and are told after.
 const RECENT_MAX: usize = 4096;
@@ -151,9 +153,6 @@ pub enum Telling {
     Told,
     /// The effects of its position are not known here yet: wait until [`Soft::seen`] reaches it.
     TooEarly,
-    /// Another session holds the lease of something that it tells of, perhaps granted since it was read: recall that, wait until it
-    /// is returned, and read again.
-    Leased,
 }
 
 /// A volume's soft state.
@@ -161,15 +160,16 @@ pub struct Soft {
     sessions: HashMap<u64, Session>,
     streams: HashMap<StreamId, (u64, Outbox)>,
     opens: Opens,
-    leases: WriteLeases,
-    claims: Claims,
-    /// As `claims`, of what is named without that: it only keeps directories from being held anew.
-    named: Claims,
-    /// The volume's core can judge changes that come late. Until then no leases are granted.
-    has_versions: bool,
-    /// The volume is about to be written elsewhere: no leases of directories are granted.
+    pub(crate) recalls: Recalls,
+    /// By inode.
+    earlier: HashMap<u64, earlier::Lease>,
+    /// The number of the last call to store everything, or to return it.
+    calls: u64,
+    /// The volume's core level has holders. Until then nothing is granted.
+    knows_holders: bool,
+    /// The volume has a fence store: no directories are granted.
     stopped: bool,
-    /// The metadata's disks are nearly full: no leases of directories are granted, as what is answered ahead can't be refused.
+    /// The metadata's disks are nearly full: nothing is granted, as what is answered ahead can't be refused.
     full: bool,
     /// See [`Soft::begin_stop`].
     stops: usize,
@@ -204,13 +204,13 @@ impl Soft {
             sessions: known.iter().map(silent).collect(),
             streams: HashMap::new(),
             opens: Opens::default(),
-            leases: WriteLeases::default(),
-            claims: Claims::default(),
+            recalls: Recalls::default(),
+            earlier: HashMap::new(),
+            calls: 0,
             stopped: false,
             full: false,
             stops: 0,
-            named: Claims::default(),
-            has_versions: false,
+            knows_holders: false,
             locks: LockTable::default(),
             interest: Interest::new(inodes_told_max),
             grace,
@@ -235,7 +235,7 @@ impl Soft {
 
     /// The volume has these settings.
     pub fn saw_settings(&mut self, settings: Option<v1::VolumeSettings>) {
-        self.has_versions |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_MOUNTS);
+        self.knows_holders |= settings.is_some_and(|it| it.core_level >= CORE_LEVEL_MOUNTS);
     }
 
     /// Whether there is such a session.
@@ -324,25 +324,12 @@ impl Soft {
         self.interest.follow_all(stream, until);
     }
 
-    /// A resumed session says what it has open, leased and locked. Locks that conflict with others' are lost: somebody got them
+    /// A resumed session reports what it has open and locked, and hears again what it is to return. Locks that conflict with others' are lost: somebody got them
     /// after this session's time was over.
-    pub fn reassert(
-        &mut self,
-        session: u64,
-        opens: &[u64],
-        leases: &[v1::WriteLease],
-        locks: &[v1::Lock],
-    ) -> Wake {
+    pub fn reassert(&mut self, session: u64, opens: &[u64], locks: &[v1::Lock]) -> Wake {
         let freed = self.opens.reassert(session, opens);
-        let is_alone =
-            |ino| self.opens.is_alone(session, ino) && !self.claims.are_against(session, ino);
-        let (held, recalled) = self.leases.reassert(session, leases, is_alone);
-        for ino in held {
-            self.outdate(session, ino);
-        }
-        for lease in recalled {
-            self.send(session, Outgoing::Recall(lease));
-        }
+        self.forget_earlier(session);
+        self.recall_again(session);
         // What it does not name it does not hold: an unlock may have been lost with the stream.
         let (granted, lost) = self.locks.resume(session, locks);
         for (lock, verdict) in lost {
@@ -352,16 +339,6 @@ impl Soft {
         }
         self.granted(granted);
         self.freed(&freed)
-    }
-
-    /// A resumed session says which leases of directories it did not return: it is asked to. Until then others wait, unless it is
-    /// `late`: see [`Soft::comes_late`].
-    pub fn reassert_directories(&mut self, session: u64, named: &[v1::WriteLease], late: bool) {
-        let held = if late { &[] } else { named };
-        self.leases.reassert_directories(session, held);
-        for lease in named {
-            self.send(session, Outgoing::Recall(*lease));
-        }
     }
 
     /// The session is complete: it is no longer waited for.
@@ -514,7 +491,8 @@ impl Soft {
         self.deletions.end_session(session);
         self.copies.end_session(session);
         self.compaction.end_session(session);
-        self.leases.end_session(session);
+        self.forget_earlier(session);
+        self.recalls.end_session(session);
         let freed = self.opens.end_session(session);
         let wake = self.freed(&freed);
         wake.and(self.settle(session, now))

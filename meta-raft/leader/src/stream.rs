@@ -3,6 +3,7 @@
 //! One task per stream and none per request: mutations go straight to the proposer, reads of a frame share one linearizable
 //! round and are answered from one view. What is under way is bounded; beyond it no further frame is read.
 
+mod holds;
 mod mutation;
 mod round;
 
@@ -13,10 +14,10 @@ use std::time::Instant;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
-use self::mutation::Makes;
 use self::round::{Read, Round};
 use crate::chores::Chore;
 use crate::confined::Confined;
@@ -25,9 +26,9 @@ use crate::interest::StreamId;
 use crate::locks::Ticket;
 use crate::outbox::{Outbox, Outgoing};
 use crate::reads::refusal;
-use crate::soft::{Soft, Wake};
-use crate::write_leases::Returned;
-use crate::{Caller, Failed, Inbound, Leader, ProposeError, Rights, summary};
+use crate::recalls::Returned;
+use crate::soft::{Makes, Soft, Wake};
+use crate::{Caller, Failed, Inbound, Leader, Rights, summary};
 
 /// Requests under way on one stream, by weight (see [`weight`]): four times what a client may have unanswered mutations.
 const IN_FLIGHT_MAX: usize = 4 * heliofs_proto::limits::IN_FLIGHT_MAX;
@@ -64,7 +65,7 @@ enum Done {
     Mutation {
         id: u64,
         makes: Makes,
-        outcome: Result<v1::Reply, ProposeError>,
+        outcome: Result<v1::Reply, Failed>,
     },
     /// All of a round's reads are answered but these, which wait for leases to be returned.
     Held(Round, Vec<(Read, Vec<Returned>)>),
@@ -261,6 +262,7 @@ impl SessionStream {
                                 id,
                                 body: Body::Open(open),
                                 opened,
+                                grant: 0,
                             });
                         }
                         Err(error) => self.respond(id, refusal(error)),
@@ -299,6 +301,7 @@ impl SessionStream {
                         id,
                         body,
                         opened: None,
+                        grant: 0,
                     });
                 }
             }
@@ -384,7 +387,7 @@ impl SessionStream {
         let weight = weight(&Body::Summary(v1::Summary::default()));
         async move {
             // Sizes count that somebody holds back, wherever they are.
-            let recalled = volume.soft().recall_all(session);
+            let recalled = volume.soft().recall_all(session, ALL_HOLDS);
             if !all_returned(recalled, &outbox).await {
                 return Done::Leave(Failed::MOVED);
             }

@@ -19,9 +19,7 @@ use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item};
 use meta_core::{Corruption, View};
 use meta_leader::chores::Chore;
 use meta_leader::{Failed, Leader, Node, Records};
-pub use meta_leader::{
-    grace, hub, interest, locks, opens, orphans, outbox, reads, soft, write_leases,
-};
+pub use meta_leader::{grace, hub, interest, locks, opens, orphans, outbox, reads, recalls, soft};
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 

@@ -357,45 +357,47 @@ fn commit(files: &[(u64, &str)]) -> Op {
     })
 }
 
-/// What somebody writes under such a lease would be older than the change, and is not.
+/// The client is of an earlier release: it knows nothing of asking again.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_waits_keeps_others_from_leases_of_all_that_it_names() {
+async fn a_change_that_waits_comes_after_all_that_holders_of_its_files_have_written() {
     let cluster = Cluster::start().await;
-    let takes_leases = |hello: &mut v1::Hello| hello.holds_files = true;
-    let mut holder = cluster.attach_as(takes_leases).await;
-    let mut opener = cluster.attach_as(takes_leases).await;
-    let mut changer = cluster.attach().await;
+    let holds_files = |hello: &mut v1::Hello| hello.holds_files = true;
+    let mut holders = [
+        cluster.attach_as(holds_files).await,
+        cluster.attach_as(holds_files).await,
+    ];
+    let mut changer = cluster.attach_as(|hello| hello.takes_leases = true).await;
     let mut files = Vec::new();
-    for name in ["held", "free"] {
+    for name in ["first", "second"] {
         let made = changer.mutate(create(1, name, v1::FileKind::File)).await;
         let ino = attr_of(&made).ino;
+        assert_eq!(changer.read(open_to_write(ino)).await.write_lease, 0);
         changer.send(release(ino)).await;
         files.push(ino);
     }
     // Acknowledges the creates, which hold the files as well.
     changer.mutate(unlink(1, "none")).await;
-    let (held, free) = (files[0], files[1]);
-    let lease = holder.read(open_to_write(held)).await.write_lease;
-    assert_ne!(lease, 0, "the holder is alone with the file");
-
+    let mut grant = holders[0].read(open_to_write(files[0])).await.write_lease;
     let waits = changer
-        .begin_mutate(commit(&[(held, "new"), (free, "new")]))
+        .begin_mutate(commit(&[(files[0], "new"), (files[1], "new")]))
         .await;
-    holder.until_recalled(held).await;
-    let opened = opener.read(open_to_write(free)).await;
-    assert_eq!(opened.error(), FsError::None);
-    assert_eq!(opened.write_lease, 0, "the other file is about to change");
-    let lease = Some(v1::WriteLease {
-        ino: held,
-        grant: lease,
-    });
-    holder
-        .send(Body::ReturnLease(v1::ReturnLease { lease }))
-        .await;
-    assert_eq!(changer.reply(waits).await.error(), FsError::None);
-    opener.send(release(free)).await;
-    let again = opener.read(open_to_write(free)).await;
-    assert_ne!(again.write_lease, 0);
+    holders[0].until_recalled(files[0]).await;
+    let later = holders[1].read(open_to_write(files[1])).await.write_lease;
+    let mut stored = 0;
+    for (holder, ino) in holders.iter_mut().zip(files) {
+        assert_ne!(grant, 0);
+        if grant == later {
+            holder.until_recalled(ino).await;
+        }
+        stored = seq(holder.mutate(commit(&[(ino, "old")])).await.position);
+        let lease = Some(v1::WriteLease { ino, grant });
+        holder
+            .send(Body::ReturnLease(v1::ReturnLease { lease }))
+            .await;
+        grant = later;
+    }
+    let changed = changer.reply(waits).await;
+    assert!(changed.error() == FsError::None && seq(changed.position) > stored);
     cluster.stop().await;
 }
 
@@ -530,9 +532,8 @@ async fn a_file_is_stored_before_another_mount_lets_it_take_the_place_of_another
             ..Default::default()
         })
     };
-    let moved = mover.mutate(rename("new", "newer")).await;
-    assert_eq!(moved.error(), FsError::None, "this one waits for nobody");
-    let replaces = mover.begin_mutate(rename("newer", "old")).await;
+
+    let replaces = mover.begin_mutate(rename("new", "old")).await;
     holder.until_recalled(new.ino).await;
     let stored = holder.mutate(commit(&[(new.ino, "stored")])).await;
     let lease = Some(v1::WriteLease {

@@ -444,6 +444,7 @@ impl Line {
                     // They are for sessions, which do not outlive their cluster.
                     version: Default::default(),
                     attr_version: Default::default(),
+                    holder: None,
                 };
                 one(keys::inode(volume, Ino(inode.ino)), record.encode())
             }

@@ -154,9 +154,18 @@ impl Shared {
         wake(state);
     }
 
+    fn tell_recalls(&self, recalls: Vec<Recalled>) {
+        for recall in recalls {
+            match &self.options.watcher {
+                Some(watcher) => watcher.recalled(recall),
+                None => self.return_lease(recall),
+            }
+        }
+    }
+
     pub(super) fn return_directory(&self, ino: u64) {
         let mut state = self.state.lock();
-        state.return_directory(ino);
+        state.return_hold(ino);
         wake(state);
     }
 
@@ -395,13 +404,14 @@ impl Driver {
         let mut state = shared.state.lock();
         state.seen.epoch = epoch;
         let welcome = attached.welcome.clone();
-        state.attach(
+        let passed_over = state.attach(
             attached.line,
             welcome,
             &attached.hello_opens,
             BootInstant::now(),
         );
         drop(state);
+        shared.tell_recalls(passed_over);
         attached.accepted.wake();
         attached
     }
@@ -531,10 +541,8 @@ impl Driver {
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);
         }
-        let recalls: Vec<Recalled> = frame.recalls.into_iter().map(Recalled::from).collect();
-        for recall in &recalls {
-            state.lease_recalled(*recall);
-        }
+        let recalls = frame.recalls.into_iter().map(Recalled::from);
+        let recalls: Vec<Recalled> = recalls.flat_map(|it| state.recalled(it)).collect();
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
         if state.can_go_on() || state.has_queued() {
             wake(state);
@@ -545,14 +553,9 @@ impl Driver {
             // A caller that has gone away doesn't mind.
             let _: Result<(), _> = caller.send(outcome);
         }
+        shared.tell_recalls(recalls);
         if let Some(sent) = sent {
             shared.renew_lease(sent);
-        }
-        for recall in recalls {
-            match &shared.options.watcher {
-                Some(watcher) => watcher.recalled(recall),
-                None => shared.return_lease(recall),
-            }
         }
         if frame.store != 0 {
             let watcher = shared.options.watcher.as_ref();

@@ -2,16 +2,14 @@
 
 use std::collections::HashMap;
 
-use heliofs_proto::v1;
 use tokio::sync::oneshot;
 
-use super::Recalled;
 use super::state::Outcome;
 
 #[derive(Default)]
 struct OpenInode {
     count: u32,
-    lease: WriteLease,
+
     /// The server confirmed the registration.
     registered: bool,
     /// The last number that it gave the registration; 0: the stream's hello named it.
@@ -43,17 +41,6 @@ impl OpenInode {
             .as_ref()
             .is_some_and(|opening| opening.id == id)
     }
-}
-
-/// Where this session stands with a file's write lease.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-enum WriteLease {
-    #[default]
-    None,
-    /// By the grant of this number.
-    Held(u64),
-    /// It is to be returned; until then the server makes others wait.
-    Recalled(u64),
 }
 
 /// What the last change makes necessary.
@@ -178,54 +165,9 @@ impl Opens {
         }
     }
 
-    /// The server granted the write lease with its answer to an open or a create.
-    pub(super) fn lease_granted(&mut self, ino: u64, grant: u64) {
-        if let Some(open) = self.inodes.get_mut(&ino) {
-            open.lease = WriteLease::Held(grant);
-        }
-    }
-
-    /// The server wants the lease back.
-    pub(super) fn lease_recalled(&mut self, recall: Recalled) {
-        if let Some(open) = self.inodes.get_mut(&recall.ino)
-            && open.lease == WriteLease::Held(recall.grant)
-        {
-            open.lease = WriteLease::Recalled(recall.grant);
-        }
-    }
-
-    /// Everything that was written under it is committed.
-    pub(super) fn lease_returned(&mut self, recall: Recalled) {
-        if let Some(open) = self.inodes.get_mut(&recall.ino)
-            && open.lease == WriteLease::Recalled(recall.grant)
-        {
-            open.lease = WriteLease::None;
-        }
-    }
-
-    /// Whether data may be kept back under the file's write lease.
-    pub(super) fn holds_lease(&self, ino: u64) -> bool {
-        let open = self.inodes.get(&ino);
-        open.is_some_and(|open| matches!(open.lease, WriteLease::Held(_)))
-    }
-
-    /// Whether the file's write lease was granted and not returned, wanted back or not.
-    pub(super) fn owes_lease(&self, ino: u64) -> bool {
-        let open = self.inodes.get(&ino);
-        open.is_some_and(|open| open.lease != WriteLease::None)
-    }
-
-    /// Leases that this session did not return yet, ascending by inode.
-    pub(super) fn leases(&self) -> Vec<v1::WriteLease> {
-        let leased = |(ino, open): (&u64, &OpenInode)| match open.lease {
-            WriteLease::Held(grant) | WriteLease::Recalled(grant) if open.registered => {
-                Some(v1::WriteLease { ino: *ino, grant })
-            }
-            _ => None,
-        };
-        let mut leases: Vec<_> = self.inodes.iter().filter_map(leased).collect();
-        leases.sort_unstable_by_key(|lease| lease.ino);
-        leases
+    /// Whether it is open here.
+    pub(super) fn has(&self, ino: u64) -> bool {
+        self.inodes.contains_key(&ino)
     }
 
     /// Whether the server is known to have it registered.
@@ -334,31 +276,6 @@ mod tests {
         opens.created(7, true, 0);
         assert_eq!(opens.opened(7, 1, false, 0), Need::Nothing);
         assert_eq!(opens.release(7), Need::Register);
-    }
-
-    #[test]
-    fn a_lease_lasts_until_its_recall_and_is_named_until_it_is_returned() {
-        let mut opens = Opens::default();
-        let recall = |grant| Recalled { ino: 7, grant };
-        opens.created(7, true, 0);
-        assert!(!opens.holds_lease(7));
-        opens.lease_granted(7, 1);
-        assert!(opens.holds_lease(7));
-        opens.lease_recalled(recall(1));
-        assert!(!opens.holds_lease(7));
-        let named = v1::WriteLease { ino: 7, grant: 1 };
-        assert_eq!(opens.leases(), [named], "others wait for it");
-        opens.lease_returned(recall(1));
-        assert!(opens.leases().is_empty());
-        opens.lease_granted(7, 2);
-        // Of an earlier grant, which a release ended before the recall came.
-        opens.lease_recalled(recall(1));
-        opens.lease_returned(recall(1));
-        assert!(opens.holds_lease(7));
-        opens.release(7);
-        assert!(!opens.holds_lease(7));
-        opens.lease_granted(8, 3);
-        assert!(!opens.holds_lease(8), "it is not open");
     }
 
     #[test]

@@ -16,6 +16,7 @@ use heliofs_proto::v1::request::Body;
 use prost::Message;
 use tokio::sync::{oneshot, watch};
 
+use super::holds::{Hold, Holds};
 use super::locks::HeldLocks;
 use super::opens::{Need, Opens, Ticket};
 use super::pulse::Pulse;
@@ -68,6 +69,8 @@ struct Pending {
     wakes: Option<u64>,
     /// A create whose file the caller goes on to use.
     keeps_open: bool,
+    /// Recalls that have overtaken its answer: what that grants may be returned already.
+    recalls: Vec<Recalled>,
 }
 
 impl Pending {
@@ -76,6 +79,16 @@ impl Pending {
         match &self.body {
             Body::Command(command) if command.sequence != 0 => Some(command.sequence),
             _ => None,
+        }
+    }
+
+    /// Whether its answer may grant a hold.
+    fn may_be_granted(&self) -> bool {
+        match &self.body {
+            Body::Command(command) => matches!(command.op, Some(Op::Create(_) | Op::Batch(_))),
+            Body::Open(open) => open.write,
+            Body::ReadDir(ask) => ask.hold,
+            _ => false,
         }
     }
 
@@ -97,6 +110,13 @@ enum Out {
     Cancel(u64),
 }
 
+impl Out {
+    /// The records keep a hold until they hear of its end.
+    fn outlives_stream(&self) -> bool {
+        matches!(self, Self::ReturnLease(returned) if !returned.is_of_all())
+    }
+}
+
 /// See the module.
 pub(super) struct State {
     pub(super) welcome: Arc<v1::Welcome>,
@@ -115,8 +135,7 @@ pub(super) struct State {
     parked: Vec<u64>,
     window: Window,
     opens: Opens,
-    /// Directories whose write lease was granted and not returned: by which grant, and whether it is wanted back.
-    directories: HashMap<u64, (u64, bool)>,
+    pub(super) holds: Holds,
     locks: HeldLocks,
     pulse: Pulse,
     /// See `SessionOptions::proxies`.
@@ -144,7 +163,7 @@ impl State {
             parked: Vec::new(),
             window: Window::new(IN_FLIGHT_MAX),
             opens: Opens::default(),
-            directories: HashMap::new(),
+            holds: Holds::default(),
             locks: HeldLocks::default(),
             pulse: Pulse::new(now),
             proxies: None,
@@ -168,8 +187,10 @@ impl State {
     }
 
     fn push(&mut self, out: Out) {
-        // Without a stream nothing is queued: attaching queues what is unanswered, and the hello says what is open.
-        if let Phase::Attached(_) = self.phase {
+        // Without a stream little is queued: attaching queues what is unanswered, and the hello says what is open.
+        if matches!(self.phase, Phase::Attached(_))
+            || self.phase == Phase::Broken && out.outlives_stream()
+        {
             self.outbox.push_back(out);
         }
     }
@@ -198,6 +219,7 @@ impl State {
             waits_for: 0,
             wakes: None,
             keeps_open: false,
+            recalls: Vec::new(),
         };
         let is_parked = self.is_behind_given_up(&pending.body);
         self.pending.insert(id, pending);
@@ -314,62 +336,59 @@ impl State {
         self.meet(need, ino, now);
     }
 
-    /// The server wants a file's write lease back; it gets it through [`State::return_lease`].
-    pub(super) fn lease_recalled(&mut self, recall: Recalled) {
-        match self.directories.get_mut(&recall.ino) {
-            Some((grant, recalled)) => *recalled |= *grant == recall.grant,
-            None => self.opens.lease_recalled(recall),
+    /// The server wants holds back. Returns those that it gets through [`State::return_lease`].
+    pub(super) fn recalled(&mut self, recall: Recalled) -> Vec<Recalled> {
+        for pending in self.pending.values_mut().filter(|it| it.may_be_granted()) {
+            pending.recalls.push(recall);
+        }
+        let recalled = self.holds.recall(recall);
+        self.answer_calls();
+        recalled
+    }
+
+    fn answer_calls(&mut self) {
+        for call in self.holds.answered_calls() {
+            self.push(Out::ReturnLease(call));
         }
     }
 
-    /// The server granted a directory's write lease.
-    pub(super) fn grant_directory(&mut self, ino: u64, grant: u64) {
-        self.directories.insert(ino, (grant, false));
-    }
-
-    /// Whether this session holds a directory's write lease, and nobody wants it back.
-    pub(super) fn holds_directory(&self, ino: u64) -> bool {
-        self.directories
-            .get(&ino)
-            .is_some_and(|(_, recalled)| !recalled)
-    }
-
-    /// Whether it was granted and not returned.
-    pub(super) fn owes_directory(&self, ino: u64) -> bool {
-        self.directories.contains_key(&ino)
-    }
-
-    /// Returns a directory's write lease, wanted back or not. Nothing happens if it is not held.
-    pub(super) fn return_directory(&mut self, ino: u64) {
-        if let Some((grant, _)) = self.directories.remove(&ino) {
-            self.push(Out::ReturnLease(Recalled { ino, grant }));
+    /// The answer to `asked` grants a hold. It goes back at once if it is over, or of a file that is not open.
+    fn granted(&mut self, asked: &Pending, ino: u64, grant: u64, is_directory: bool) {
+        let hold = Hold {
+            grant,
+            is_directory,
+            is_recalled: false,
+        };
+        let is_over = grant <= self.welcome.passed_over
+            || asked.recalls.iter().any(|recall| recall.is_for(ino, hold));
+        match !is_over && (is_directory || self.opens.has(ino)) {
+            true => self.holds.grant(ino, hold),
+            false => self.push(Out::ReturnLease(Recalled { ino, grant })),
         }
     }
 
-    /// Whether data may be kept back under the file's write lease, as far as the leader said.
-    pub(super) fn holds_lease(&self, ino: u64) -> bool {
-        self.opens.holds_lease(ino)
+    /// Returns the hold of an inode, wanted back or not. Nothing happens if there is none.
+    pub(super) fn return_hold(&mut self, ino: u64) {
+        if let Some(returned) = self.holds.end(ino, u64::MAX) {
+            self.push(Out::ReturnLease(returned));
+            self.answer_calls();
+        }
     }
 
-    /// See [`Opens::owes_lease`].
-    pub(super) fn owes_lease(&self, ino: u64) -> bool {
-        self.opens.owes_lease(ino)
-    }
-
-    /// Answers a recall. Said again by the next hello when it is lost with the stream.
+    /// Answers a recall. The server repeats it if this is lost with the stream.
     pub(super) fn return_lease(&mut self, recall: Recalled) {
-        self.opens.lease_returned(recall);
-        let held = self.directories.get(&recall.ino);
-        if held.is_some_and(|(grant, _)| *grant == recall.grant) {
-            self.directories.remove(&recall.ino);
-        }
+        self.holds.end(recall.ino, recall.grant);
         self.push(Out::ReturnLease(recall));
+        self.answer_calls();
     }
 
     fn meet(&mut self, need: Need, ino: u64, now: Instant) {
         match need {
             Need::Nothing => {}
-            Need::Release(number) => self.push(Out::Release(ino, number)),
+            Need::Release(number) => {
+                self.return_hold(ino);
+                self.push(Out::Release(ino, number));
+            }
             Need::Register => {
                 let body = Body::Open(v1::Open {
                     ino,
@@ -458,14 +477,10 @@ impl State {
             opens: self.opens.registered(),
             locks: self.surely_locked().held(),
             volume_token: options.volume_token.clone(),
-            leases: self.opens.leases(),
+
             short_lived: options.short_lived,
             holds_files: options.takes_leases,
             holds_directories: options.takes_directories,
-            // A leader of an earlier release would heed these.
-            takes_leases: false,
-            takes_directories: false,
-            last_term: 0,
             asks_again: true,
             stores_when_asked: true,
             heeds_flags: true,
@@ -477,31 +492,25 @@ impl State {
             },
             proof: self.welcome.proof.clone(),
             seen: (self.seen.seq != 0).then(|| self.seen.into()),
-            directories: self
-                .directories
-                .iter()
-                .map(|(ino, (grant, _))| v1::WriteLease {
-                    ino: *ino,
-                    grant: *grant,
-                })
-                .collect(),
+            // What a leader of an earlier release would grant leases for is left out.
+            ..Default::default()
         }
     }
 
     /// A stream was accepted: queues everything unanswered, mutations that were sent before first and in their order.
-    /// `hello_opens`: what its hello said; what changed since is made up for.
+    /// `hello_opens`: what its hello said; what changed since is made up for. Returns the holds that were passed over.
     pub(super) fn attach(
         &mut self,
         line: u64,
         welcome: v1::Welcome,
         hello_opens: &[u64],
         now: BootInstant,
-    ) {
+    ) -> Vec<Recalled> {
         self.welcome = Arc::new(welcome);
         self.phase = Phase::Attached(line);
         self.refused = None;
         self.last_line = line;
-        self.outbox.clear();
+        self.outbox.retain(Out::outlives_stream);
         self.stalled.clear();
         self.parked.clear();
         self.pulse.begin(now);
@@ -534,13 +543,14 @@ impl State {
         again.sort_unstable();
         self.parked = again.into_iter().map(|(_, id)| id).collect();
         self.unpark();
+        self.holds.attached(self.welcome.passed_over)
     }
 
     /// The stream is gone; requests wait.
     pub(super) fn broke(&mut self) {
         if let Phase::Attached(_) | Phase::Leaving(_) = self.phase {
             self.phase = Phase::Broken;
-            self.outbox.clear();
+            self.outbox.retain(Out::outlives_stream);
             self.pulse.end();
             // The line's sender learns that it was left, and ends.
             if let Some(waker) = self.waker.take() {
@@ -570,7 +580,7 @@ impl State {
         self.outbox.clear();
         self.stalled.clear();
         self.opens.clear();
-        self.directories.clear();
+        self.holds = Holds::default();
         self.locks = self.surely_locked();
         let gone = ClientError::SessionGone(reason.to_owned());
         let completions = self
@@ -677,6 +687,13 @@ impl State {
             }
             command.acknowledged_below = self.window.acknowledged_below();
             command.mount = self.mount.0;
+            // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
+            for create in creates(command) {
+                create.hold = match create.kind() {
+                    v1::FileKind::File => pending.keeps_open || self.opens.has(create.ino),
+                    kind => kind == v1::FileKind::Directory,
+                };
+            }
         }
         let body = Some(pending.body.clone());
         let request = v1::Request { id, body };
@@ -748,44 +765,36 @@ impl State {
                         let used = pending.caller.as_ref().is_some_and(|c| !c.is_closed());
                         let used = pending.keeps_open && used;
                         let need = self.opens.created(ino, used, registration);
-                        if response.write_lease != 0 {
-                            self.opens.lease_granted(ino, response.write_lease);
-                        }
-                        self.meet(need, ino, now);
-                    }
-                    if let Some(ino) = created(command, reply, v1::FileKind::Directory)
-                        && response.write_lease != 0
-                    {
-                        self.grant_directory(ino, response.write_lease);
+                        needs.push((need, ino));
                     }
                     if let Some(Op::Batch(batch)) = &command.op {
-                        for (ino, is_file) in made_by(batch, reply) {
-                            if is_file {
-                                let need = self.opens.made(ino, registration);
-                                needs.push((need, ino));
-                            }
+                        for ino in made_by(batch, reply) {
+                            needs.push((self.opens.made(ino, registration), ino));
                         }
-                        for lease in &response.write_leases {
-                            let mut made = made_by(batch, reply);
-                            if made.any(|(ino, is_file)| ino == lease.ino && is_file) {
-                                self.opens.lease_granted(lease.ino, lease.grant);
-                            } else {
-                                self.grant_directory(lease.ino, lease.grant);
-                            }
-                        }
+                    }
+                    let grant = reply.position.unwrap_or_default().seq;
+                    for ino in &reply.holds {
+                        let is_file = needs.iter().any(|(_, file)| file == ino);
+                        self.granted(&pending, *ino, grant, !is_file);
                     }
                 }
             }
             Body::Open(open) => {
-                // Not the answer to an open that was released since, which ended its lease.
-                if response.write_lease != 0 && self.opens.is_opening(open.ino, id) {
-                    self.opens.lease_granted(open.ino, response.write_lease);
+                // An open that was released since has no use for it, nor has the next one.
+                match response.write_lease {
+                    0 => {}
+                    grant if self.opens.is_opening(open.ino, id) => {
+                        self.granted(&pending, open.ino, grant, false)
+                    }
+                    grant => self.push(Out::ReturnLease(Recalled {
+                        ino: open.ino,
+                        grant,
+                    })),
                 }
-                let need = self.opens.opened(open.ino, id, ok, registration);
-                self.meet(need, open.ino, now);
+                needs.push((self.opens.opened(open.ino, id, ok, registration), open.ino));
             }
             Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
-                self.grant_directory(ask.ino, response.write_lease);
+                self.granted(&pending, ask.ino, response.write_lease, true);
             }
             // An unlock that nobody waits for is still wanted.
             Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {
@@ -945,28 +954,42 @@ fn same_owner(lock: &v1::Lock, other: &v1::Lock) -> bool {
 
 /// The inode of a successful create of a regular file, also of one that existed.
 fn created_file(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
-    created(command, reply, v1::FileKind::File)
+    match &command.op {
+        Some(Op::Create(create))
+            if create.kind() == v1::FileKind::File && reply.error() == FsError::None =>
+        {
+            reply.attr.as_ref().map(|attr| attr.ino)
+        }
+        _ => None,
+    }
 }
 
-/// What the changes of a batch that took effect have made under numbers that they name, and whether it is a regular file.
-fn made_by(batch: &v1::Batch, reply: &v1::Reply) -> impl Iterator<Item = (u64, bool)> {
+/// The regular files that the changes of a batch have made under numbers that they name.
+fn made_by(batch: &v1::Batch, reply: &v1::Reply) -> impl Iterator<Item = u64> {
     let accepted = reply.error() == FsError::None;
     let applied = if accepted { reply.applied as usize } else { 0 };
     let changes = batch.changes.iter().take(applied);
     changes.filter_map(|change| match &change.op {
-        Some(v1::change::Op::Create(create)) if create.ino != 0 => {
-            Some((create.ino, create.kind() == v1::FileKind::File))
+        Some(v1::change::Op::Create(it)) if it.ino != 0 && it.kind() == v1::FileKind::File => {
+            Some(it.ino)
         }
         _ => None,
     })
 }
 
-/// The inode of a successful create of something of this kind.
-fn created(command: &v1::Command, reply: &v1::Reply, kind: v1::FileKind) -> Option<u64> {
-    match &command.op {
-        Some(Op::Create(create)) if create.kind() == kind && reply.error() == FsError::None => {
-            reply.attr.as_ref().map(|attr| attr.ino)
+fn creates(command: &mut v1::Command) -> Vec<&mut v1::Create> {
+    match &mut command.op {
+        Some(Op::Create(create)) => vec![create],
+        Some(Op::Batch(batch)) => {
+            let creates = batch
+                .changes
+                .iter_mut()
+                .filter_map(|change| match &mut change.op {
+                    Some(v1::change::Op::Create(create)) => Some(create),
+                    _ => None,
+                });
+            creates.collect()
         }
-        _ => None,
+        _ => Vec::new(),
     }
 }

@@ -75,6 +75,7 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
             reply.orphans.extend(gone.map(|attr| attr.ino));
         }
         reply.forget.extend(done.forget);
+        reply.holds.extend(done.holds);
     }
     reply.applied = count.min(changes) as u32;
     txn.time = now;

@@ -14,7 +14,7 @@ use crate::limits::{
     CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_MOUNTS, CORE_LEVEL_QUOTAS,
 };
 use crate::query::deferring;
-use crate::records::{InodeRecord, SNAPSHOT, Version};
+use crate::records::{Holder, InodeRecord, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
@@ -77,6 +77,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         },
         version: Version::default(),
         attr_version: Version::default(),
+        holder: None,
     };
     if dir.mode & privileges::SETGID != 0 {
         inode.gid = dir.gid;
@@ -100,14 +101,21 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     }
     dir::add_entry(txn, parent, &mut dir, &op.name, ino, kind)?;
     txn.put_inode(parent, &dir)?;
-    txn.put_fresh(keys::inode(txn.volume, ino), &inode);
     txn.charges.inode(ino, &inode, 1);
+    let deferrable = deferring::in_directory(&inode) && volume_may_defer(txn)?;
+    let can_be_held = deferrable || kind == FileKind::File && !inode.is_snapshot();
+    if op.hold && can_be_held && txn.core_level >= CORE_LEVEL_MOUNTS {
+        let (session, grant) = (txn.session, txn.position.seq);
+        inode.holder = Some(Holder { session, grant });
+    }
+    txn.put_fresh(keys::inode(txn.volume, ino), &inode);
     txn.touch(ino, true, false, false);
     Ok(v1::Reply {
         attr: Some(inode.attr(ino)),
         parent: Some(dir.attr(parent)),
         created: true,
-        deferrable: deferring::in_directory(&inode) && volume_may_defer(txn)?,
+        deferrable,
+        holds: inode.holder.map(|_| ino.0).into_iter().collect(),
         ..v1::Reply::default()
     })
 }
@@ -168,6 +176,7 @@ pub(crate) fn plain_directory<V: View>(
         enclosure: dir.enclosure,
         version: Version::default(),
         attr_version: Version::default(),
+        holder: None,
     };
     dir::add_entry(txn, parent, &mut dir, name, ino, FileKind::Directory)?;
     txn.put_inode(parent, &dir)?;

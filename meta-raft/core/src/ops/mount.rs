@@ -79,6 +79,11 @@ pub(crate) fn remember<V: View>(
     let Some((mount, batch)) = batch_of(txn, command) else {
         return Ok(());
     };
+    // Holds end with their session.
+    let reply = v1::Reply {
+        holds: Vec::new(),
+        ..reply.clone()
+    };
     let record = MountRecord {
         batch,
         reply: Bytes::from(reply.encode_to_vec()),

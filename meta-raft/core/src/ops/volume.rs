@@ -59,6 +59,7 @@ pub(crate) fn init<V: View>(txn: &mut Txn<V>, op: &v1::VolumeInit) -> OpResult {
         enclosure: Ino(0),
         version: Version::default(),
         attr_version: Version::default(),
+        holder: None,
     };
     txn.put_inode(Ino::ROOT, &root)?;
     Ok(v1::Reply {

@@ -1,14 +1,69 @@
-//! Where a mount may answer changes of names ahead: nothing but the order of commands decides what becomes of them there.
+//! Who may answer changes before the cluster has them, and in which directories: nothing but the order of commands decides what becomes
+//! of names there.
 
-use heliofs_proto::ids::{Ino, VolumeId};
+use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::{self, AttrFlag};
 
-use super::{counters, get, settings};
+use super::{counters, get, head, settings};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::limits::{CORE_LEVEL_BATCHES, INODES_SPARE};
-use crate::records::{CountersRecord, InodeRecord, QuotaCounters};
+use crate::records::{CountersRecord, Holder, InodeRecord, QuotaCounters, SessionRecord};
 use crate::view::View;
+
+/// The hold that counts for an inode: its own, or else that of the directory which covers it.
+pub fn hold(view: &impl View, volume: VolumeId, ino: Ino) -> Result<Option<v1::Grant>, Corruption> {
+    let Some(inode) = get::<InodeRecord>(view, &keys::inode(volume, ino))? else {
+        return Ok(None);
+    };
+    match (
+        standing(view, volume, ino, inode.holder)?,
+        inode.covered_by(),
+    ) {
+        (None, Some(directory)) => own_hold(view, volume, directory),
+        (own, _) => Ok(own),
+    }
+}
+
+pub(crate) fn own_hold(
+    view: &impl View,
+    volume: VolumeId,
+    ino: Ino,
+) -> Result<Option<v1::Grant>, Corruption> {
+    let inode: Option<InodeRecord> = get(view, &keys::inode(volume, ino))?;
+    standing(view, volume, ino, inode.and_then(|inode| inode.holder))
+}
+
+/// The hold that a record names, unless that is over.
+pub(crate) fn standing(
+    view: &impl View,
+    volume: VolumeId,
+    ino: Ino,
+    holder: Option<Holder>,
+) -> Result<Option<v1::Grant>, Corruption> {
+    let Some(Holder { session, grant }) = holder else {
+        return Ok(None);
+    };
+    let stands = passed_over(view, volume, session)?.is_some_and(|over| grant > over);
+    Ok(stands.then_some(v1::Grant {
+        ino: ino.0,
+        session: session.0,
+        number: grant,
+    }))
+}
+
+/// The number up to which a session's grants are over, with it or with their epoch. `None`: there is no such session.
+pub fn passed_over(
+    view: &impl View,
+    volume: VolumeId,
+    session: SessionId,
+) -> Result<Option<u64>, Corruption> {
+    let Some(record) = get::<SessionRecord>(view, &keys::session(volume, session))? else {
+        return Ok(None);
+    };
+    let epoch_began = head(view, volume)?.and_then(|head| Some(head.epochs.last()?.1));
+    Ok(Some(record.passed_over.max(epoch_began.unwrap_or(0))))
+}
 
 /// What `Reply.deferrable` says of a new directory, of one that is there. `false` for what is no directory.
 pub fn may_defer(view: &impl View, volume: VolumeId, ino: Ino) -> Result<bool, Corruption> {

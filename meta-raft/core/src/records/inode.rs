@@ -1,7 +1,7 @@
 //! Inodes.
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, MountId, UnixNanos};
+use heliofs_proto::ids::{Ino, MountId, SessionId, UnixNanos};
 use heliofs_proto::v1::{self, FileKind};
 
 use super::{Record, Version, kind};
@@ -54,6 +54,17 @@ pub struct InodeRecord {
     pub version: Version,
     /// Of its mode, owner, extended attributes, and an access time that was set.
     pub attr_version: Version,
+    /// Who may answer changes of it before they are here. Whether that still counts: [`crate::query::hold`].
+    pub holder: Option<Holder>,
+}
+
+/// See [`InodeRecord::holder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// Who.
+    pub session: SessionId,
+    /// The seq at which it was granted.
+    pub grant: u64,
 }
 
 /// In [`InodeRecord::quota`]: part of a snapshot. No inode has this number.
@@ -91,6 +102,11 @@ impl InodeRecord {
         }
     }
 
+    /// The directory whose hold covers it, if it can have one. The root is never held.
+    pub fn covered_by(&self) -> Option<Ino> {
+        (!self.is_directory() && self.nlink == 1 && self.parent != Ino::ROOT).then_some(self.parent)
+    }
+
     /// As clients see it.
     pub fn attr(&self, ino: Ino) -> v1::Attr {
         v1::Attr {
@@ -109,6 +125,7 @@ impl InodeRecord {
             rdev: self.rdev,
             data_seq: self.data_seq,
             parent: self.parent.0,
+            held: self.holder.is_some(),
             flags: match self.is_snapshot() {
                 true => self.flags | v1::AttrFlag::Snapshot as u32,
                 false => self.flags,
@@ -121,6 +138,7 @@ impl Record for InodeRecord {
     fn encode(&self) -> Bytes {
         // Later versions only where they say more: what was written under an earlier core level stays as it is.
         let version = match (self.quota, self.enclosure) {
+            _ if self.holder.is_some() => 5,
             _ if [self.version, self.attr_version] != [Version::default(); 2] => 4,
             (Ino(0), Ino(0)) => 1,
             (_, Ino(0)) => 2,
@@ -154,11 +172,14 @@ impl Record for InodeRecord {
             self.version.write(&mut w);
             self.attr_version.write(&mut w);
         }
+        if let Some(holder) = self.holder {
+            w.varint(holder.session.0).varint(holder.grant);
+        }
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
-        let (version, mut r) = Reader::record_up_to(key, value, 4)?;
+        let (version, mut r) = Reader::record_up_to(key, value, 5)?;
         let byte = r.u8()?;
         let mut record = Self {
             kind: kind(&r, byte)?,
@@ -182,10 +203,15 @@ impl Record for InodeRecord {
             enclosure: Ino(if version >= 3 { r.varint()? } else { 0 }),
             version: Version::default(),
             attr_version: Version::default(),
+            holder: None,
         };
         if version >= 4 {
             record.version = Version::read(&mut r)?;
             record.attr_version = Version::read(&mut r)?;
+        }
+        if version >= 5 {
+            let (session, grant) = (SessionId(r.varint()?), r.varint()?);
+            record.holder = Some(Holder { session, grant });
         }
         r.end()?;
         Ok(record)

@@ -17,30 +17,42 @@ pub struct SessionRecord {
     pub acknowledged_below: u64,
     /// Inode numbers that were given to it and that it has not used, oldest first; none is empty.
     pub inos: Vec<Range<u64>>,
+    /// Its grants up to this number are over.
+    pub passed_over: u64,
 }
 
 impl Record for SessionRecord {
     fn encode(&self) -> Bytes {
-        // Version 2 only where it says more: what was written below core level 5 stays as it is.
-        let mut w = Writer::record(if self.inos.is_empty() { 1 } else { 2 });
+        // Later versions only where they say more: what was written under an earlier core level stays as it is.
+        let version = match self.passed_over {
+            0 if self.inos.is_empty() => 1,
+            0 => 2,
+            _ => 3,
+        };
+        let mut w = Writer::record(version);
         w.varint(self.acknowledged_below);
-        if !self.inos.is_empty() {
+        if version >= 2 {
             write_inos(&self.inos, &mut w);
+        }
+        if version >= 3 {
+            w.varint(self.passed_over);
         }
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
-        let (version, mut r) = Reader::record_up_to(key, value, 2)?;
-        let mut record = Self {
+        let (version, mut r) = Reader::record_up_to(key, value, 3)?;
+        let record = Self {
             acknowledged_below: r.varint()?,
-            inos: Vec::new(),
+            inos: if version >= 2 {
+                read_inos(&mut r)?
+            } else {
+                Vec::new()
+            },
+            passed_over: if version >= 3 { r.varint()? } else { 0 },
         };
-        if version == 2 {
-            record.inos = read_inos(&mut r)?;
-            if record.inos.is_empty() {
-                return Err(r.corrupt("number of ranges"));
-            }
+        if version == 2 && record.inos.is_empty() {
+            return Err(r.corrupt("number of ranges"));
         }
         r.end()?;
         Ok(record)

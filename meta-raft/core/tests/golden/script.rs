@@ -177,6 +177,7 @@ impl Volume {
         };
         let command = v1::Command {
             mount: 0,
+            asks_again: false,
             volume: VOLUME.0,
             session,
             sequence: if session == 0 { 0 } else { sequence },
@@ -307,6 +308,7 @@ impl Volume {
                     0o644
                 };
                 Op::Create(v1::Create {
+                    hold: false,
                     parent,
                     name,
                     kind: kind as i32,

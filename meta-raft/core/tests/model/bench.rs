@@ -56,6 +56,7 @@ impl Bench {
         self.acknowledged_below = self.sequence;
         self.world.apply(Command {
             mount: 0,
+            asks_again: false,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,

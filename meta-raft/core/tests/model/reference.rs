@@ -216,7 +216,11 @@ impl Reference {
             Op::RemoveTree(op) => self.remove_tree(op, reply),
             Op::RemoveTreeStep(op) => self.remove_tree_step(op, reply),
             // What they come to is checked on the records.
-            Op::QuotaSet(_) | Op::QuotaRemove(_) | Op::QuotaStep(_) => Ok(()),
+            Op::QuotaSet(_)
+            | Op::QuotaRemove(_)
+            | Op::QuotaStep(_)
+            | Op::Hold(_)
+            | Op::Yielded(_) => Ok(()),
             Op::EpochBegin(_) => Ok(()),
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
         }

@@ -255,6 +255,7 @@ impl Writer {
         self.sequence += 1;
         let command = Command {
             mount: 0,
+            asks_again: false,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,

@@ -5,6 +5,7 @@
 mod bounds;
 mod enclosure;
 mod exactly_once;
+mod holds;
 mod listing;
 mod mounts;
 mod objects;
@@ -81,6 +82,7 @@ impl Volume {
             acknowledged_below,
             caller: Some(v1::Caller::default()),
             mount: 0,
+            asks_again: false,
             op: Some(op),
         };
         self.apply(&command).reply

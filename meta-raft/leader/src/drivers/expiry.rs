@@ -1,5 +1,5 @@
-//! Ends sessions that were silent for longer than the session time-out, and grace periods. Lets others in past the leases of those
-//! that are silent while somebody waits.
+//! Ends sessions that were silent for longer than the session time-out, and grace periods. Lets others in past the holds of those
+//! that are silent while somebody waits, and logs the holds that are over.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -64,6 +64,8 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 tracing::info!(session, volume = name, %mount, "a mount was silent for too long: its locks and open files are given up");
                 leader.end_session(&volume, session).await;
             }
+            let leader = Arc::clone(&leader);
+            tokio::spawn(async move { leader.log_yields(&volume, false).await });
         }
     }
 }

@@ -1,19 +1,99 @@
-//! Mounts of an earlier release. They are granted no leases, but may come with those of an earlier leader, and with changes that the
-//! core can't judge: these don't say what their mount knew.
+//! Mounts of an earlier release. They are granted no holds, but may come with leases of an earlier leader, of which no record tells, and
+//! with changes that the core can't judge: these don't say what their mount knew.
 
 use std::time::{Duration, Instant};
 
-use heliofs_proto::v1::{self, change::Op as Change, command::Op};
+use heliofs_proto::v1::{self, Grant, change::Op as Change, command::Op};
 
 use super::Soft;
+use crate::recalls::Returned;
+
+/// Such a lease, until it is returned.
+pub(super) struct Lease {
+    hold: Grant,
+    is_directory: bool,
+}
 
 impl Soft {
+    /// A session says which leases it has not returned: it is asked to. Until then others wait, unless it is `late` for its directories:
+    /// see [`Soft::comes_late`].
+    pub fn bring_along(&mut self, session: u64, hello: &v1::Hello, late: bool) {
+        let files = hello.leases.iter().map(|lease| (lease, false));
+        for (lease, is_directory) in files.chain(hello.directories.iter().map(|it| (it, true))) {
+            let hold = Grant {
+                ino: lease.ino,
+                session,
+                number: lease.grant,
+            };
+            if !(is_directory && late || self.earlier.contains_key(&hold.ino)) {
+                self.earlier.insert(hold.ino, Lease { hold, is_directory });
+                self.recalls.ask(hold);
+            }
+            self.send_recall(hold);
+        }
+    }
+
+    pub(super) fn has_earlier_leases(&self) -> bool {
+        !self.earlier.is_empty()
+    }
+
+    /// Whether an inode is leased so.
+    pub fn has_earlier_lease(&self, ino: u64) -> bool {
+        self.earlier.contains_key(&ino)
+    }
+
+    pub(super) fn earlier_leases(&self) -> impl Iterator<Item = Grant> {
+        self.earlier.values().map(|lease| lease.hold)
+    }
+
+    /// What `by` has to wait for of such leases, for these inodes.
+    pub fn wait_for_earlier(&mut self, by: u64, inos: impl FnOnce() -> Vec<u64>) -> Vec<Returned> {
+        let inos = if self.has_earlier_leases() {
+            inos()
+        } else {
+            Vec::new()
+        };
+        let wait = |ino| {
+            let hold = self
+                .earlier
+                .get(&ino)
+                .filter(|it| it.hold.session != by)?
+                .hold;
+            let recall = self.recalls.ask(hold);
+            self.ask(hold, recall)
+        };
+        inos.into_iter().filter_map(wait).collect()
+    }
+
+    pub(super) fn return_earlier(&mut self, session: u64, ino: u64) {
+        let lease = self.earlier.get(&ino).map(|lease| lease.hold);
+        if let Some(hold) = lease.filter(|hold| hold.session == session) {
+            self.earlier.remove(&ino);
+            self.recalls.answered(hold);
+        }
+    }
+
+    pub(super) fn forget_earlier(&mut self, session: u64) {
+        for (_, lease) in self
+            .earlier
+            .extract_if(|_, lease| lease.hold.session == session)
+        {
+            self.recalls.answered(lease.hold);
+        }
+    }
+
+    fn has_directories(&self, session: u64) -> bool {
+        self.earlier
+            .values()
+            .any(|it| it.is_directory && it.hold.session == session)
+    }
+
     /// Whether others may have been let into the directories that such a session comes back with at `now`. `missed`: there may have
     /// been a leader since the last one that it was in time for.
     pub fn comes_late(&self, session: u64, missed: bool, lease: Duration, now: Instant) -> bool {
         match self.grace.is_awaited(session) {
             true => missed || self.caches_until(lease, now).is_none(),
-            false => !self.leases.has_directories(session),
+            false => !self.has_directories(session),
         }
     }
 
@@ -24,7 +104,7 @@ impl Soft {
         };
         let known = self.sessions.get(&command.session);
         known.is_some_and(|known| known.facts.lacks_versions)
-            && !self.leases.has_directories(command.session)
+            && !self.has_directories(command.session)
             && batch.changes.iter().any(takes_away)
     }
 }

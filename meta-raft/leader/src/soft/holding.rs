@@ -1,136 +1,230 @@
-//! A session that is alone with a directory gets its lease, though others have known it. The lease covers the files that nobody else
-//! uses: who comes to one of them by its number recalls it, too.
+//! Holds: who is granted one, and how others get past it. Who has one stands in the records.
 
-use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::v1::{self, AttrFlag, FileKind};
+use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS, Position};
+use heliofs_proto::limits::LEASE_WAIT;
+use heliofs_proto::v1::{self, FileKind, Grant, change::Op as Change, command::Op};
 
-use super::Soft;
-use crate::claims::ALL_DIRECTORIES;
+use super::{Session, Soft};
 use crate::interest::StreamId;
 use crate::outbox::Outgoing;
+use crate::recalls::{Recall, Returned, at_once};
 
 /// Nobody else has asked about a directory for so long before it is held: whoever works there would only recall it.
 pub(super) const ALONE_FOR: Duration = Duration::from_secs(5);
 
+/// Others are let in past the holds of a session that is silent for this long, and was not seen to end. A machine that stands still for some
+/// seconds, say while it is moved, comes back with what it has not stored. Shorter than operations wait.
+pub(super) const STANDSTILL: Duration = Duration::from_secs(10);
+
+impl Session {
+    /// Unless it has attached in this term and said otherwise.
+    pub(super) fn may_hold(&self) -> bool {
+        !self.storing.met || self.facts.takes_leases || self.facts.takes_directories
+    }
+}
+
 impl Soft {
-    /// Whether the stream's session holds a directory, or could be granted it now.
-    pub fn may_hold(&self, stream: StreamId, ino: u64, now: Instant) -> bool {
-        let Some((session, _)) = self.streams.get(&stream) else {
+    /// Whether the session is granted holds of this kind of inode now.
+    fn grants(&self, session: u64, kind: FileKind) -> bool {
+        let Some(known) = self.sessions.get(&session).filter(|it| !it.ending) else {
             return false;
         };
-        // All paths lead through the root. Who has not come back may have anything open.
-        ino != Ino::ROOT.0
-            && self.grace.is_over(now)
-            && self.grants_directories(*session)
-            && !self.leases.is_held_against(*session, ino)
-            && !self.interest.is_asked_about(ino, stream, ALONE_FOR)
-            // Also its own commands: the listing would lack what they do.
-            && !self.named.are_against(0, ino)
-            && !self.named.are_against(*session, ALL_DIRECTORIES)
+        let is_wanted = |all| self.recalls.is_wanted_against(session, all);
+        let takes = match kind {
+            FileKind::Directory => {
+                known.facts.takes_directories && !self.stopped && !is_wanted(ALL_DIRECTORIES)
+            }
+            _ => known.facts.takes_leases,
+        };
+        takes && self.has_holders() && !self.full && self.stops == 0 && !is_wanted(ALL_HOLDS)
     }
 
-    /// Grants what a page that was read at `position` asks for, as far as nothing has happened since or is about to: the `first` one its
-    /// directory, each one its files. Returns the number of the directory's grant; 0: it is not held.
-    pub fn hold(
-        &mut self,
-        stream: StreamId,
-        (position, first): (Position, bool),
-        page: &mut v1::DirPage,
+    /// Whether the volume's records name holders that count here. A mirror's are the source's.
+    fn has_holders(&self) -> bool {
+        self.knows_holders && !self.mirror
+    }
+
+    /// Whether a session that opens a file for writing is to hold it: nobody else has it open, or waits for it.
+    pub fn may_hold_file(&self, session: u64, ino: u64) -> bool {
+        self.grants(session, FileKind::File)
+            && self.is_alone_with(session, ino)
+            && !self.recalls.is_wanted_against(session, ino)
+    }
+
+    /// Whether a session that asks for a directory on this stream is to hold it.
+    pub fn may_hold_directory(
+        &self,
+        (session, stream): (u64, StreamId),
+        ino: u64,
         now: Instant,
-    ) -> u64 {
-        let (Some(dir), Some(&(session, _))) = (page.dir, self.streams.get(&stream)) else {
-            return 0;
-        };
-        let Some(changed) = self.changed_since(position) else {
-            return 0;
-        };
-        // Who removes or moves a directory claims its parent.
-        let is_claimed = |ino| self.claims.are_against(session, ino);
-        let is_free = self.may_hold(stream, dir.ino, now)
-            && !changed.contains(&dir.ino)
-            && !is_claimed(dir.ino)
-            && !is_claimed(dir.parent);
-        if first && is_free && self.leases.grant_directory(session, dir.ino) {
-            let (streams, position) = (&self.streams, Some(self.seen.into()));
-            self.interest
-                .drop_copies(dir.ino, stream, |stream, message| {
-                    if let Some((_, outbox)) = streams.get(&stream) {
-                        let message = v1::Invalidation {
-                            position,
-                            ..message
-                        };
-                        outbox.send(Outgoing::Invalidation(message));
+    ) -> bool {
+        // Who has not come back may have anything open.
+        self.grace.is_over(now)
+            && self.grants(session, FileKind::Directory)
+            && !self.interest.is_asked_about(ino, stream, ALONE_FOR)
+            && !self.recalls.is_wanted_against(session, ino)
+    }
+
+    /// No other session has the file open.
+    pub fn is_alone_with(&self, session: u64, ino: u64) -> bool {
+        self.opens.is_alone(session, ino)
+    }
+
+    /// Takes the wish for a hold out of a command's creates, unless it is granted.
+    pub fn screen(&self, command: &mut v1::Command) {
+        let session = command.session;
+        let screen = |create: &mut v1::Create| create.hold &= self.grants(session, create.kind());
+        match &mut command.op {
+            Some(Op::Create(create)) => screen(create),
+            Some(Op::Batch(batch)) => {
+                for change in &mut batch.changes {
+                    if let Some(Change::Create(create)) = &mut change.op {
+                        screen(create);
                     }
-                });
-        }
-        let grant = self.leases.holds(session, dir.ino);
-        if grant == 0 {
-            return 0;
-        }
-        for entry in &mut page.entries {
-            let Some(attr) = entry
-                .attr
-                .filter(|attr| attr.flags & AttrFlag::Snapshot as u32 == 0)
-            else {
-                continue;
-            };
-            entry.held = attr.kind() == FileKind::Directory
-                || attr.nlink == 1
-                    && !changed.contains(&attr.ino)
-                    && self.is_alone_with(session, attr.ino)
-                    && self.leases.cover(dir.ino, attr.ino);
-        }
-        grant
-    }
-
-    /// Whether leases of directories are on their way back that an earlier leader has granted.
-    pub fn has_inherited_directories(&self) -> bool {
-        self.leases.has_inherited()
-    }
-
-    /// Covers a file if it lies in such a directory.
-    pub fn cover_anew(&mut self, attr: &v1::Attr) {
-        let Some(holder) = self.leases.inherited_by(attr.parent) else {
-            return;
-        };
-        // Who was let in meanwhile, and holds data back, is waited for by the holder, not the other way round.
-        let is_file = attr.kind() != FileKind::Directory && attr.nlink == 1;
-        if is_file && !self.leases.is_held_against(holder, attr.ino) {
-            self.leases.cover(attr.parent, attr.ino);
+                }
+            }
+            _ => {}
         }
     }
 
-    /// No other session has the file open, or a command that names it.
-    fn is_alone_with(&self, session: u64, ino: u64) -> bool {
-        (!self.opens.is_held(ino) || self.opens.is_alone(session, ino))
-            && !self.claims.are_against(session, ino)
-            && !self.named.are_against(session, ino)
+    /// Whether another session than `by` may hold anything.
+    pub fn has_other_holders(&self, by: u64) -> bool {
+        let may_hold = |(id, known): (&u64, &Session)| *id != by && known.may_hold();
+        self.has_holders() && self.sessions.iter().any(may_hold) || self.has_earlier_leases()
     }
 
-    /// What commands have touched since; `None`: that is not known any more.
-    fn changed_since(&self, position: Position) -> Option<HashSet<u64>> {
-        let oldest = self.recent.front().map_or(u64::MAX, |(seq, _)| *seq);
-        let since = self.recent.iter().rev();
-        let since = since.take_while(|(seq, _)| *seq > position.seq);
-        (self.seen <= position || oldest <= position.seq + 1)
-            .then(|| since.flat_map(|(_, effects)| effects.inos()).collect())
+    /// Recalls a hold that the records name as of `at`. `None`: it is over, and they show all that was answered under it. Otherwise wait,
+    /// then look again.
+    pub fn recall(&mut self, hold: Grant, at: Position) -> Option<Returned> {
+        if !self.knows(hold.session) {
+            return (at < self.seen).then(at_once);
+        }
+        let recall = self.recalls.recall(hold, at.seq);
+        self.ask(hold, recall)
     }
 
-    /// A batch took effect: what it has moved is covered where it is now, and what it has removed nowhere.
-    pub(super) fn follow_covered(&mut self, session: u64, batch: &v1::Batch, reply: &v1::Reply) {
-        for change in batch.changes.iter().take(reply.applied as usize) {
-            if let Some(v1::change::Op::Rename(rename)) = &change.op
-                && !self.leases.is_held_against(session, rename.new_parent)
-                && self.leases.uncover(change.ino)
-            {
-                self.leases.cover(rename.new_parent, change.ino);
+    pub(super) fn ask(&self, hold: Grant, recall: Recall) -> Option<Returned> {
+        match recall {
+            Recall::Over => None,
+            Recall::Wait(returned) => Some(returned),
+            Recall::Ask(returned) => {
+                self.send_recall(hold);
+                Some(returned)
             }
         }
-        for ino in &reply.orphans {
-            self.leases.uncover(*ino);
+    }
+
+    /// One that is away is asked when it is back.
+    pub(super) fn send_recall(&self, hold: Grant) {
+        let (ino, grant) = (hold.ino, hold.number);
+        self.send(
+            hold.session,
+            Outgoing::Recall(v1::WriteLease { ino, grant }),
+        );
+    }
+
+    /// Recalls `all` from the other sessions: [`ALL_DIRECTORIES`] or [`ALL_HOLDS`].
+    pub fn recall_all(&mut self, by: u64, all: u64) -> Vec<Returned> {
+        let number = self.begin_call(0);
+        let sessions = self.sessions.iter().filter(|_| self.has_holders());
+        let holders = sessions.filter(|(id, known)| **id != by && known.may_hold());
+        let mut holds: Vec<Grant> = holders
+            .map(|(id, _)| Grant {
+                ino: all,
+                session: *id,
+                number,
+            })
+            .collect();
+        holds.extend(self.earlier_leases().filter(|hold| hold.session != by));
+        let ask = |hold| {
+            let recall = self.recalls.ask(hold);
+            self.ask(hold, recall)
+        };
+        holds.into_iter().filter_map(ask).collect()
+    }
+
+    /// A session returns a hold, or all that was recalled at once.
+    pub fn return_lease(&mut self, session: u64, lease: v1::WriteLease) {
+        let hold = Grant {
+            ino: lease.ino,
+            session,
+            number: lease.grant,
+        };
+        let may_hold = self.sessions.get(&session).is_some_and(Session::may_hold);
+        self.return_earlier(session, hold.ino);
+        if [ALL_DIRECTORIES, ALL_HOLDS].contains(&hold.ino) {
+            self.recalls.answered(hold);
+        } else if self.has_holders() && (may_hold || self.recalls.answered(hold)) {
+            self.recalls.give_back(hold, self.seen.seq);
         }
+    }
+
+    /// A session is back, and hears again what it is to return.
+    pub(super) fn recall_again(&mut self, session: u64) {
+        if !self.sessions.get(&session).is_some_and(Session::may_hold) {
+            self.recalls.end_session(session);
+        }
+        for hold in self.recalls.asked_of(session) {
+            self.send_recall(hold);
+        }
+    }
+
+    /// Sessions that are silent while somebody waits for their holds: for longer than [`STANDSTILL`], or than [`LEASE_WAIT`] if their stream
+    /// ended. That is how it looks when a process died, and what it has not stored does not come any more.
+    pub fn overdue(&self, now: Instant) -> Vec<u64> {
+        let silent = |known: &Session| {
+            let patience = if known.left { LEASE_WAIT } else { STANDSTILL };
+            now.saturating_duration_since(known.heard) >= patience
+        };
+        let sessions = self.sessions.iter();
+        let overdue = sessions.filter(|(id, known)| {
+            !known.ending && silent(known) && self.recalls.is_waited_for(**id)
+        });
+        overdue.map(|(id, _)| *id).collect()
+    }
+
+    /// Others are let in past the holds of a session: past all of them, since whoever looks at one of its files looks at others, too. It
+    /// goes on, with its locks and open files; what it has answered and not sent is late: it says what it builds on, and the core
+    /// refuses it over anything else.
+    pub fn pass_over(&mut self, session: u64) {
+        self.forget_earlier(session);
+        if !self.has_holders() {
+            return self.recalls.end_session(session);
+        }
+        self.recalls.pass_over(session, self.seen.seq);
+        let number = self.begin_call(0);
+        self.send_recall(Grant {
+            ino: ALL_HOLDS,
+            session,
+            number,
+        });
+    }
+
+    /// The number up to which this leader has ended a session's grants.
+    pub fn passed_over(&self, session: u64) -> u64 {
+        self.recalls.passed_over(session)
+    }
+
+    /// Recalls all directories, and grants no more. Does nothing the second time.
+    pub fn end_directories(&mut self) {
+        if !std::mem::replace(&mut self.stopped, true) {
+            drop(self.recall_all(0, ALL_DIRECTORIES));
+        }
+    }
+
+    /// While the metadata's disks are `full`, directories are recalled, and nothing is granted.
+    pub fn refuse_directories(&mut self, full: bool) {
+        if full && !self.full {
+            drop(self.recall_all(0, ALL_DIRECTORIES));
+        }
+        self.full = full;
+    }
+
+    /// The volume goes on to be written here.
+    pub fn grant_directories_again(&mut self) {
+        self.stopped = false;
+        self.stops = 0;
     }
 }

@@ -1,9 +1,9 @@
 //! What mounts hold back: they have answered programs, and the cluster does not know of it yet. It is asked for before the volume
 //! changes hands, and before it is copied.
 
-use std::collections::HashSet;
 use std::time::Instant;
 
+use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1;
 
 use super::{Session, Soft};
@@ -13,7 +13,7 @@ use crate::outbox::Outgoing;
 #[derive(Default)]
 pub(super) struct Storing {
     /// It is known whether it may hold anything back: it has attached in this term.
-    met: bool,
+    pub(super) met: bool,
     /// On its stream of now.
     asked: u64,
     answer: v1::Stored,
@@ -31,13 +31,7 @@ impl Storing {
 
 impl Session {
     fn may_hold_back(&self) -> bool {
-        let facts = &self.facts;
-        !self.storing.met || facts.takes_leases || facts.takes_directories || facts.lacks_versions
-    }
-
-    /// Of an earlier release: what it has is known to be stored only as far as it returns leases.
-    fn only_returns(&self) -> bool {
-        self.storing.met && self.may_hold_back() && !self.facts.stores_when_asked
+        self.may_hold() || self.facts.lacks_versions
     }
 
     fn unstored(&self, files: u64, why: String) -> v1::Unstored {
@@ -61,21 +55,13 @@ impl Soft {
     /// Begins to ask for what was held back until now; the number to go on with. `call`: one to go on with, perhaps of an earlier
     /// leader: what was answered to a later one here came after it.
     pub fn begin_call(&mut self, call: u64) -> u64 {
-        self.leases.mark(call)
+        self.calls = self.calls.max(call) + u64::from(call == 0);
+        if call == 0 { self.calls } else { call }
     }
 
     /// Mounts that have yet to store what they held back when `call` began, or can't. Asks those that were not asked yet; while no
     /// leases are granted, once they have returned theirs, so that nothing is held back behind their answer.
     pub fn unstored(&mut self, call: u64, now: Instant) -> Vec<v1::Unstored> {
-        let stopped = self.stops > 0;
-        let holders = if stopped || self.sessions.values().any(Session::only_returns) {
-            // Nobody waits for these in the way that ends a silent session, and what it holds back with it.
-            drop(self.recall_all(0));
-            let before = if stopped { u64::MAX } else { call };
-            self.leases.holders(before)
-        } else {
-            HashSet::new()
-        };
         let mut unstored = Vec::new();
         for (id, known) in &mut self.sessions {
             if !known.may_hold_back() {
@@ -86,7 +72,9 @@ impl Soft {
                 unstored.push(known.unstored(0, format!("not heard of for {silent} s")));
                 continue;
             };
-            if !holders.contains(id) {
+            // What one of an earlier release has is known to be stored only as far as it has returned its leases.
+            let must_return = self.stops > 0 || !known.facts.stores_when_asked;
+            if !must_return || self.recalls.asked_of(*id).next().is_none() {
                 if !known.facts.stores_when_asked {
                     continue;
                 }
@@ -117,9 +105,11 @@ impl Soft {
         }
     }
 
-    /// Until [`Soft::end_stop`] no lease is granted, of a file or a directory: programs are answered when the cluster knows.
+    /// Until [`Soft::end_stop`] no hold is granted, and all are recalled: programs are answered when the cluster knows.
     pub fn begin_stop(&mut self) {
         self.stops += 1;
+        // Nobody waits for these in the way that has a silent session passed over.
+        drop(self.recall_all(0, ALL_HOLDS));
     }
 
     /// See [`Soft::begin_stop`].
@@ -196,28 +186,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_leases_nothing_is_held_back_behind_the_answer() {
+    async fn without_holds_nothing_is_held_back_behind_the_answer() {
         let now = Instant::now();
         let mut soft = soft(&[1], now);
+        soft.knows_holders = true;
         let mut mount = attach(&mut soft, 1, true, now);
-        soft.open(1, 7).unwrap();
-        soft.grant_lease(1, 7);
+        assert!(soft.may_hold_file(1, 7));
         soft.begin_stop();
         let call = soft.begin_call(0);
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
         let frame = mount.next().await.unwrap().unwrap();
-        assert_eq!((frame.recalls[0].ino, frame.store), (7, 0));
+        assert_eq!((frame.recalls[0].ino, frame.store), (ALL_HOLDS, 0));
         soft.return_lease(1, frame.recalls[0]);
-        soft.open(1, 8).unwrap();
-        soft.grant_lease(1, 8);
-        assert!(soft.no_leases());
+        assert!(!soft.may_hold_file(1, 7));
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
         assert_eq!(mount.next().await.unwrap().unwrap().store, call);
         soft.stored(1, answer(call, 0));
         assert!(soft.unstored(call, now).is_empty());
         soft.end_stop();
-        soft.grant_lease(1, 8);
-        assert!(!soft.no_leases());
+        assert!(soft.may_hold_file(1, 7));
     }
 
     #[tokio::test]
@@ -225,15 +212,15 @@ mod tests {
         let now = Instant::now();
         let mut soft = soft(&[1], now);
         let mut mount = attach(&mut soft, 1, false, now);
-        soft.open(1, 7).unwrap();
-        soft.grant_lease(1, 7);
+        let hello = v1::Hello {
+            leases: vec![v1::WriteLease { ino: 7, grant: 3 }],
+            ..Default::default()
+        };
+        soft.bring_along(1, &hello, false);
         let call = soft.begin_call(0);
-        soft.open(1, 8).unwrap();
-        soft.grant_lease(1, 8);
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
         let recalls = mount.next().await.unwrap().unwrap().recalls;
-        let before = recalls.iter().find(|lease| lease.ino == 7).unwrap();
-        soft.return_lease(1, *before);
+        soft.return_lease(1, recalls[0]);
         assert!(soft.unstored(call, now).is_empty());
     }
 }

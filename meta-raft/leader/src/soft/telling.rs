@@ -6,7 +6,7 @@ use std::time::Instant;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{self, FsError};
 
-use super::{RECENT_MAX, Session, Soft, Telling, Wake};
+use super::{Makes, RECENT_MAX, Session, Soft, Telling, Wake};
 use crate::Pinned;
 use crate::interest::{Effects, StreamId, Told, everything};
 use crate::observer::AppliedItem;
@@ -20,7 +20,6 @@ impl Soft {
         let command: &v1::Command = &applied.command;
         let position = applied.position;
         self.seen = self.seen.max(position);
-        let effects = Effects::of(&applied.touched);
         let attached = |session: u64| {
             self.sessions
                 .get(&session)
@@ -29,12 +28,6 @@ impl Soft {
         let by = attached(command.session).map(|attached| attached.stream);
         let streams = &self.streams;
         let wire_position = Some(v1::Position::from(position));
-        // Whoever changes something in a leased directory has recalled the lease; what the system does has not.
-        let mut outdated: Vec<u64> = Vec::new();
-        if !self.leases.no_directories_against(command.session) {
-            let held = |ino: &u64| self.leases.is_directory_held_against(command.session, *ino);
-            outdated.extend(effects.inos().filter(held));
-        }
         let mut send = |stream: StreamId, message: v1::Invalidation| {
             if let Some((_, outbox)) = streams.get(&stream) {
                 let message = v1::Invalidation {
@@ -49,7 +42,21 @@ impl Soft {
                 .get(&stream)
                 .is_some_and(|(_, outbox)| outbox.is_crowded())
         };
-        self.interest.change(by, &effects, now, crowded, &mut send);
+        let effects = match &command.op {
+            // Nothing has changed, but what others know may be outdated at any moment.
+            Some(Op::Hold(hold)) if !self.mirror => {
+                let holder = attached(hold.session).map(|attached| attached.stream);
+                for ino in &applied.reply.holds {
+                    self.interest.drop_copies(*ino, holder, &mut send);
+                }
+                Effects::held(&applied.reply.holds)
+            }
+            _ => {
+                let effects = Effects::of(&applied.touched);
+                self.interest.change(by, &effects, now, crowded, &mut send);
+                effects
+            }
+        };
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
@@ -71,15 +78,7 @@ impl Soft {
                 if repeated {
                     send(stream, everything(told.ino, told.what));
                 }
-                if self.leases.is_held_against(command.session, told.ino) {
-                    outdated.push(told.ino);
-                }
             }
-        }
-        for ino in outdated {
-            // What the reply tells of this file lacks what its writer holds back: that is to come forth, and corrects it. Nobody
-            // has to wait for it.
-            drop(self.recall(command.session, ino));
         }
         if command.session != 0 {
             let freed = self
@@ -90,7 +89,7 @@ impl Soft {
                 return wake;
             }
             if self.sessions.contains_key(&command.session) {
-                self.made(command, reply, repeated);
+                self.made(command, reply);
             }
             for ino in &reply.orphans {
                 self.orphans.add(*ino);
@@ -133,6 +132,10 @@ impl Soft {
                 Wake::default()
             }
             Some(Op::SessionEnd(end)) if !refused => self.end_session(end.session, now),
+            Some(Op::Yielded(ended)) => {
+                self.recalls.logged(&ended.grants);
+                Wake::default()
+            }
             // Whatever it unlinked.
             Some(Op::RemoveTreeStep(_)) => {
                 self.orphans.search_all();
@@ -145,51 +148,20 @@ impl Soft {
         }
     }
 
-    /// Sends the answer to a create on its stream: the file counts as open from here on.
-    pub fn answer_create(
+    /// Sends a command's reply on its stream: the files that it `makes` count as open from here on.
+    pub fn answer(
         &mut self,
-        session: u64,
-        ino: u64,
+        (session, id): (u64, u64),
         outbox: &Outbox,
-        mut response: v1::Response,
+        makes: Makes,
+        reply: v1::Reply,
     ) {
-        response.registration = self.opens.made(session, [ino]);
-        response.write_lease = self.leases.holds(session, ino);
-        outbox.send(Outgoing::Response(response));
-    }
-
-    /// As [`Soft::answer_create`], of a batch: `made` are the files and directories that took effect.
-    pub fn answer_batch(
-        &mut self,
-        session: u64,
-        made: &[v1::Create],
-        outbox: &Outbox,
-        mut response: v1::Response,
-    ) {
-        let files = made.iter().filter(|made| made.kind() == v1::FileKind::File);
-        response.registration = self.opens.made(session, files.map(|made| made.ino));
-        for made in made {
-            let grant = self.leases.holds(session, made.ino);
-            if grant != 0 {
-                response.write_leases.push(v1::WriteLease {
-                    ino: made.ino,
-                    grant,
-                });
-            }
-        }
-        outbox.send(Outgoing::Response(response));
-    }
-
-    /// As [`Soft::answer_create`], of a directory.
-    pub fn answer_mkdir(
-        &mut self,
-        session: u64,
-        ino: u64,
-        outbox: &Outbox,
-        mut response: v1::Response,
-    ) {
-        response.write_lease = self.leases.holds(session, ino);
-        outbox.send(Outgoing::Response(response));
+        outbox.send(Outgoing::Response(v1::Response {
+            id,
+            registration: self.opens.made(session, makes.made(&reply)),
+            body: Some(v1::response::Body::Reply(reply)),
+            ..Default::default()
+        }));
     }
 
     /// What streams are shown that asked for what is complete; `None`: nothing is yet.
@@ -206,14 +178,11 @@ impl Soft {
     }
 
     /// Queues the answer of a read at `position`, with what changed since for what it tells.
-    ///
-    /// A leased directory is never told of. With `patient` no leased file is either; else its writer is asked to come forth with what
-    /// corrects the answer.
     pub fn tell(
         &mut self,
         stream: StreamId,
         position: Position,
-        (told, patient): (&[Told], bool),
+        told: &[Told],
         response: &mut Option<v1::Response>,
     ) -> Telling {
         if self.seen < position {
@@ -224,29 +193,6 @@ impl Soft {
             *response = None;
             return Telling::Told;
         };
-        let page = match response
-            .as_mut()
-            .and_then(|response| response.body.as_mut())
-        {
-            Some(v1::response::Body::DirPage(page)) => Some(page),
-            _ => None,
-        };
-        // Of a page, what is told besides the directory is left out.
-        let asked_for = if page.is_some() { 1 } else { told.len() };
-        if !self.leases.is_empty() {
-            let leases = &self.leases;
-            let in_the_way = |told: &Told| match patient {
-                true => leases.is_held_against(*session, told.ino),
-                false => leases.is_directory_held_against(*session, told.ino),
-            };
-            if told.iter().take(asked_for).any(in_the_way) {
-                return Telling::Leased;
-            }
-            let entries = page.into_iter().flat_map(|page| &mut page.entries);
-            for entry in entries.filter(|entry| leases.is_held_against(*session, entry.ino)) {
-                entry.attr = None;
-            }
-        }
         let seen = Some(v1::Position::from(self.seen));
         let send = |stream: StreamId, message: v1::Invalidation| {
             if let Some((_, outbox)) = streams.get(&stream) {
@@ -299,31 +245,12 @@ impl Soft {
                 });
             }
         }
-        // Leases that were granted since the answer was read.
-        let mut outdated = Vec::new();
-        if !self.leases.is_empty() {
-            let against = |told: &&Told| self.leases.is_held_against(*session, told.ino);
-            let about = told.iter().take(asked_for).filter(against);
-            outdated.extend(about.map(|told| (*session, told.ino)));
-        }
         if let Some(mut response) = response.take() {
             if let Some(v1::response::Body::Opened(opened)) = &response.body {
                 let ino = opened.attr.as_ref().map_or(0, |attr| attr.ino);
-                response.write_lease = self.leases.holds(*session, ino);
                 response.registration = self.opens.number(*session, ino);
             }
-            if let Some(v1::response::Body::DirPage(page)) = &response.body
-                && response.write_lease != 0
-            {
-                // It may have been recalled since it was granted.
-                let ino = page.dir.map_or(0, |dir| dir.ino);
-                response.write_lease = self.leases.holds(*session, ino);
-            }
             own.send(Outgoing::Response(response));
-        }
-        for (session, ino) in outdated {
-            // What the answer tells lacks what the file's writer holds back: that is to come forth, and corrects it.
-            drop(self.recall(session, ino));
         }
         Telling::Told
     }

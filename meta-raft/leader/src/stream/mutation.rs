@@ -1,46 +1,23 @@
-//! A session's command: refused at once, or proposed once nothing that others hold is in its way, and answered.
+//! A session's command: refused at once, or proposed until no hold of another session is in its way, and answered.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use heliofs_proto::ids::SessionId;
-use heliofs_proto::v1::{self, FsError, command::Op};
+use heliofs_proto::ids::{ALL_DIRECTORIES, SessionId};
+use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 use meta_core::{Corruption, View, keys};
 use prost::Message;
 
-use super::{Done, SessionStream};
-use crate::claims::{Claim, Way};
+use super::holds::Wanted;
+use super::{Done, SessionStream, all_returned};
+use crate::confined::numbers_of_command;
 use crate::hub::VolumeSessions;
-use crate::outbox::Outgoing;
+use crate::outbox::{Outbox, Outgoing};
+use crate::soft::Makes;
 use crate::{Failed, Leader, reads};
 
-/// What a mutation makes that its session gets leases of.
-pub(super) enum Makes {
-    Nothing,
-    File,
-    Directory,
-    /// The creates of a batch, and which of its changes they are.
-    Batch(Vec<(usize, v1::Create)>),
-}
-
-impl Makes {
-    fn of(command: &v1::Command) -> Self {
-        match &command.op {
-            Some(Op::Create(op)) if op.kind() == v1::FileKind::File => Self::File,
-            Some(Op::Create(op)) if op.kind() == v1::FileKind::Directory => Self::Directory,
-            Some(Op::Batch(op)) => {
-                let changes = op.changes.iter().enumerate();
-                let creates = changes.filter_map(|(at, change)| match &change.op {
-                    Some(v1::change::Op::Create(create)) if create.ino != 0 => {
-                        Some((at, create.clone()))
-                    }
-                    _ => None,
-                });
-                Self::Batch(creates.collect())
-            }
-            _ => Self::Nothing,
-        }
-    }
-}
+/// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.
+const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(1);
 
 impl SessionStream {
     /// Proposes a mutation, unless it is refused at once. `forbidden`: the client's token does not allow it.
@@ -52,7 +29,12 @@ impl SessionStream {
     ) -> Option<impl Future<Output = Done> + Send + use<>> {
         command.volume = self.volume.id.0;
         command.session = self.session;
-        let late = self.volume.soft().refuses(&command);
+        command.asks_again = self.asks_again;
+        let late = {
+            let soft = self.volume.soft();
+            soft.screen(&mut command);
+            soft.refuses(&command)
+        };
         let refused = reads::refuse_command(&command, self.read_only);
         let refused = refused.or(forbidden).or(late.then_some(FsError::Stale));
         let again = match refused {
@@ -81,53 +63,35 @@ impl SessionStream {
             return None;
         }
         let makes = Makes::of(&command);
-        let leader = self.leader.clone();
-        let volume = Arc::clone(&self.volume);
-        let (session, outbox) = (self.session, self.outbox.clone());
-        let asks_again = self.asks_again.then(|| outbox.clone());
+        let (leader, volume) = (self.leader.clone(), Arc::clone(&self.volume));
+        let outbox = self.outbox.clone();
         Some(async move {
-            if let Some(reply) = again {
-                let outcome = Ok(reply);
-                return Done::Mutation { id, makes, outcome };
-            }
-            volume.caches_known().await;
-            let by = (session, asks_again);
-            let way = tokio::select! {
-                biased;
-                way = Claim::make_way(&leader, &volume, by, &command) => way.map_err(Failed::Corrupt),
-                // Nobody waits any more; the client asks again on its next stream.
-                () = outbox.closed() => Err(Failed::MOVED),
+            let outcome = match again {
+                Some(reply) => Ok(reply),
+                None => propose(&leader, &volume, &outbox, command).await,
             };
-            // The claim is kept until the command is applied.
-            let _claim = match way {
-                Ok(Way::Free(claim)) => claim,
-                Ok(Way::Leased(leased)) => {
-                    // Under this sequence it may have taken effect, before others got the leases.
-                    if let Some(reply) = answered_before(&leader, &volume, &command) {
-                        let outcome = Ok(reply);
-                        return Done::Mutation { id, makes, outcome };
-                    }
-                    outbox.send(Outgoing::Response(v1::Response {
-                        id,
-                        leased,
-                        ..Default::default()
-                    }));
-                    return Done::Answered(1);
-                }
-                Err(leave) => return Done::Leave(leave),
-            };
-            let outcome = leader.node.propose_for_session(&volume, command).await;
             Done::Mutation { id, makes, outcome }
         })
     }
 
-    /// Sends a command's reply, with the leases of what it made.
+    /// Sends a command's reply.
     pub(super) fn answer_mutation(
         &self,
         id: u64,
         makes: Makes,
         reply: v1::Reply,
     ) -> Result<(), Failed> {
+        if !reply.held.is_empty() {
+            let leased = reply.held.iter().map(|hold| hold.ino).collect();
+            self.respond(
+                id,
+                v1::Response {
+                    leased,
+                    ..Default::default()
+                },
+            );
+            return Ok(());
+        }
         if reply.error() == FsError::ReadOnly
             && !self.read_only
             && self.leader.records().is_mirror(self.volume.id)
@@ -137,39 +101,81 @@ impl SessionStream {
             return Err(Failed::MOVED);
         }
         let gone = reply.error() == FsError::SessionGone;
-        let accepted = reply.error() == FsError::None;
-        let made = reply.attr.as_ref().filter(|_| accepted);
-        let made = made.map_or(0, |attr| attr.ino);
-        let applied = if accepted { reply.applied as usize } else { 0 };
-        let response = v1::Response {
-            id,
-            body: Some(v1::response::Body::Reply(reply)),
-            ..Default::default()
-        };
-        let (session, outbox) = (self.session, &self.outbox);
-        match makes {
-            Makes::File if made != 0 => {
-                let mut soft = self.volume.soft();
-                soft.answer_create(session, made, outbox, response);
-            }
-            Makes::Directory if made != 0 => {
-                let mut soft = self.volume.soft();
-                soft.answer_mkdir(session, made, outbox, response);
-            }
-            Makes::Batch(made) => {
-                let took_effect = made.into_iter().filter(|(at, _)| *at < applied);
-                let made: Vec<_> = took_effect.map(|(_, create)| create).collect();
-                let mut soft = self.volume.soft();
-                soft.answer_batch(session, &made, outbox, response);
-            }
-            Makes::Nothing | Makes::File | Makes::Directory => {
-                outbox.send(Outgoing::Response(response));
-            }
-        }
+        self.volume
+            .soft()
+            .answer((self.session, id), &self.outbox, makes, reply);
         if gone {
             self.outbox.send(Outgoing::SessionEnded);
         }
         Ok(())
+    }
+}
+
+/// Proposes a command. The core refuses it while others hold what it names, and they are asked for that. A session that asks again is
+/// told so, and one command holds up none of its others; for the rest it is proposed again when the holds are returned.
+async fn propose(
+    leader: &Leader,
+    volume: &Arc<VolumeSessions>,
+    outbox: &Outbox,
+    mut command: v1::Command,
+) -> Result<v1::Reply, Failed> {
+    volume.caches_known().await;
+    let (session, asks_again) = (command.session, command.asks_again);
+    let mut wanted = Wanted::new(volume, session);
+    let mut recalled = volume.soft().wait_for_earlier(session, || named(&command));
+    if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
+        // These concern directories that they don't name.
+        wanted.add(ALL_DIRECTORIES);
+        recalled.extend(volume.soft().recall_all(session, ALL_DIRECTORIES));
+    }
+    loop {
+        if !all_returned(recalled, outbox).await {
+            return Err(Failed::MOVED);
+        }
+        let proposed = match asks_again {
+            true => std::mem::take(&mut command),
+            false => command.clone(),
+        };
+        // In this order, and mostly in one entry of the log.
+        let yields = leader.log_yields(volume, true);
+        let ((), reply) = futures::join!(yields, leader.node.propose_for_session(volume, proposed));
+        let reply = reply?;
+        if reply.held.is_empty() {
+            return Ok(reply);
+        }
+        let at = reply.position.unwrap_or_default().into();
+        recalled = wanted.recall(&reply.held, at);
+        if asks_again {
+            let outbox = outbox.clone();
+            tokio::spawn(async move {
+                if all_returned(recalled, &outbox).await {
+                    tokio::time::sleep(ASKS_AGAIN_WITHIN).await;
+                }
+                drop(wanted);
+            });
+            return Ok(reply);
+        }
+    }
+}
+
+/// The inodes that a command names by their numbers.
+fn named(command: &v1::Command) -> Vec<u64> {
+    let of_change = |change: &v1::Change| match &change.op {
+        Some(Change::Create(v1::Create { parent, .. }) | Change::Link(v1::Link { parent, .. })) => {
+            vec![*parent]
+        }
+        Some(Change::Unlink(op)) => vec![op.parent, change.ino],
+        Some(Change::Rename(op)) => vec![op.parent, op.new_parent, change.ino],
+        Some(Change::SetAttr(op)) => vec![op.ino],
+        None => Vec::new(),
+    };
+    match &command.op {
+        Some(Op::Batch(batch)) => batch.changes.iter().flat_map(of_change).collect(),
+        _ => {
+            let mut command = command.clone();
+            let numbers = numbers_of_command(&mut command).unwrap_or_default();
+            numbers.into_iter().map(|ino| *ino).collect()
+        }
     }
 }
 

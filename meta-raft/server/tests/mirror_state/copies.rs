@@ -121,6 +121,7 @@ impl World {
         self.time += 1;
         let command = v1::Command {
             mount: 0,
+            asks_again: false,
             volume: VOLUME.0,
             session: self.session,
             sequence: self.sequence,

@@ -1,84 +1,188 @@
-//! Directories that are held though others have known them.
+//! Who is granted a hold, and how others get past it.
 
-use super::super::holding::ALONE_FOR;
+use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS};
+use heliofs_proto::limits::LEASE_WAIT;
+use tokio::sync::oneshot::error::TryRecvError;
+
+use super::super::holding::{ALONE_FOR, STANDSTILL};
 use super::*;
+use crate::recalls::Returned;
 
-const DIRECTORY: u64 = 10;
+/// As the records name it; no leader here has granted it.
+const HOLD: v1::Grant = v1::Grant {
+    ino: 10,
+    session: 1,
+    number: 3,
+};
+const LEASE: v1::WriteLease = v1::WriteLease {
+    ino: HOLD.ino,
+    grant: HOLD.number,
+};
 
-/// Sessions 1 and 2; the second has just listed the directory.
-fn listed_by_another(now: Instant) -> (Soft, Frames, Frames) {
-    let mut soft = soft(&[1, 2], now);
-    let holder = takes_directories(&mut soft, 1, now);
-    let other = takes_directories(&mut soft, 2, now);
-    let _ = soft.settle(1, now).and(soft.settle(2, now));
-    let told = [Told {
-        ino: DIRECTORY,
-        what: What::ENTRIES,
-    }];
-    assert_eq!(
-        soft.tell(102, position(0), (&told, true), &mut None),
-        Telling::Told
-    );
-    (soft, holder, other)
-}
-
-/// As [`listed_by_another`], a while ago.
-fn left_alone(now: Instant) -> (Soft, Frames, Frames) {
-    let (mut soft, holder, other) = listed_by_another(now);
-    let _ = soft.look(now + 2 * ALONE_FOR);
-    (soft, holder, other)
-}
-
-/// Session 1 asks for the directory, with files of these numbers and so many names. Returns those that are covered.
-fn hold(soft: &mut Soft, files: &[(u64, u32)], now: Instant) -> Option<Vec<u64>> {
-    let entry = |&(ino, nlink)| v1::DirEntry {
-        ino,
-        attr: Some(v1::Attr {
-            ino,
-            nlink,
-            ..Default::default()
-        }),
+fn holder(soft: &mut Soft, session: u64, now: Instant) -> Frames {
+    let (outbox, frames) = outbox();
+    let facts = ClientFacts {
+        takes_leases: true,
+        takes_directories: true,
         ..Default::default()
     };
-    let mut page = v1::DirPage {
-        entries: files.iter().map(entry).collect(),
-        end: true,
-        dir: Some(v1::Attr {
-            ino: DIRECTORY,
-            parent: 5,
-            ..Default::default()
-        }),
-    };
-    let grant = soft.hold(101, (position(0), true), &mut page, now);
-    let held = page.entries.iter().filter(|entry| entry.held);
-    (grant != 0).then(|| held.map(|entry| entry.ino).collect())
+    assert!(soft.attach(session, session + 100, outbox, facts, now));
+    let _ = soft
+        .reassert(session, &[], &[])
+        .and(soft.settle(session, now));
+    frames
 }
 
-fn touch(soft: &mut Soft, ino: u64, now: Instant) {
-    let touched = Touched::Inode {
-        ino: Ino(ino),
-        attr: true,
-        content: false,
-        xattr: false,
+/// Sessions 1 and 2, at seq 5.
+fn two(now: Instant) -> (Soft, Frames, Frames) {
+    let mut soft = soft(&[1, 2], now);
+    soft.start_at(position(5));
+    let (first, second) = (holder(&mut soft, 1, now), holder(&mut soft, 2, now));
+    (soft, first, second)
+}
+
+pub(super) fn is_over(returned: &mut Returned) -> bool {
+    returned.try_recv() == Err(TryRecvError::Closed)
+}
+
+async fn next(frames: &mut Frames) -> v1::ServerFrame {
+    frames.next().await.unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_new_leader_waits_for_a_holder_that_has_not_come_back() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    assert!(soft.has_other_holders(2));
+    let mut returned = soft.recall(HOLD, position(5)).unwrap();
+    assert_eq!(soft.overdue(now + LEASE_WAIT), [0; 0]);
+    let mut back = holder(&mut soft, 1, now + LEASE_WAIT);
+    assert_eq!(next(&mut back).await.recalls, [LEASE]);
+    assert!(!is_over(&mut returned));
+    soft.return_lease(1, LEASE);
+    assert!(is_over(&mut returned));
+}
+
+#[test]
+fn what_is_returned_is_free_before_it_is_logged_but_not_in_an_older_view() {
+    let (mut soft, ..) = two(Instant::now());
+    soft.return_lease(1, LEASE);
+    assert_eq!(
+        soft.recalls.take_unlogged(true),
+        [],
+        "it is in nobody's way"
+    );
+    assert!(is_over(&mut soft.recall(HOLD, position(4)).unwrap()));
+    assert!(soft.recall(HOLD, position(5)).is_none());
+    assert_eq!(soft.recalls.take_unlogged(true), [HOLD]);
+    let later = v1::Grant { number: 4, ..HOLD };
+    assert!(!is_over(&mut soft.recall(later, position(5)).unwrap()));
+}
+
+#[tokio::test]
+async fn a_silent_holder_is_passed_over_and_keeps_its_locks_and_files() {
+    let now = Instant::now();
+    let (mut soft, mut first, _second) = two(now);
+    let ticket = |session| Ticket {
+        session,
+        request: 1,
     };
-    let op = Op::SetAttr(v1::SetAttr::default());
-    let _ = soft.applied(&applied(1, 2, op, v1::Reply::default(), vec![touched]), now);
+    soft.open(1, 7).unwrap();
+    assert!(soft.lock(ticket(1), &write_lock(false), now).is_some());
+    let later = now + STANDSTILL;
+    assert_eq!(soft.overdue(later), [0; 0], "nobody waits");
+    let mut returned = soft.recall(HOLD, position(5)).unwrap();
+    assert_eq!(next(&mut first).await.recalls, [LEASE]);
+    assert_eq!(soft.overdue(later - Duration::from_millis(1)), [0; 0]);
+    assert_eq!(soft.overdue(later), [1]);
+
+    soft.pass_over(1);
+    assert!(is_over(&mut returned) && soft.overdue(later).is_empty());
+    assert!(
+        soft.recall(v1::Grant { ino: 11, ..HOLD }, position(5))
+            .is_none(),
+        "all are over"
+    );
+    assert_eq!(next(&mut first).await.recalls[0].ino, ALL_HOLDS);
+    assert!(soft.expired(later, TIMEOUT).is_empty() && soft.opens.has(1, 7));
+    let refused = soft.lock(ticket(2), &write_lock(false), later).unwrap();
+    assert_eq!(refused.error(), FsError::WouldBlock);
+}
+
+#[test]
+fn who_was_seen_to_leave_is_passed_over_sooner_than_who_stands_still() {
+    let now = Instant::now();
+    let (mut soft, _first, _second) = two(now);
+    let _waits = soft.recall(HOLD, position(5)).unwrap();
+    assert_eq!(soft.overdue(now + LEASE_WAIT), [0; 0]);
+    soft.detach(1, 101, now);
+    assert_eq!(soft.overdue(now + LEASE_WAIT), [1]);
+}
+
+#[test]
+fn nothing_is_granted_that_others_use_or_wait_for_or_that_could_not_be_stored() {
+    let now = Instant::now();
+    let grants = |hinder: fn(&mut Soft)| {
+        let (mut soft, _first, _second) = two(now);
+        soft.open(1, 7).unwrap();
+        hinder(&mut soft);
+        (
+            soft.may_hold_file(1, 7),
+            soft.may_hold_directory((1, 101), 7, now),
+        )
+    };
+    assert_eq!(grants(|soft| soft.recalls.want(1, 7)), (true, true));
+    assert_eq!(
+        grants(|soft| assert!(soft.open(2, 7).is_ok())),
+        (false, true)
+    );
+    assert_eq!(
+        grants(|soft| soft.recalls.want(2, ALL_DIRECTORIES)),
+        (true, false)
+    );
+    assert_eq!(grants(Soft::end_directories), (true, false));
+    let hindrances: [fn(&mut Soft); 6] = [
+        |soft| soft.recalls.want(2, 7),
+        |soft| soft.recalls.want(2, ALL_HOLDS),
+        Soft::begin_stop,
+        |soft| soft.refuse_directories(true),
+        |soft| soft.of_mirror(true),
+        |soft| soft.knows_holders = false,
+    ];
+    assert_eq!(hindrances.map(grants), [(false, false); 6]);
 }
 
 #[tokio::test]
 async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop_its_names() {
     let now = Instant::now();
-    let (mut soft, _holder, mut other) = listed_by_another(now);
-    let _ = soft.look(now + ALONE_FOR);
-    assert_eq!(hold(&mut soft, &[], now), None);
-    let _ = soft.look(now + 2 * ALONE_FOR);
-    assert_eq!(hold(&mut soft, &[], now), Some(vec![]));
-    let dropped = other.next().await.unwrap().unwrap().invalidations.remove(0);
-    assert!(dropped.ino == DIRECTORY && dropped.all_names);
+    let (mut soft, _first, mut second) = two(now);
+    let told = [Told {
+        ino: HOLD.ino,
+        what: What::ENTRIES,
+    }];
+    assert_eq!(soft.tell(102, position(5), &told, &mut None), Telling::Told);
+    for (waited, may_hold) in [(ALONE_FOR, false), (2 * ALONE_FOR, true)] {
+        let _ = soft.look(now + waited);
+        assert_eq!(soft.may_hold_directory((1, 101), HOLD.ino, now), may_hold);
+    }
+    let (op, holds) = (
+        Op::Hold(v1::Hold {
+            session: 1,
+            inos: vec![HOLD.ino],
+        }),
+        vec![HOLD.ino],
+    );
+    let granted = v1::Reply {
+        holds,
+        ..Default::default()
+    };
+    let _ = soft.applied(&applied(6, 0, op, granted, Vec::new()), now);
+    let dropped = next(&mut second).await.invalidations.remove(0);
+    assert!(dropped.ino == HOLD.ino && dropped.all_names);
     // Not name after name: it knows none.
-    for seq in [1, 2] {
+    for seq in [7, 8] {
         let touched = Touched::Entry {
-            parent: Ino(DIRECTORY),
+            parent: Ino(HOLD.ino),
             name: "made".into(),
         };
         let op = Op::Unlink(v1::Unlink::default());
@@ -87,99 +191,22 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
             now,
         );
     }
-    let told = other.next().await.unwrap().unwrap().invalidations;
+    let told = next(&mut second).await.invalidations;
     assert!(told.len() == 1 && told[0].all_names, "{told:?}");
-    assert!(!soft.may_hold(102, DIRECTORY, now) && !soft.may_hold(101, Ino::ROOT.0, now));
-}
-
-#[test]
-fn it_is_not_held_while_something_happens_to_it() {
-    let now = Instant::now();
-    let hindrances: [fn(&mut Soft, Instant); 7] = [
-        |soft, _| soft.name(2, &[DIRECTORY]),
-        |soft, _| soft.name(1, &[DIRECTORY]),
-        // A put; a removal of directories beside it.
-        |soft, _| soft.name(2, &[crate::claims::ALL_DIRECTORIES]),
-        |soft, _| soft.claim(2, &[5]),
-        |soft, now| touch(soft, DIRECTORY, now),
-        |soft, _| soft.begin_stop(),
-        |soft, _| soft.has_versions = false,
-    ];
-    for (number, hinder) in hindrances.into_iter().enumerate() {
-        let (mut soft, ..) = left_alone(now);
-        hinder(&mut soft, now);
-        assert_eq!(hold(&mut soft, &[], now), None, "{number}");
-    }
 }
 
 #[tokio::test]
-async fn it_covers_the_files_that_nobody_else_uses_and_is_recalled_for_them() {
+async fn a_recall_of_all_waits_for_who_may_hold_and_for_nobody_else() {
     let now = Instant::now();
-    let (mut soft, mut holder, _other) = left_alone(now);
-    soft.open(1, 21).unwrap();
-    soft.open(2, 22).unwrap();
-    soft.claim(2, &[23]);
-    soft.name(2, &[24]);
-    touch(&mut soft, 25, now);
-    let files = [
-        (20, 1),
-        (21, 1),
-        (22, 1),
-        (23, 1),
-        (24, 1),
-        (25, 1),
-        (26, 2),
-    ];
-    assert_eq!(hold(&mut soft, &files, now), Some(vec![20, 21]));
-    assert!(soft.recall(2, 22).is_none() && soft.recall(1, 20).is_none());
-    soft.open(2, 20).unwrap();
-    soft.grant_lease(2, 20);
-    assert!(
-        !soft.is_leased_against(1, 20),
-        "not before the directory is returned"
-    );
-    let returned = soft.recall_for_read(2, 20, false).unwrap();
-    let recall = holder.next().await.unwrap().unwrap().recalls.remove(0);
-    assert_eq!(recall.ino, DIRECTORY);
-    soft.return_lease(1, recall);
-    assert!(returned.await.is_err(), "the wait is over");
-    assert!(!soft.is_leased_against(2, 21));
-}
-
-#[test]
-fn a_file_that_is_moved_is_covered_where_it_is_then() {
-    let now = Instant::now();
-    let (mut soft, ..) = left_alone(now);
-    hold(&mut soft, &[(20, 1)], now).unwrap();
-    let _ = soft.applied(&mkdir(1, (5, 11), true), now);
-    let rename = v1::Rename {
-        parent: DIRECTORY,
-        new_parent: 11,
-        ..Default::default()
-    };
-    let changes = vec![v1::Change {
-        ino: 20,
-        op: Some(v1::change::Op::Rename(rename)),
-        ..Default::default()
-    }];
-    let reply = v1::Reply {
-        applied: 1,
-        ..Default::default()
-    };
-    let moved = applied(
-        2,
-        1,
-        Op::Batch(v1::Batch { changes, id: 0 }),
-        reply,
-        Vec::new(),
-    );
-    let _ = soft.applied(&moved, now);
-    soft.return_lease(
-        1,
-        v1::WriteLease {
-            ino: DIRECTORY,
-            grant: 1,
-        },
-    );
-    assert!(!soft.is_leased_against(2, DIRECTORY) && soft.is_leased_against(2, 20));
+    let mut soft = soft(&[1, 2, 3], now);
+    let (mut first, _asking) = (holder(&mut soft, 1, now), holder(&mut soft, 3, now));
+    let mut waits = soft.recall_all(3, ALL_DIRECTORIES);
+    let left = |waits: &mut [Returned]| waits.iter_mut().map(is_over).filter(|over| !over).count();
+    assert_eq!(left(&mut waits), 2);
+    let _reader = attach(&mut soft, 2, now);
+    let _ = soft.reassert(2, &[], &[]);
+    assert_eq!(left(&mut waits), 1);
+    soft.return_lease(1, next(&mut first).await.recalls[0]);
+    assert_eq!(left(&mut waits), 0);
+    assert_eq!(soft.recalls.take_unlogged(false), []);
 }

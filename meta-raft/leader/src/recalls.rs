@@ -1,0 +1,174 @@
+//! What a leader knows of holds beside the records: which it has recalled, who waits, and what is over and not logged yet. Pure.
+//!
+//! All of it may be lost. Then a record names a hold that its session has forgotten, and that session returns it when it is recalled.
+
+use std::collections::HashMap;
+
+use heliofs_proto::v1::Grant;
+use tokio::sync::oneshot;
+
+/// Ends (without a value) when the hold that was waited for is over.
+pub type Returned = oneshot::Receiver<()>;
+
+/// Holds that are returned unasked and kept in mind until they are logged; bounds the memory that a hostile client can take.
+const RETURNED_MAX: usize = 1 << 20;
+
+/// Of one volume.
+#[derive(Default)]
+pub(crate) struct Recalls {
+    /// Asked for and not returned, and who waits for that.
+    asked: HashMap<Grant, Vec<oneshot::Sender<()>>>,
+    /// Returned and not logged, with the seq by which all that was answered under them had taken effect.
+    returned: HashMap<Grant, u64>,
+    /// By session: its grants up to this number are over.
+    passed_over: HashMap<u64, u64>,
+    /// What the next `Yield` is to say.
+    unlogged: Vec<Grant>,
+    /// Somebody was kept waiting by one of them, or would have been: its next command is.
+    is_urgent: bool,
+    /// Which sessions wait for an inode: nobody else is granted it meanwhile.
+    wanted: HashMap<u64, Vec<u64>>,
+}
+
+/// What is to be done about a hold that the records name.
+pub(crate) enum Recall {
+    /// Nothing: it is over.
+    Over,
+    /// Wait, then look again.
+    Wait(Returned),
+    /// As `Wait`; and its session is to be asked for it.
+    Ask(Returned),
+}
+
+/// For who has nothing to wait for, but must look again.
+pub(crate) fn at_once() -> Returned {
+    oneshot::channel().1
+}
+
+impl Recalls {
+    /// Somebody has met a hold in the records as of seq `at`.
+    pub(crate) fn recall(&mut self, hold: Grant, at: u64) -> Recall {
+        let is_passed_over = hold.number <= self.passed_over(hold.session);
+        let returned = is_passed_over.then_some(&0).or(self.returned.get(&hold));
+        self.is_urgent |= returned.is_some();
+        match returned {
+            Some(returned) if at >= *returned => Recall::Over,
+            Some(_) => Recall::Wait(at_once()),
+            None => self.ask(hold),
+        }
+    }
+
+    /// Notes who waits for a hold, or for the answer to a recall of all.
+    pub(crate) fn ask(&mut self, hold: Grant) -> Recall {
+        let (waiter, returned) = oneshot::channel();
+        let is_asked = self.asked.contains_key(&hold);
+        let waiters = self.asked.entry(hold).or_default();
+        // Those that gave up since (their streams ended) make room.
+        waiters.retain(|waiter| !waiter.is_closed());
+        waiters.push(waiter);
+        match is_asked {
+            true => Recall::Wait(returned),
+            false => Recall::Ask(returned),
+        }
+    }
+
+    /// What a session has yet to return.
+    pub(crate) fn asked_of(&self, session: u64) -> impl Iterator<Item = Grant> {
+        self.asked
+            .keys()
+            .copied()
+            .filter(move |hold| hold.session == session)
+    }
+
+    /// Whether somebody waits for a hold of this session.
+    pub(crate) fn is_waited_for(&self, session: u64) -> bool {
+        let own = self
+            .asked
+            .iter()
+            .filter(|(hold, _)| hold.session == session);
+        own.flat_map(|(_, waiters)| waiters)
+            .any(|waiter| !waiter.is_closed())
+    }
+
+    /// A recall is answered: who waits goes on. Whether there was one.
+    pub(crate) fn answered(&mut self, hold: Grant) -> bool {
+        self.asked.remove(&hold).is_some()
+    }
+
+    /// A hold that the records name is returned, at seq `at`.
+    pub(crate) fn give_back(&mut self, hold: Grant, at: u64) {
+        let was_asked = self.answered(hold);
+        self.is_urgent |= was_asked;
+        let has_room = was_asked || self.returned.len() < RETURNED_MAX;
+        if has_room && self.returned.insert(hold, at).is_none() {
+            self.unlogged.push(hold);
+        }
+    }
+
+    /// All of a session's holds that were granted up to seq `at` end before they are returned.
+    pub(crate) fn pass_over(&mut self, session: u64, at: u64) {
+        self.end_session(session);
+        self.passed_over.insert(session, at);
+        self.unlogged.push(Grant {
+            ino: 0,
+            session,
+            number: at,
+        });
+        self.is_urgent = true;
+    }
+
+    /// The number up to which this leader has ended a session's grants.
+    pub(crate) fn passed_over(&self, session: u64) -> u64 {
+        self.passed_over.get(&session).copied().unwrap_or(0)
+    }
+
+    /// Nobody waits for the session any more.
+    pub(crate) fn end_session(&mut self, session: u64) {
+        self.asked.retain(|hold, _| hold.session != session);
+        self.passed_over.remove(&session);
+    }
+
+    /// Takes what is to be logged; `if_urgent`: nothing, unless it is in somebody's way.
+    pub(crate) fn take_unlogged(&mut self, if_urgent: bool) -> Vec<Grant> {
+        match std::mem::take(&mut self.is_urgent) || !if_urgent {
+            true => std::mem::take(&mut self.unlogged),
+            false => Vec::new(),
+        }
+    }
+
+    /// What was taken could not be logged.
+    pub(crate) fn put_back(&mut self, holds: &[Grant]) {
+        self.unlogged.extend(holds);
+    }
+
+    /// The records know that these are over.
+    pub(crate) fn logged(&mut self, holds: &[Grant]) {
+        for hold in holds {
+            self.returned.remove(hold);
+        }
+    }
+
+    /// `session` waits for an inode, until [`Recalls::unwant`].
+    pub(crate) fn want(&mut self, session: u64, ino: u64) {
+        self.wanted.entry(ino).or_default().push(session);
+    }
+
+    pub(crate) fn unwant(&mut self, session: u64, ino: u64) {
+        let sessions = self.wanted.entry(ino).or_default();
+        if let Some(at) = sessions.iter().position(|one| *one == session) {
+            sessions.swap_remove(at);
+        }
+        if sessions.is_empty() {
+            self.wanted.remove(&ino);
+        }
+    }
+
+    /// Whether another session than `session` waits for the inode.
+    pub(crate) fn is_wanted_against(&self, session: u64, ino: u64) -> bool {
+        self.wanted
+            .get(&ino)
+            .into_iter()
+            .flatten()
+            .any(|one| *one != session)
+    }
+}

@@ -1,0 +1,127 @@
+//! Opens, and orphans that wait for their last close.
+
+use std::time::Instant;
+
+use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
+
+use super::{Soft, Wake};
+use crate::opens::Registered;
+
+impl Soft {
+    /// Registers an open before its attributes are read. `Ok` says whether somebody held the inode before, and whether this
+    /// session did not.
+    pub fn open(&mut self, session: u64, ino: u64) -> Result<Registered, FsError> {
+        self.opens.open(session, ino)
+    }
+
+    /// The files that a session's command made count as open.
+    pub(super) fn made(&mut self, command: &v1::Command, reply: &v1::Reply) {
+        for ino in Makes::of(command).made(reply) {
+            self.opens.pin(command.session, command.sequence, ino);
+        }
+    }
+
+    /// Takes an open back. `last`: the latest registration that the session knows of; one that it is yet to be told of stays.
+    pub fn release(&mut self, session: u64, ino: u64, last: u64) -> Wake {
+        if self.opens.number(session, ino) > last {
+            return Wake::default();
+        }
+        self.return_earlier(session, ino);
+        if self.opens.release(session, ino, last) {
+            self.freed(&[ino])
+        } else {
+            Wake::default()
+        }
+    }
+
+    /// Most files that are closed still have a name: only an orphan among them is worth a look.
+    pub(super) fn freed(&mut self, inos: &[u64]) -> Wake {
+        Wake {
+            reap: self.orphans.freed(inos),
+            work: false,
+        }
+    }
+
+    /// At most `max` orphans that nobody holds; from now on nobody can open them. Fewer than `max`: those are all that are
+    /// known, but see [`Soft::orphan_search`].
+    pub fn begin_reaps(&mut self, max: usize, now: Instant) -> Vec<u64> {
+        let mut free = Vec::new();
+        while free.len() < max
+            && self.grace.may_reap(now)
+            && let Some(ino) = self.orphans.pop()
+        {
+            if self.opens.begin_reap(ino) {
+                free.push(ino);
+            } else {
+                self.orphans.hold(ino);
+            }
+        }
+        free
+    }
+
+    /// Orphan records above this inode are to be searched.
+    pub fn orphan_search(&self) -> Option<u64> {
+        self.orphans.search_after()
+    }
+
+    /// What the search found; `more`: there may be further ones.
+    pub fn orphans_found(&mut self, inos: impl IntoIterator<Item = u64>, more: bool) {
+        self.orphans.found(inos, more);
+    }
+
+    /// A reap that was begun is to be gone on with.
+    pub fn reap_again(&mut self, ino: u64) {
+        self.orphans.add(ino);
+    }
+
+    /// The reap is done.
+    pub fn end_reap(&mut self, ino: u64) {
+        self.opens.end_reap(ino);
+    }
+
+    /// Nothing may be reaped yet; [`Soft::look`] tells when.
+    pub fn rests(&self, now: Instant) -> bool {
+        !self.grace.may_reap(now)
+    }
+}
+
+/// The regular files that a command is to make.
+pub enum Makes {
+    /// One, which the reply names.
+    File,
+    /// Of a batch: which of its changes makes which.
+    Files(Vec<(usize, u64)>),
+}
+
+impl Makes {
+    /// Of any command.
+    pub fn of(command: &v1::Command) -> Self {
+        let file = |(at, change): (usize, &v1::Change)| match &change.op {
+            Some(v1::change::Op::Create(it)) if it.ino != 0 && it.kind() == FileKind::File => {
+                Some((at, it.ino))
+            }
+            _ => None,
+        };
+        match &command.op {
+            Some(Op::Create(op)) if op.kind() == FileKind::File => Self::File,
+            Some(Op::Batch(op)) => {
+                Self::Files(op.changes.iter().enumerate().filter_map(file).collect())
+            }
+            _ => Self::Files(Vec::new()),
+        }
+    }
+
+    /// Those that the reply confirms, made or found.
+    pub fn made(self, reply: &v1::Reply) -> Vec<u64> {
+        match self {
+            _ if reply.error() != FsError::None => Vec::new(),
+            Self::File => reply.attr.iter().map(|attr| attr.ino).collect(),
+            Self::Files(files) => {
+                let made = files
+                    .into_iter()
+                    .filter(|(at, _)| *at < reply.applied as usize);
+                made.map(|(_, ino)| ino).collect()
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Holds and reads: what an open or a listing is granted, and which holds of other sessions an answer has to wait for.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1::{self, AttrFlag, FileKind, Grant, command::Op, request::Body, response};
+use meta_core::limits::HOLDS_PER_COMMAND_MAX;
+use meta_core::{Corruption, View, query};
+
+use super::round::Read;
+use crate::hub::VolumeSessions;
+use crate::interest::StreamId;
+use crate::reads::Answer;
+use crate::recalls::Returned;
+use crate::{Failed, Leader, ProposeError};
+
+/// What a session waits for. As long as this lives nobody else is granted it.
+pub(super) struct Wanted {
+    volume: Arc<VolumeSessions>,
+    session: u64,
+    inos: Vec<u64>,
+}
+
+impl Wanted {
+    pub(super) fn new(volume: &Arc<VolumeSessions>, session: u64) -> Self {
+        Self {
+            volume: Arc::clone(volume),
+            session,
+            inos: Vec::new(),
+        }
+    }
+
+    /// `ino`: as in a recall.
+    pub(super) fn add(&mut self, ino: u64) {
+        self.volume.soft().recalls.want(self.session, ino);
+        self.inos.push(ino);
+    }
+
+    /// Recalls holds that the records name as of `at`. Returns what to wait for.
+    pub(super) fn recall(&mut self, holds: &[Grant], at: Position) -> Vec<Returned> {
+        let recall = |hold: &Grant| {
+            self.add(hold.ino);
+            self.volume.soft().recall(*hold, at)
+        };
+        holds.iter().filter_map(recall).collect()
+    }
+}
+
+impl Drop for Wanted {
+    fn drop(&mut self) {
+        for ino in &self.inos {
+            self.volume.soft().recalls.unwant(self.session, *ino);
+        }
+    }
+}
+
+/// Logs the holds that reads ask for and may have, before they are answered. Returns whether a command was committed.
+pub(super) async fn grant(
+    leader: &Leader,
+    volume: &VolumeSessions,
+    (session, stream): (u64, StreamId),
+    reads: &mut [Read],
+) -> Result<bool, Failed> {
+    let mut asking = Vec::new();
+    for read in reads {
+        read.grant = 0;
+        let ino = match &mut read.body {
+            Body::Open(open) if open.write && volume.soft().may_hold_file(session, open.ino) => {
+                open.ino
+            }
+            Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
+                // What is answered ahead is answered without a look at the fence store.
+                let is_plain = |record: v1::Volume| record.fence.is_none();
+                let may_defer = |view: &&dyn View| query::may_defer(view, volume.id, Ino(ask.ino));
+                let may_hold = Ino(ask.ino) != Ino::ROOT
+                    && leader.records().volume(volume.id).is_some_and(is_plain)
+                    && volume
+                        .soft()
+                        .may_hold_directory((session, stream), ask.ino, Instant::now());
+                if !(may_hold && leader.records().snapshot_view(may_defer)?) {
+                    // Nobody wants the page.
+                    (ask.hold, ask.entries_max) = (false, 1);
+                    continue;
+                }
+                ask.ino
+            }
+            _ => continue,
+        };
+        asking.push((ino, &mut read.grant));
+    }
+    asking.truncate(HOLDS_PER_COMMAND_MAX);
+    if asking.is_empty() {
+        return Ok(false);
+    }
+    let inos = asking.iter().map(|(ino, _)| *ino).collect();
+    let hold = leader
+        .node
+        .propose(volume.id, Op::Hold(v1::Hold { session, inos }));
+    let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
+        Err(ProposeError::Fenced(_)) => return Ok(false),
+        reply => reply?,
+    };
+    for (_, grant) in asking
+        .into_iter()
+        .filter(|(ino, _)| reply.holds.contains(ino))
+    {
+        *grant = reply.position.unwrap_or_default().seq;
+    }
+    Ok(true)
+}
+
+/// One session's look at the records, as of `at`.
+pub(super) struct Look<'a, V> {
+    pub view: &'a V,
+    pub at: Position,
+    pub wanted: &'a mut Wanted,
+    /// Another session may hold something.
+    pub is_shared: bool,
+}
+
+impl<V: View> Look<'_, V> {
+    /// Recalls other sessions' holds of what an answer tells of; unless there are none, it is to be read again when they are returned.
+    pub(super) fn recall(
+        &mut self,
+        read: &Read,
+        answer: &mut Answer,
+    ) -> Result<Vec<Returned>, Corruption> {
+        let mut recalled = Vec::new();
+        if self.is_shared {
+            let (inos, mut held) = (depends_on(&read.body, answer), Vec::new());
+            for (ino, _) in inos.iter().filter(|(_, may_be_held)| *may_be_held) {
+                held.extend(
+                    self.hold(*ino)?
+                        .filter(|it| it.session != self.wanted.session),
+                );
+            }
+            recalled = self.wanted.recall(&held, self.at);
+            let inos = || inos.iter().map(|(ino, _)| *ino).collect();
+            let mut soft = self.wanted.volume.soft();
+            recalled.extend(soft.wait_for_earlier(self.wanted.session, inos));
+        }
+        answer.response.write_lease = read.grant;
+        if let (Body::ReadDir(ask), Some(response::Body::DirPage(page))) =
+            (&read.body, &mut answer.response.body)
+            && recalled.is_empty()
+        {
+            if ask.hold && ask.after != 0 {
+                let own = self
+                    .hold(ask.ino)?
+                    .filter(|it| it.session == self.wanted.session);
+                answer.response.write_lease = own.map_or(0, |it| it.number);
+            }
+            self.sift(ask.ino, page, answer.response.write_lease != 0)?;
+        }
+        Ok(recalled)
+    }
+
+    fn hold(&self, ino: u64) -> Result<Option<Grant>, Corruption> {
+        query::hold(self.view, self.wanted.volume.id, Ino(ino))
+    }
+
+    /// Leaves out the attributes of what others hold: who wants them asks for them one by one. If the session `holds` the directory, says
+    /// of which entries it may answer changes.
+    fn sift(&self, directory: u64, page: &mut v1::DirPage, holds: bool) -> Result<(), Corruption> {
+        let (volume, session) = (&self.wanted.volume, self.wanted.session);
+        for entry in &mut page.entries {
+            let Some(attr) = entry.attr else { continue };
+            let is_others = |hold: Grant| hold.session != session;
+            if self.is_shared
+                && (attr.held && self.hold(attr.ino)?.is_some_and(is_others)
+                    || volume.soft().has_earlier_lease(attr.ino))
+            {
+                entry.attr = None;
+            } else if holds && attr.flags & AttrFlag::Snapshot as u32 == 0 {
+                let is_covered = attr.nlink == 1 && attr.parent == directory;
+                entry.held = attr.kind() == FileKind::Directory
+                    || is_covered && volume.soft().is_alone_with(session, attr.ino);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The inodes that an answer depends on, and whether the records may name a hold of them.
+fn depends_on(asked: &Body, answer: &Answer) -> Vec<(u64, bool)> {
+    let first = match asked {
+        Body::Open(v1::Open { ino, .. })
+        | Body::GetAttr(v1::GetAttr { ino })
+        | Body::GetExtents(v1::GetExtents { ino, .. })
+        | Body::GetXattr(v1::GetXattr { ino, .. })
+        | Body::ListXattr(v1::ListXattr { ino })
+        | Body::Lookup(v1::Lookup { parent: ino, .. })
+        | Body::ReadDir(v1::ReadDir { ino, .. })
+        | Body::Find(v1::Find { directory: ino, .. })
+        | Body::ListKeys(v1::ListKeys { directory: ino, .. }) => Some(Ino(*ino)),
+        _ => None,
+    };
+    // What is found by a name is covered by nothing but the directory of that name.
+    let by_name = match (asked, &answer.response.body) {
+        (Body::Lookup(_), Some(response::Body::Attr(attr))) => std::slice::from_ref(attr),
+        (_, Some(response::Body::Walk(walk))) => &walk.attrs,
+        (_, Some(response::Body::Found(found))) => &found.attrs,
+        _ => &[],
+    };
+    let by_number = first.iter().chain(&answer.looked_at);
+    let by_number = by_number.map(|ino| (ino.0, *ino != Ino::ROOT));
+    by_number
+        .chain(by_name.iter().map(|attr| (attr.ino, attr.held)))
+        .collect()
+}
