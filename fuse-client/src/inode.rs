@@ -77,6 +77,17 @@ pub enum Privileges {
     Some,
 }
 
+/// Why a file's data is not stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Trouble {
+    /// The last flush failed; its data is still here, and the next flush tries again.
+    Failed(Errno),
+    /// It is lost for good: every flush and open says so, until the file is opened with O_TRUNC.
+    Lost(Errno),
+    /// As `Lost`, until the last close: then opens show the file as it is stored.
+    Superseded(Errno),
+}
+
 /// An upload's result: the segment and its frames, in the order of the batch, each with its [`Frame::lead`].
 ///
 /// [`Frame::lead`]: crate::write::pieces::Frame::lead
@@ -115,12 +126,8 @@ pub struct InodeState {
     pub early_closes: u64,
     /// How many of them have it stored by now.
     pub stored_closes: u64,
-    /// The last flush failed; its data is still here, and the next flush tries again.
-    pub failure: Option<Errno>,
-    /// Data was lost for good: every flush and open says so, until the file is opened with O_TRUNC.
-    pub lost: Option<Errno>,
-    /// … but all of it is kept aside: after the last close opens show what others wrote.
-    pub kept_aside: bool,
+    /// What has become of data that could not be stored.
+    pub trouble: Option<Trouble>,
     /// It has no name any more: once nobody here has it open, what is not stored yet can be forgotten.
     pub unlinked: bool,
     /// What a write must clear.
@@ -166,9 +173,7 @@ impl Inode {
                 dirty_since: None,
                 early_closes: 0,
                 stored_closes: 0,
-                failure: None,
-                lost: None,
-                kept_aside: false,
+                trouble: None,
                 unlinked: false,
                 privileges: Privileges::Unknown,
                 commit_scheduled: false,
@@ -253,13 +258,36 @@ impl InodeState {
         Share {
             bytes: self.pieces.memory(),
             is_refused: self.is_refused(),
-            has_failed: self.failure.or(self.lost).is_some(),
+            has_failed: self.trouble.is_some(),
+        }
+    }
+
+    /// Why the last flush failed, if the next one may succeed.
+    pub fn failure(&self) -> Option<Errno> {
+        match self.trouble? {
+            Trouble::Failed(errno) => Some(errno),
+            Trouble::Lost(_) | Trouble::Superseded(_) => None,
+        }
+    }
+
+    /// Why data is lost, if any is.
+    pub fn lost(&self) -> Option<Errno> {
+        match self.trouble? {
+            Trouble::Lost(errno) | Trouble::Superseded(errno) => Some(errno),
+            Trouble::Failed(_) => None,
+        }
+    }
+
+    /// A flush has failed, or (`None`) nothing keeps the next one from succeeding. What is lost stays so.
+    pub fn set_failure(&mut self, failure: Option<Errno>) {
+        if self.lost().is_none() {
+            self.trouble = failure.map(Trouble::Failed);
         }
     }
 
     /// The volume, or a quota, has no room for what is uncommitted.
     pub fn is_refused(&self) -> bool {
-        matches!(self.failure, Some(Errno::NOSPC | Errno::DQUOT))
+        matches!(self.failure(), Some(Errno::NOSPC | Errno::DQUOT))
     }
 
     /// The file's size as this mount sees it: what the server has, and what was written over it.
@@ -452,7 +480,7 @@ impl InodeState {
 pub struct InodeTable {
     shards: Vec<Mutex<HashMap<u64, Arc<Inode>>>>,
     budget: Arc<Budget>,
-    /// [`InodeState::lost`] of inodes that have left the table: whoever opens the file later is told as well.
+    /// [`Trouble::Lost`] of inodes that have left the table: whoever opens the file later is told as well.
     lost: Mutex<LruCache<u64, Errno>>,
 }
 
@@ -464,12 +492,12 @@ const SHARDS: usize = 16;
 impl InodeTable {
     /// Takes this very inode out; that its data was lost stays. Another one of its number may be in there by now: while this one
     /// was being flushed, its last handle was closed and the file opened again.
-    fn leave(&self, shard: &mut HashMap<u64, Arc<Inode>>, inode: &Inode, lost: Option<Errno>) {
+    fn leave(&self, shard: &mut HashMap<u64, Arc<Inode>>, inode: &Inode, trouble: Option<Trouble>) {
         if !shard.get(&inode.ino).is_some_and(|known| inode.is(known)) {
             return;
         }
         shard.remove(&inode.ino);
-        if let Some(error) = lost {
+        if let Some(Trouble::Lost(error)) = trouble {
             self.lost.lock().put(inode.ino, error);
         }
     }
@@ -497,7 +525,7 @@ impl InodeTable {
         let mut shard = self.shard(ino).lock();
         let inode = shard.entry(ino).or_insert_with(|| {
             let inode = Inode::new(ino, self.budget.clone());
-            inode.lock().lost = self.lost.lock().pop(&ino);
+            inode.lock().trouble = self.lost.lock().pop(&ino).map(Trouble::Lost);
             Arc::new(inode)
         });
         inode.lock().handles += 1;
@@ -514,9 +542,9 @@ impl InodeTable {
         if !safe {
             state.owed_releases += u32::from(told);
         } else if state.handles == 0 {
-            let lost = state.lost.filter(|_| !state.kept_aside);
+            let trouble = state.trouble;
             drop(state);
-            self.leave(&mut shard, inode, lost);
+            self.leave(&mut shard, inode, trouble);
         }
         safe && told
     }
@@ -527,9 +555,9 @@ impl InodeTable {
         let mut state = inode.lock();
         state.handles -= 1;
         if state.handles == 0 && state.pieces.is_empty() {
-            let lost = state.lost.filter(|_| !state.kept_aside);
+            let trouble = state.trouble;
             drop(state);
-            self.leave(&mut shard, inode, lost);
+            self.leave(&mut shard, inode, trouble);
         }
     }
 
@@ -542,9 +570,9 @@ impl InodeTable {
         }
         let owed = std::mem::take(&mut state.owed_releases);
         if state.handles == 0 {
-            let lost = state.lost.filter(|_| !state.kept_aside);
+            let trouble = state.trouble;
             drop(state);
-            self.leave(&mut shard, inode, lost);
+            self.leave(&mut shard, inode, trouble);
         }
         owed
     }

@@ -284,6 +284,8 @@ impl State {
             }
             // Whether it would lie below itself is not known here.
             _ if is_directory && parent != new_parent => return Plan::Usual,
+            // Another mount may hold it.
+            _ if is_directory && !self.is_leased(moved.ino) => return Plan::Usual,
             _ => {}
         }
         let mut inos = vec![moved.ino];

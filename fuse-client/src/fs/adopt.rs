@@ -12,6 +12,7 @@ use meta_client::{ClientError, Session};
 use super::Fs;
 use super::background::RENEW_PAUSE;
 use crate::errno::Errno;
+use crate::inode::Trouble;
 use crate::write::conflict::{Base, Overtaken};
 
 /// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a
@@ -98,13 +99,11 @@ impl Fs {
                 }
             }
             if gone {
-                inode.lock().lost = Some(Errno::STALE);
+                inode.lock().trouble = Some(Trouble::Lost(Errno::STALE));
             } else if opens > 0 {
                 let mut state = inode.lock();
                 if !session.has(state.changed_at) {
-                    state.lost = Some(Errno::STALE);
-                    // Whoever opens it later takes it as it is.
-                    state.kept_aside = true;
+                    state.trouble = Some(Trouble::Superseded(Errno::STALE));
                     set_back.push(inode.ino);
                 }
             }
@@ -138,7 +137,7 @@ impl Fs {
             state.batches.clear();
             state.pieces.unsend_all();
             state.retry = None;
-            state.failure = None;
+            state.set_failure(None);
             let base = now
                 .and_then(|(opened, at)| Some(Base::of(&opened.attr?, at)))
                 .unwrap_or(base);

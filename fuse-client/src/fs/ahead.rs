@@ -342,7 +342,6 @@ impl Fs {
             return;
         }
         let session = self.session();
-        // Each once, as `flush_many` wants them: a directory may be wanted back twice, and a file have names in two.
         let inos: BTreeSet<u64> = {
             let state = self.coherence.ahead.lock();
             directories
@@ -350,12 +349,13 @@ impl Fs {
                 .flat_map(|ino| state.inos_in(*ino))
                 .collect()
         };
-        let dirty: Vec<Arc<Inode>> = {
-            let dirty = self.dirty.lock();
-            let inodes = inos.iter().filter_map(|ino| dirty.get(ino));
-            let unleased = inodes.filter(|inode| !session.holds_write_lease(Ino(inode.ino)));
-            unleased.cloned().collect()
-        };
+        let mut dirty: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
+        dirty.retain(|inode| match inos.contains(&inode.ino) {
+            true => !session.holds_write_lease(Ino(inode.ino)),
+            // After a refusal it is not known any more what lies where.
+            false => inode.lock().is_held_back() && !session.owes_write_lease(Ino(inode.ino)),
+        });
+        dirty.sort_unstable_by_key(|inode| inode.ino);
         if dirty.is_empty() {
             return;
         }

@@ -168,7 +168,7 @@ impl Fs {
             Some(_) => Some(inode.staging.lock().await),
             None => None,
         };
-        if let Some(lost) = inode.lock().lost {
+        if let Some(lost) = inode.lock().lost() {
             return Err(lost);
         }
         let (is_dirty, is_staged, may_be_overtaken) = {
@@ -235,7 +235,7 @@ impl Fs {
         if let Some(inode) = timed {
             let state = inode.lock();
             let in_future = matches!(change.mtime, Some(SetTime::At(at)) if at > self.clock.now());
-            if state.lost.is_some() || (in_future && !state.pieces.is_empty()) {
+            if state.lost().is_some() || (in_future && !state.pieces.is_empty()) {
                 return Ok(None);
             }
         }

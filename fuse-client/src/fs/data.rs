@@ -106,11 +106,11 @@ impl Fs {
         }
         let (first, moved) = {
             let mut state = inode.lock();
-            if let Some(error) = state.lost.or(file.lost_lock()) {
+            if let Some(error) = state.lost().or(file.lost_lock()) {
                 return Some(Err(error));
             }
             // While data can't be stored, more of it would only be lost as well; sync and close try again.
-            if let Some(error) = state.failure {
+            if let Some(error) = state.failure() {
                 return Some(Err(error));
             }
             if state.privileges != Privileges::None && !cleared {

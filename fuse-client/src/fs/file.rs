@@ -15,7 +15,7 @@ use super::namespace::NewNode;
 use super::reopen::Again;
 use super::{Caller, Entry, Fs};
 use crate::errno::{Errno, FsResult};
-use crate::inode::{Content, Inode};
+use crate::inode::{Content, Inode, Trouble};
 use crate::options::AtimePolicy;
 
 /// Extents that come with an open: enough for a file of 256 MiB that was written in one go.
@@ -175,7 +175,7 @@ impl Fs {
         let ino = inode.ino;
         let (failed, lost) = {
             let state = inode.lock();
-            (state.failure.is_some(), state.lost)
+            (state.failure().is_some(), state.lost())
         };
         if let Some(lost) = lost.filter(|_| !how.truncate) {
             return Err(lost);
@@ -227,11 +227,15 @@ impl Fs {
                 ..AttrChange::default()
             };
             // What was lost is not wanted any more.
-            let lost = inode.lock().lost.take();
+            let lost = inode
+                .lock()
+                .trouble
+                .take_if(|it| !matches!(it, Trouble::Failed(_)));
             match self.set_attr(ino, change, caller).await {
                 Ok(entry) => data_seq = entry.attr.data_seq,
                 Err(error) => {
-                    inode.lock().lost = lost;
+                    let mut state = inode.lock();
+                    state.trouble = lost.or(state.trouble);
                     return Err(error);
                 }
             }
@@ -321,7 +325,7 @@ impl Fs {
     pub async fn close(self: &Arc<Self>, file: &FileHandle) -> FsResult<()> {
         let is_stored = {
             let state = file.inode.lock();
-            state.pieces.is_empty() && state.lost.is_none()
+            state.pieces.is_empty() && state.lost().is_none()
         };
         if self.may_defer(&file.inode) || (is_stored && self.options.defer_close) {
             file.inode.lock().early_closes += u64::from(!is_stored);
@@ -335,8 +339,7 @@ impl Fs {
     fn may_defer(&self, inode: &Inode) -> bool {
         let (fails, quota_room) = {
             let state = inode.lock();
-            let fails = state.failure.is_some() || state.lost.is_some();
-            (fails, state.quota_room)
+            (state.trouble.is_some(), state.quota_room)
         };
         !fails
             && self.options.defer_close

@@ -99,7 +99,7 @@ impl Fs {
         let inode = self.dirty().lock().get(&ino).cloned();
         inode.is_some_and(|inode| {
             let state = inode.lock();
-            state.lost.is_none() && !state.pieces.is_empty()
+            state.lost().is_none() && !state.pieces.is_empty()
         })
     }
 

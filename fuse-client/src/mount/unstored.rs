@@ -50,7 +50,7 @@ pub(super) async fn describe(fs: &Arc<Fs>, inos: &[u64]) -> Vec<Unstored> {
             ino: *ino,
             path: paths.remove(ino),
             bytes: state.as_ref().map_or(0, |state| state.pieces.bytes()),
-            why: state.and_then(|state| state.failure.or(state.lost)),
+            why: state.and_then(|state| state.failure().or(state.lost())),
         }
     });
     let mut described: Vec<Unstored> = described.collect();

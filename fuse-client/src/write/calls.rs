@@ -39,7 +39,7 @@ impl Fs {
             // What was found to be lost is held back no more, and its programs are told.
             failed.retain(|ino| dirty.contains_key(ino));
             let first = failed.first().and_then(|ino| dirty.get(ino));
-            first.and_then(|inode| inode.lock().failure)
+            first.and_then(|inode| inode.lock().failure())
         };
         let Some(first) = failed.first() else {
             return (0, String::new());

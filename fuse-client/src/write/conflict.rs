@@ -6,7 +6,7 @@ use heliofs_proto::v1;
 use super::flush::Refused;
 use crate::errno::Errno;
 use crate::fs::Fs;
-use crate::inode::Inode;
+use crate::inode::{Inode, Trouble};
 
 /// A file's content, as a mount knew it when it wrote over it. The default: as it was made, by this mount.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -118,18 +118,22 @@ impl Fs {
                 state.forgotten = None;
             }
         }
-        state.kept_aside = staged > 0;
+
         state.pieces.clear();
         state.batches.clear();
 
         state.written_over = None;
         state.is_overdue = false;
 
-        state.lost = match why {
+        let lost = match why {
             Overtaken::Refused(errno) => Some(errno),
             // Whoever has the file open learns it from every call.
             Overtaken::Unlocked if state.owed_releases == 0 => None,
             _ => Some(Errno::STALE),
         };
+        state.trouble = lost.map(match staged {
+            0 => Trouble::Lost,
+            _ => Trouble::Superseded,
+        });
     }
 }

@@ -164,7 +164,7 @@ impl Fs {
     pub async fn flush(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
         let nothing_left = {
             let state = inode.lock();
-            let done = state.lost.map_or(Ok(()), Err);
+            let done = state.lost().map_or(Ok(()), Err);
             state.pieces.is_empty().then_some(done)
         };
         if let Some(done) = nothing_left {
@@ -213,7 +213,7 @@ impl Fs {
                     continue;
                 }
                 let mut state = inode.lock();
-                if let Some(lost) = state.lost {
+                if let Some(lost) = state.lost() {
                     outcomes[place] = Some(Err(lost));
                     continue;
                 }
@@ -246,7 +246,7 @@ impl Fs {
                 match flushed.outcome {
                     Ok(()) => {
                         let mut state = flushed.inode.lock();
-                        state.failure = None;
+                        state.set_failure(None);
                         state.stored_closes = state.stored_closes.max(flushed.closes);
                         if flushed.overdue {
                             state.is_overdue = false;
@@ -279,7 +279,7 @@ impl Fs {
                         "a file is not stored: its commits were refused again and again"
                     );
                 });
-                inode.lock().failure = Some(Errno::IO);
+                inode.lock().set_failure(Some(Errno::IO));
                 Err(Errno::IO)
             })
         });
@@ -319,7 +319,7 @@ impl Fs {
                         let mut state = inode.lock();
                         state.take_back(number);
                         if !self.goes_on_without_the_bucket(&state) {
-                            state.failure = Some(error);
+                            state.set_failure(Some(error));
                         }
                         files[at].outcome = Err(Refused::Failed(error));
                         break;
@@ -520,7 +520,7 @@ impl Fs {
                 if matches!(error, ClientError::Verdict(_))
                     || !self.goes_on_without_the_bucket(&state)
                 {
-                    state.failure = Some(errno);
+                    state.set_failure(Some(errno));
                 }
                 Refused::Failed(errno)
             }
@@ -531,7 +531,7 @@ impl Fs {
     async fn forget_refused(&self, inode: &Inode) {
         let (refused, is_open) = {
             let state = inode.lock();
-            let refused = state.failure.filter(|_| state.is_refused());
+            let refused = state.failure().filter(|_| state.is_refused());
             (refused, state.handles > 0)
         };
         let Some(errno) = refused else {
@@ -568,7 +568,7 @@ impl Fs {
             if !state.pieces.is_empty() {
                 return;
             }
-            state.failure = None;
+            state.set_failure(None);
             state.dirty_since = None;
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
                 dirty.remove(&inode.ino);

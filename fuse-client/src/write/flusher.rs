@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use super::stage::Stage;
 use crate::errno::Errno;
 use crate::fs::Fs;
-use crate::inode::{Inode, InodeState};
+use crate::inode::{Inode, InodeState, Trouble};
 
 /// How often it looks for old data.
 const TICK: Duration = Duration::from_millis(250);
@@ -50,13 +50,13 @@ impl InodeState {
 
     /// Sync has confirmed data that is staged only, and nothing says that the bucket will not take it.
     fn waits_for_the_bucket(&self) -> bool {
-        !self.records.is_empty() && !self.pieces.is_empty() && self.failure.is_none()
+        !self.records.is_empty() && !self.pieces.is_empty() && self.failure().is_none()
     }
 
     /// The cluster took no change when its data was to be committed: a volume whose marker in a fence store can't be renewed is
     /// read-only until it can.
     fn waits_to_be_writable(&self) -> bool {
-        !self.pieces.is_empty() && self.failure == Some(Errno::ROFS)
+        !self.pieces.is_empty() && self.failure() == Some(Errno::ROFS)
     }
 
     /// What others should see can't be stored now, and may be soon.
@@ -288,7 +288,7 @@ impl Fs {
                 let mut state = inode.lock();
                 // What can't be stored now is known as such here; who waits sees what was stored before.
                 let holds = !state.pieces.is_empty()
-                    && (state.failure.is_none() || state.waits_to_be_writable());
+                    && (state.failure().is_none() || state.waits_to_be_writable());
                 let bytes = state.pieces.bytes();
                 let holds = holds || state.resuming;
                 if !holds {
@@ -376,7 +376,7 @@ impl Fs {
                     fs.drain(&inode).await;
                     {
                         let mut state = inode.lock();
-                        if state.failure.is_some() || state.is_worth_waiting() {
+                        if state.failure().is_some() || state.is_worth_waiting() {
                             state.let_others_in();
                         }
                     }
@@ -393,7 +393,7 @@ impl Fs {
                     );
                 });
                 // As after a close that failed: here every later sync and open tries again, and says so if it fails.
-                state.failure.get_or_insert(Errno::IO);
+                state.trouble.get_or_insert(Trouble::Failed(Errno::IO));
             }
             state.let_others_in();
             drop(state);
@@ -502,7 +502,7 @@ impl Fs {
         let mut closed: Vec<Arc<Inode>> = self.dirty().lock().values().cloned().collect();
         closed.retain(|inode| {
             let state = inode.lock();
-            state.is_held_back() && state.failure.is_none()
+            state.is_held_back() && state.failure().is_none()
         });
         if closed.is_empty() {
             return;

@@ -200,7 +200,7 @@ impl Fs {
         pass: &mut Pass,
     ) -> FsResult<Next> {
         let mut state = inode.lock();
-        if let Some(lost) = state.lost {
+        if let Some(lost) = state.lost() {
             return Err(lost);
         }
         if state.pieces.is_empty() {
@@ -215,7 +215,7 @@ impl Fs {
             state.pieces.hide(std::mem::take(&mut pass.hidden));
             return Ok(Next::Refused);
         }
-        let private = state.failure.is_none()
+        let private = state.failure().is_none()
             && state.size() > INLINE_BYTES_MAX as u64
             && self.session.load().holds_write_lease(Ino(inode.ino));
         if whose == Stage::Private && !private {

@@ -21,7 +21,7 @@ pub mod volume;
 pub mod work;
 
 pub use data::get_extents;
-pub use deferring::{hold, may_defer, passed_over};
+pub use deferring::{holds, may_defer, passed_over};
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
 pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};

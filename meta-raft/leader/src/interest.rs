@@ -89,6 +89,8 @@ struct Effect {
     content: bool,
     xattr: bool,
     names: Vec<Bytes>,
+    /// Anything may change at any moment.
+    is_held: bool,
 }
 
 /// What one command touched, by inode. A command touches a handful, so a list is searched faster than a map.
@@ -121,8 +123,7 @@ impl Effects {
     /// Of inodes that somebody has begun to hold.
     pub fn held(inos: &[u64]) -> Self {
         let effect = Effect {
-            attr: true,
-            content: true,
+            is_held: true,
             ..Effect::default()
         };
         Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
@@ -315,7 +316,9 @@ impl Interest {
                 continue;
             };
             let mut told = Holder::new(stream, *what, 0);
-            if let Some(message) = invalidate(*ino, effect, &mut told, false) {
+            if effect.is_held {
+                send(everything(*ino, *what));
+            } else if let Some(message) = invalidate(*ino, effect, &mut told, false) {
                 send(message);
             }
         }

@@ -7,7 +7,7 @@ use heliofs_proto::v1::{self, FileKind};
 use crate::change::Corruption;
 use crate::keys;
 use crate::limits::{CORE_LEVEL_MOUNTS, HOLDS_PER_COMMAND_MAX};
-use crate::query::deferring::{may_defer, own_hold, standing};
+use crate::query::deferring::{holds, may_defer, own_hold, standing};
 use crate::records::{Holder, InodeRecord, SessionRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -38,11 +38,7 @@ pub(crate) fn hold<V: View>(txn: &mut Txn<V>, op: &v1::Hold) -> OpResult {
         let Some(mut inode) = txn.get::<InodeRecord>(&key)? else {
             continue;
         };
-        let cover = inode.covered_by().map(|it| own_hold(view, volume, it));
-        let holds = [
-            standing(view, volume, ino, inode.holder)?,
-            cover.transpose()?.flatten(),
-        ];
+        let holds = holds(view, volume, ino)?;
         let can_be_held = match inode.kind {
             FileKind::File => !inode.is_snapshot(),
             _ => ino != Ino::ROOT && may_defer(view, volume, ino)?,

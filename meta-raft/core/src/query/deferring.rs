@@ -11,18 +11,20 @@ use crate::limits::{CORE_LEVEL_BATCHES, INODES_SPARE};
 use crate::records::{CountersRecord, Holder, InodeRecord, QuotaCounters, SessionRecord};
 use crate::view::View;
 
-/// The hold that counts for an inode: its own, or else that of the directory which covers it.
-pub fn hold(view: &impl View, volume: VolumeId, ino: Ino) -> Result<Option<v1::Grant>, Corruption> {
+/// The holds of an inode: its own, and that of the directory which covers it. Who has the first need not heed the second.
+pub fn holds(
+    view: &impl View,
+    volume: VolumeId,
+    ino: Ino,
+) -> Result<[Option<v1::Grant>; 2], Corruption> {
     let Some(inode) = get::<InodeRecord>(view, &keys::inode(volume, ino))? else {
-        return Ok(None);
+        return Ok([None; 2]);
     };
-    match (
+    let cover = inode.covered_by().map(|it| own_hold(view, volume, it));
+    Ok([
         standing(view, volume, ino, inode.holder)?,
-        inode.covered_by(),
-    ) {
-        (None, Some(directory)) => own_hold(view, volume, directory),
-        (own, _) => Ok(own),
-    }
+        cover.transpose()?.flatten(),
+    ])
 }
 
 pub(crate) fn own_hold(

@@ -54,7 +54,7 @@ pub struct InodeRecord {
     pub version: Version,
     /// Of its mode, owner, extended attributes, and an access time that was set.
     pub attr_version: Version,
-    /// Who may answer changes of it before they are here. Whether that still counts: [`crate::query::hold`].
+    /// Who may answer changes of it before they are here. Whether that still counts: [`crate::query::holds`].
     pub holder: Option<Holder>,
 }
 

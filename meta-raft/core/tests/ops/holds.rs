@@ -154,10 +154,10 @@ fn a_hold_ends_by_itself_with_all_of_its_session_with_that_or_with_its_epoch() {
         let hold = scene.hold(0, scene.file).unwrap();
         scene.end(earlier);
         scene.end(v1::Grant { ino: 0, ..earlier });
-        let found = |scene: &Scene| query::hold(&scene.volume.records, VOLUME, Ino(scene.file));
-        assert_eq!(found(&scene).unwrap(), Some(hold));
+        let found = |scene: &Scene| query::holds(&scene.volume.records, VOLUME, Ino(scene.file));
+        assert_eq!(found(&scene).unwrap(), [Some(hold), None]);
         end(&mut scene, hold);
-        assert_eq!(found(&scene).unwrap(), None);
+        assert_eq!(found(&scene).unwrap(), [None; 2]);
         assert_eq!(scene.send(1, scene.chmod()).error(), FsError::None);
     }
 }

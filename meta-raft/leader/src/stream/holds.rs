@@ -130,9 +130,12 @@ impl<V: View> Look<'_, V> {
         if self.is_shared {
             let (inos, mut held) = (depends_on(&read.body, answer), Vec::new());
             for (ino, _) in inos.iter().filter(|(_, may_be_held)| *may_be_held) {
+                let is_others = |hold: &Grant| hold.session != self.wanted.session;
                 held.extend(
-                    self.hold(*ino)?
-                        .filter(|it| it.session != self.wanted.session),
+                    self.holds(*ino)?
+                        .into_iter()
+                        .flatten()
+                        .take_while(is_others),
                 );
             }
             recalled = self.wanted.recall(&held, self.at);
@@ -146,9 +149,7 @@ impl<V: View> Look<'_, V> {
             && recalled.is_empty()
         {
             if ask.hold && ask.after != 0 {
-                let own = self
-                    .hold(ask.ino)?
-                    .filter(|it| it.session == self.wanted.session);
+                let own = self.holds(ask.ino)?[0].filter(|it| it.session == self.wanted.session);
                 answer.response.write_lease = own.map_or(0, |it| it.number);
             }
             self.sift(ask.ino, page, answer.response.write_lease != 0)?;
@@ -156,8 +157,8 @@ impl<V: View> Look<'_, V> {
         Ok(recalled)
     }
 
-    fn hold(&self, ino: u64) -> Result<Option<Grant>, Corruption> {
-        query::hold(self.view, self.wanted.volume.id, Ino(ino))
+    fn holds(&self, ino: u64) -> Result<[Option<Grant>; 2], Corruption> {
+        query::holds(self.view, self.wanted.volume.id, Ino(ino))
     }
 
     /// Leaves out the attributes of what others hold: who wants them asks for them one by one. If the session `holds` the directory, says
@@ -168,7 +169,7 @@ impl<V: View> Look<'_, V> {
             let Some(attr) = entry.attr else { continue };
             let is_others = |hold: Grant| hold.session != session;
             if self.is_shared
-                && (attr.held && self.hold(attr.ino)?.is_some_and(is_others)
+                && (attr.held && self.holds(attr.ino)?[0].is_some_and(is_others)
                     || volume.soft().has_earlier_lease(attr.ino))
             {
                 entry.attr = None;

@@ -122,7 +122,7 @@ async fn propose(
     volume.caches_known().await;
     let (session, asks_again) = (command.session, command.asks_again);
     let mut wanted = Wanted::new(volume, session);
-    let mut recalled = volume.soft().wait_for_earlier(session, || named(&command));
+    let mut recalled = Vec::new();
     if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
         // These concern directories that they don't name.
         wanted.add(ALL_DIRECTORIES);
@@ -131,6 +131,10 @@ async fn propose(
     loop {
         if !all_returned(recalled, outbox).await {
             return Err(Failed::MOVED);
+        }
+        recalled = volume.soft().wait_for_earlier(session, || named(&command));
+        if !recalled.is_empty() {
+            continue;
         }
         let proposed = match asks_again {
             true => std::mem::take(&mut command),
