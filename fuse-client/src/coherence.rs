@@ -41,15 +41,15 @@ use meta_client::{Recalled, Watcher};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, watch};
 
-use crate::ahead::Ahead;
+use crate::data::write::budget::Budget;
 use crate::fs::KERNEL_LIFETIME_MAX;
-use crate::fs::dir::DirHandle;
 use crate::inode::InodeTable;
 use crate::invalidation::Device;
 use crate::meta_cache::MetaCache;
 use crate::nameless::Nameless;
+use crate::names::dir::DirHandle;
 use crate::notices::{Notices, Outdated};
-use crate::write::budget::Budget;
+use crate::outbox::ahead::Ahead;
 
 /// Threads that tell the kernel of files: each may wait for a page that is being read.
 const FILE_NOTIFIERS: usize = 8;

@@ -19,8 +19,8 @@ use heliofs_proto::v1::{self, command::Op, maintain::Ask, maintained::Answer};
 use meta_client::{ClientError, Session};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::write::pieces::FILE_PAGE_BYTES;
-use crate::write::segment_ids::SegmentIds;
+use crate::data::write::pieces::FILE_PAGE_BYTES;
+use crate::data::write::segment_ids::SegmentIds;
 
 /// Moves in one command: what the cluster takes.
 const MOVES: usize = 128;
@@ -562,7 +562,7 @@ fn union(placed: &[Placed]) -> Vec<(u64, u64)> {
 /// Where a copy of a frame's bytes `from..to` begins: where it had better be read from one page ([`Frame::lead`] saw to that), it
 /// stays where it is within that.
 ///
-/// [`Frame::lead`]: crate::write::pieces::Frame::lead
+/// [`Frame::lead`]: crate::data::write::pieces::Frame::lead
 fn aligned(from: u64, to: u64) -> u64 {
     match to - from > PAGE_BYTES as u64 {
         true => from - from % FILE_PAGE_BYTES,

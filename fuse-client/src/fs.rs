@@ -1,66 +1,53 @@
-//! The file system on a session and a segment store, without FUSE.
+//! The file system on a session and a segment store, without FUSE. [`Fs`] maps calls to its parts, each of which uses only those above it:
 //!
-//! - this file: [`Fs`], its parts, and how answers reach the caches
-//! - [`attr`]: getattr, setattr; [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings
-//! - [`file`]: open, close; [`data`]: read, write, sync, truncate, fallocate, copy, seek
-//! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
-//! - [`xattr`]: extended attributes and ACLs; [`lock`]: fcntl and flock locks
-//! - `ahead`: changes that are answered before the cluster has them; `holding`: asks for directories where that pays
-//! - `paths`: log lines that name files
-//! - [`background`]: what runs beside: session events, deletion of dead segments
+//! | part | what it has |
+//! |---|---|
+//! | `context` | session, caches, options |
+//! | `outbox` | held directories, and the changes on their way to the cluster |
+//! | `data` | buffers, staging, the bucket |
+//! | `names` | open directories; names and attributes |
+//! | `kernel` | open files, locks, remembered paths |
+//! | `upkeep` | the tasks beside the calls |
 //!
 //! Operations wait through failovers within the session's deadline.
 
-mod adopt;
-mod ahead;
-pub mod attr;
-pub mod background;
-pub mod data;
-pub mod dir;
-pub mod file;
-mod holding;
-pub mod lock;
-pub mod namespace;
-mod paths;
-mod reopen;
-mod vanished;
-pub mod xattr;
-
-use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use blockstore::SegmentStore;
-use heliofs_proto::ids::{Position, SegmentId, VolumeId};
+use bytes::Bytes;
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
-use meta_client::{ClientError, Session, Watcher};
-use parking_lot::Mutex;
-use tokio::sync::mpsc::{Sender, UnboundedSender};
-use tokio_util::sync::CancellationToken;
+use meta_client::Session;
 
-use crate::clock::Clock;
 use crate::coherence::Coherence;
-use crate::errno::{Errno, FsResult};
-use crate::handles::Handles;
+use crate::context::Context;
+use crate::data::Data;
+use crate::data::handle::FileHandle;
+use crate::data::write::staging::Staging;
+use crate::data::write::whole::Placed;
+use crate::errno::FsResult;
 use crate::inode::Inode;
+use crate::kernel::Kernel;
+use crate::kernel::content::{Allocation, Seek, WriteHow};
+use crate::kernel::file::{OpenHow, Opened};
+use crate::kernel::lock::LockRange;
 use crate::meta_cache::Generation;
 use crate::metrics::Metrics;
+use crate::names::Names;
+use crate::names::attr::AttrChange;
+use crate::names::dir::Listed;
+use crate::names::namespace::{Looked, NewNode};
+use crate::names::xattr::SetXattrHow;
 use crate::options::FsOptions;
-use crate::write::pack::Packer;
-use crate::write::segment_ids::SegmentIds;
-use crate::write::staging::Staging;
-use dir::DirHandle;
-use file::FileHandle;
-use reopen::SentBack;
-use vanished::LookingAgain;
+use crate::outbox::Outbox;
+use crate::upkeep::Upkeep;
+
+pub use crate::kernel::{content as data, file, lock};
+pub use crate::names::{attr, dir, namespace, xattr};
 
 /// How long the kernel may keep attributes and names at most: the lease.
 pub const KERNEL_LIFETIME_MAX: Duration = Duration::from_secs(1);
-
-/// Full segments built and uploaded at once; more wait with their bytes where they are.
-const UPLOADS_MAX: usize = 16;
 
 /// Who asks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -97,52 +84,17 @@ pub struct Entry {
 
 /// See the module. Shared by `Arc`.
 pub struct Fs {
-    pub(crate) session: ArcSwap<Session>,
-    /// The same, or the next one while that takes over: changes that were answered are sent in it.
-    newest: tokio::sync::watch::Sender<Session>,
-    pub(crate) volume: VolumeId,
-    /// Another one when the volume has moved to a region with another bucket.
-    store: ArcSwap<SegmentStore>,
-    coherence: Arc<Coherence>,
-    options: FsOptions,
-    metrics: Metrics,
-    clock: Clock,
-    segment_ids: SegmentIds,
-    /// Takes segments that were stored and that no commit will name.
-    abandoned: UnboundedSender<SegmentId>,
-    packer: Packer,
-    /// Segments that are built and uploaded at once.
-    upload_turns: tokio::sync::Semaphore,
-    /// Not while a new session takes over: what is open then must be counted exactly.
-    adoption: tokio::sync::RwLock<()>,
-    /// Rung when a new session has taken over.
-    renewals: tokio::sync::Notify,
-    /// Bytes that the volume's limit leaves, when last asked; 0 before.
-    room: AtomicU64,
-    files: Handles<FileHandle>,
-    sent_back: SentBack,
-    looking_again: LookingAgain,
-    dirs: Handles<DirHandle>,
-    locks: lock::FileLocks,
-    /// Inodes with uncommitted data.
-    dirty: Mutex<HashMap<u64, Arc<Inode>>>,
-    runtime: tokio::runtime::Handle,
-    /// With writeback, or when an earlier mount has left something there.
-    pub(crate) staging: Option<Arc<Staging>>,
-    /// The volume's, as far as known.
-    pub(crate) epoch: AtomicU64,
-    /// Ends the background.
-    stop: CancellationToken,
-    /// The mount ends while programs use it: they can't change anything any more.
-    is_ending: AtomicBool,
-    /// Lines of the log that wait for a file's path.
-    lines: Sender<(u64, paths::Line)>,
+    pub(crate) cx: Arc<Context>,
+    outbox: Arc<Outbox>,
+    pub(crate) data: Arc<Data>,
+    names: Arc<Names>,
+    pub(crate) kernel: Arc<Kernel>,
 }
 
 impl std::fmt::Debug for Fs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Fs")
-            .field("volume", &self.volume)
+            .field("volume", &self.cx.volume)
             .finish_non_exhaustive()
     }
 }
@@ -158,262 +110,351 @@ impl Fs {
         options: FsOptions,
         metrics: Metrics,
     ) -> Arc<Self> {
-        if let Some(staging) = &staging {
-            session.act_as(staging.mount());
-        }
         let (abandoned, unnamed) = tokio::sync::mpsc::unbounded_channel();
-        let (lines, written) = tokio::sync::mpsc::channel(paths::LINES_MAX);
-        let fs = Arc::new(Self {
-            abandoned,
-            volume: session.volume_id(),
-            newest: tokio::sync::watch::Sender::new(session.clone()),
-            session: ArcSwap::from_pointee(session),
-            store: ArcSwap::new(store),
-            coherence,
-            options,
-            metrics,
-            clock: Clock::default(),
-            segment_ids: SegmentIds::default(),
-            packer: Packer::default(),
-            upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
-            adoption: tokio::sync::RwLock::new(()),
-            renewals: tokio::sync::Notify::new(),
-            room: AtomicU64::new(0),
-            files: Handles::default(),
-            sent_back: SentBack::default(),
-            looking_again: LookingAgain::default(),
-            dirs: Handles::default(),
-            locks: lock::FileLocks::default(),
-            dirty: Mutex::default(),
-            staging,
-            epoch: AtomicU64::new(0),
-            runtime: runtime.clone(),
-            stop: CancellationToken::new(),
-            is_ending: AtomicBool::new(false),
-            lines,
-        });
-        fs.start_background(unnamed);
-        fs.runtime.spawn(fs.clone().run_lines(written));
-        fs
+        let cx = Context::start(runtime, session, coherence, options, metrics);
+        let outbox = Outbox::new(&cx);
+        let data = Data::new(&outbox, store, staging, abandoned);
+        let names = Names::new(&data);
+        let kernel = Kernel::new(&names);
+        Upkeep::start(&kernel, unnamed);
+        Arc::new(Self {
+            cx,
+            outbox,
+            data,
+            names,
+            kernel,
+        })
     }
 
-    /// The session in use; another one after it was lost.
-    pub fn session(&self) -> Session {
-        Session::clone(&self.session.load())
-    }
-
-    /// The session that recalls are answered in: also the next one, while that takes over.
-    pub(crate) fn newest(&self) -> Session {
-        self.newest.borrow().clone()
-    }
-
-    /// The volume's data is in `store` from now on. What is on its way into the one before is committed nevertheless.
-    pub fn move_to(&self, store: Arc<SegmentStore>) {
-        self.store.store(store);
+    /// Ends the background. Call it after [`Fs::flush_all`].
+    pub fn stop(&self) {
+        self.cx.stop.cancel();
     }
 
     /// What is counted.
     pub fn metrics(&self) -> &Metrics {
-        &self.metrics
+        &self.cx.metrics
     }
 
     /// Caches and notices.
     pub fn coherence(&self) -> &Arc<Coherence> {
-        &self.coherence
+        &self.cx.coherence
     }
 
     /// Where tasks run.
     pub fn runtime(&self) -> &tokio::runtime::Handle {
-        &self.runtime
+        &self.cx.runtime
     }
 
-    /// Cached answers may be used.
-    fn trusted(&self) -> bool {
-        self.session.load().lease_valid()
+    /// The session in use; another one after it was lost.
+    pub fn session(&self) -> Session {
+        self.cx.session()
+    }
+
+    /// Waits until everything that was answered has taken effect. Errors: what was answered about `ino`, or about names in it,
+    /// has not and will not.
+    pub async fn settled_all(&self, ino: Option<u64>) -> FsResult<()> {
+        self.outbox.settled_all(ino).await
+    }
+
+    /// Attributes of an inode, with uncommitted data shown.
+    pub async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
+        self.names.get_attr(ino).await
+    }
+
+    /// Changes attributes.
+    pub async fn set_attr(&self, ino: u64, change: AttrChange, caller: Caller) -> FsResult<Entry> {
+        self.names.set_attr(ino, change, caller).await
+    }
+
+    /// Opens a directory.
+    pub fn open_dir(&self, ino: u64) -> u64 {
+        self.names.open_dir(ino)
+    }
+
+    /// Closes a directory.
+    pub fn release_dir(&self, handle: u64) -> FsResult<()> {
+        self.names.release_dir(handle)
+    }
+
+    /// The parent of a directory, for its entry `..`.
+    pub async fn parent_of(&self, ino: u64) -> FsResult<u64> {
+        self.names.parent_of(ino).await
+    }
+
+    /// Up to `entries_max` entries after cookie `after`; empty at the end. `after` below 3 starts anew.
+    pub async fn read_dir(
+        &self,
+        handle: u64,
+        after: u64,
+        entries_max: usize,
+        plus: bool,
+    ) -> FsResult<Vec<Listed>> {
+        self.names.read_dir(handle, after, entries_max, plus).await
+    }
+
+    /// What `name` in directory `parent` is.
+    pub async fn lookup(&self, parent: u64, name: &[u8]) -> FsResult<Looked> {
+        self.names.lookup(parent, name).await
+    }
+
+    /// mknod, mkdir and symlink.
+    pub async fn make_node(
+        &self,
+        parent: u64,
+        name: &[u8],
+        node: NewNode,
+        caller: Caller,
+    ) -> FsResult<Entry> {
+        self.names.make_node(parent, name, node, caller).await
+    }
+
+    /// unlink, or rmdir if `directory`.
+    pub async fn unlink(
+        &self,
+        parent: u64,
+        name: &[u8],
+        directory: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.names.unlink(parent, name, directory, caller).await
+    }
+
+    /// rename, with RENAME_NOREPLACE and RENAME_EXCHANGE.
+    pub async fn rename(
+        &self,
+        from: (u64, &[u8]),
+        to: (u64, &[u8]),
+        no_replace: bool,
+        exchange: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.names
+            .rename(from, to, no_replace, exchange, caller)
+            .await
+    }
+
+    /// Gives an inode another name.
+    pub async fn link(
+        &self,
+        ino: u64,
+        parent: u64,
+        name: &[u8],
+        caller: Caller,
+    ) -> FsResult<Entry> {
+        self.names.link(ino, parent, name, caller).await
+    }
+
+    /// The target of a symlink.
+    pub async fn read_link(&self, ino: u64) -> FsResult<Bytes> {
+        self.names.read_link(ino).await
+    }
+
+    /// Usage and limits of the directory quota that an inode is charged to; without one, and for inode 0: the volume's.
+    pub async fn stat_fs(&self, ino: u64) -> FsResult<v1::StatFsReply> {
+        self.names.stat_fs(ino).await
+    }
+
+    /// The value of an extended attribute. `NODATA` if it isn't set.
+    pub async fn get_xattr(&self, ino: u64, name: &[u8]) -> FsResult<Bytes> {
+        self.names.get_xattr(ino, name).await
+    }
+
+    /// The names of an inode's extended attributes, each ended by a zero byte.
+    pub async fn list_xattr(&self, ino: u64) -> FsResult<Bytes> {
+        self.names.list_xattr(ino).await
+    }
+
+    /// Sets an extended attribute.
+    pub async fn set_xattr(
+        &self,
+        ino: u64,
+        name: &[u8],
+        value: Bytes,
+        how: SetXattrHow,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.names.set_xattr(ino, name, value, how, caller).await
+    }
+
+    /// Removes an extended attribute. `NODATA` if it isn't set.
+    pub async fn remove_xattr(&self, ino: u64, name: &[u8], caller: Caller) -> FsResult<()> {
+        self.names.remove_xattr(ino, name, caller).await
+    }
+
+    /// Whether setting an access ACL by `caller` must clear setgid: the file has it, and the caller is neither privileged nor
+    /// in its group. Source: posix_acl_update_mode in fs/posix_acl.c.
+    pub async fn acl_kills_setgid(&self, ino: u64, name: &[u8], caller: Caller) -> FsResult<bool> {
+        self.names.acl_kills_setgid(ino, name, caller).await
     }
 
     /// How long the kernel may keep an entry's attributes, and that `name` in a parent names it. Call it under [`Coherence::gate`], and
     /// answer the kernel under it.
     pub fn kernel_lifetime(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Duration {
-        let ino = entry.attr.ino;
-        let cache = &self.coherence.cache;
-        let session = self.session.load();
-        if session.lease_left().is_zero() {
-            return Duration::ZERO;
-        }
-        // Before the lease is read, and the cache: whoever takes the one back or corrects the other sees what is noted by then.
-        match entry.attr.kind() {
-            v1::FileKind::Directory => self.coherence.kernel_told_directory(ino, name),
-            _ => self.coherence.kernel_told(ino, name),
-        }
-        if entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, name) {
-            session.lease_left().min(KERNEL_LIFETIME_MAX)
-        } else {
-            Duration::ZERO
-        }
+        self.kernel.kernel_lifetime(entry, name)
     }
 
-    /// Keeps attributes that the server told, wherever they are of use.
-    fn saw(&self, generation: Generation, attr: &v1::Attr, at: Position) {
-        self.saw_as(generation, attr, at, false);
-    }
-
-    fn saw_as(&self, generation: Generation, attr: &v1::Attr, at: Position, own_content: bool) {
-        self.clock.saw(attr.ctime);
-        self.coherence.cache.put_attr(generation, attr, at);
-        if attr.nlink == 0 {
-            self.coherence.nameless.remember(*attr);
-        }
-        if attr.kind() == v1::FileKind::File
-            && let Some(inode) = self.coherence.inodes.get(attr.ino)
-        {
-            inode.lock().saw(attr, at, own_content);
-        }
-    }
-
-    /// Whether what others have changed since this answer is told to this mount. Ask under the inode's lock.
-    fn is_current(&self, changed: &Changed) -> bool {
-        changed.generation == self.coherence.cache.generation()
-    }
-
-    /// What a change that was asked for at `begun` has made has the server's time.
-    fn saw_made(&self, reply: &v1::Reply, begun: Instant) {
-        if let Some(made) = reply.attr.as_ref().filter(|_| reply.created) {
-            self.clock.saw_now(made.ctime, begun.elapsed());
-        }
-    }
-
-    /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.
-    fn show(&self, mut attr: v1::Attr) -> v1::Attr {
-        if let Some(ahead) = self.coherence.ahead.lock().known(attr.ino) {
-            attr = ahead;
-        }
-        if attr.kind() == v1::FileKind::File
-            && let Some(inode) = self.coherence.inodes.get(attr.ino)
-        {
-            inode.lock().overlay(&mut attr);
-        }
-        attr
-    }
-
-    /// Proposes a change and keeps every attribute that the reply tells.
-    async fn mutate(&self, caller: Caller, op: v1::command::Op) -> FsResult<Changed> {
-        use v1::command::Op;
-        self.writable()?;
-        let generation = self.coherence.cache.generation();
-        let own_content = match &op {
-            Op::Fallocate(change) => Some(change.ino),
-            Op::CopyRange(change) => Some(change.target),
-            Op::SetAttr(change) => change.size.map(|_| change.ino),
-            _ => None,
-        };
-        let _proposing = self.make_way(&op).await?;
-        let begun = Instant::now();
-        let answer = self.session().mutate(caller.into(), op).await;
-        if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
-            && let Some(inode) = own_content.and_then(|ino| self.coherence.inodes.get(ino))
-        {
-            inode.lock().forget();
-        }
-        let reply = answer?;
-        self.saw_made(&reply, begun);
-        self.made_way(&reply).await;
-        Ok(self.absorb(generation, reply, own_content.is_some()))
-    }
-
-    /// Proposes a commit. What it says about each file is in the reply, unless it is refused as a whole.
-    pub(crate) async fn commit(
+    /// Buffers a write if that needs no waiting: `None` when the buffer is full, something must be cleared first, or the content
+    /// isn't known that it is appended to or written over.
+    pub fn try_write(
         &self,
-        op: v1::command::Op,
-    ) -> Result<(v1::Reply, Position), ClientError> {
-        let generation = self.coherence.cache.generation();
-        let caller = Caller::default().into();
-        let _proposing = self.make_way(&op).await.map_err(unsettled)?;
-        let reply = self.session().mutate_raw(caller, op).await?;
-        let at = reply.position.map(Position::from).unwrap_or_default();
-        self.saw_epoch(at);
-        for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
-            self.saw_as(generation, attr, at, true);
-        }
-        Ok((reply, at))
+        file: &FileHandle,
+        how: WriteHow,
+        data: &[u8],
+    ) -> Option<FsResult<u32>> {
+        self.kernel.try_write(file, how, data)
     }
 
-    /// Keeps every attribute that a reply tells.
-    fn absorb(&self, generation: Generation, reply: v1::Reply, own_content: bool) -> Changed {
-        let at = reply.position.map(Position::from).unwrap_or_default();
-        for attr in [
-            &reply.attr,
-            &reply.parent,
-            &reply.new_parent,
-            &reply.replaced,
-        ]
-        .into_iter()
-        .flatten()
-        {
-            self.saw_as(generation, attr, at, own_content);
-        }
-        self.coherence.ahead.lock().saw(at);
-        self.forget_told(&reply);
-        Changed {
-            reply,
-            at,
-            generation,
-        }
+    /// Writes; waits while the buffer is full, as long as anything is stored.
+    pub async fn write(
+        &self,
+        file: &FileHandle,
+        how: WriteHow,
+        data: Bytes,
+        caller: Caller,
+    ) -> FsResult<u32> {
+        self.kernel.write(file, how, data, caller).await
     }
 
-    /// What a change did beside what its reply says is as if somebody else had changed it.
-    fn forget_told(&self, reply: &v1::Reply) {
-        for ino in &reply.forget {
-            self.coherence.invalidated(&v1::Invalidation {
-                position: reply.position,
-                ino: *ino,
-                attr: true,
-                all_names: true,
-                ..v1::Invalidation::default()
-            });
-        }
+    /// fsync: once this is `Ok`, everything that was written before is stored and committed, or staged.
+    pub async fn sync(&self, file: &FileHandle) -> FsResult<()> {
+        self.kernel.sync(file).await
     }
 
-    fn writable(&self) -> FsResult<()> {
-        let waits = self.options.follow_promotion && self.session().welcome().mirror;
-        if self.options.read_only || waits || self.is_ending.load(Ordering::Acquire) {
-            return Err(Errno::ROFS);
-        }
-        Ok(())
+    /// fallocate.
+    pub async fn fallocate(
+        &self,
+        file: &FileHandle,
+        range: (u64, u64),
+        how: Allocation,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.kernel.fallocate(file, range, how, caller).await
     }
 
-    /// From here on every change is refused: what was answered before can be stored, and nothing comes after it.
-    pub(crate) fn refuse_changes(&self) {
-        self.is_ending.store(true, Ordering::Release);
+    /// copy_file_range by sharing extents. Answers how many bytes were copied, which may be fewer than asked for. `NOTSUP` for so
+    /// few that the kernel copies them sooner, page by page.
+    pub async fn copy_range(
+        &self,
+        source: (&FileHandle, u64),
+        target: (&FileHandle, u64),
+        length: u64,
+        caller: Caller,
+    ) -> FsResult<u32> {
+        self.kernel.copy_range(source, target, length, caller).await
     }
-}
 
-/// A change that took effect.
-pub(crate) struct Changed {
-    pub(crate) reply: v1::Reply,
-    pub(crate) at: Position,
-    generation: Generation,
-}
-
-impl Changed {
-    /// The inode that the change was about, as this mount shows it.
-    fn entry(&self, fs: &Fs) -> FsResult<Entry> {
-        let attr = self.reply.attr.ok_or_else(|| {
-            tracing::error!(reply = ?self.reply, "a reply without attributes");
-            Errno::IO
-        })?;
-        Ok(Entry {
-            attr: fs.show(attr),
-            at: self.at,
-            generation: self.generation,
-        })
+    /// lseek with SEEK_DATA or SEEK_HOLE. `NXIO` at and behind the end, and for data when only a hole follows.
+    pub async fn seek(&self, file: &FileHandle, offset: u64, seek: Seek) -> FsResult<u64> {
+        self.kernel.seek(file, offset, seek).await
     }
-}
 
-/// Why a commit is not proposed; the next flush tries again.
-pub(crate) fn unsettled(errno: Errno) -> ClientError {
-    ClientError::Unavailable {
-        waited: ahead::WAIT_MAX,
-        detail: format!("what was answered before has not taken effect: {errno}"),
+    /// The open file of a handle's number. `IO`: its lock was lost.
+    pub fn file(&self, handle: u64) -> FsResult<Arc<FileHandle>> {
+        self.kernel.file(handle)
+    }
+
+    /// Opens a file. Always asks the server, so that the last close or fsync anywhere is seen.
+    pub async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
+        self.kernel.open(ino, how, caller).await
+    }
+
+    /// Creates a file, or opens the one that came into being meanwhile unless `exclusive`.
+    pub async fn create(
+        &self,
+        parent: u64,
+        name: &[u8],
+        modes: (u32, u32),
+        exclusive: bool,
+        how: OpenHow,
+        caller: Caller,
+    ) -> FsResult<(Entry, Opened)> {
+        self.kernel
+            .create(parent, name, modes, exclusive, how, caller)
+            .await
+    }
+
+    /// close(2) of one of the file's descriptors. Returns at once under the file's write lease: the data is stored within the
+    /// flush age, or when another mount asks for the file. Without the lease, once it is stored and committed.
+    pub async fn close(&self, file: &FileHandle) -> FsResult<()> {
+        self.kernel.close(file).await
+    }
+
+    /// The last reference to an open file is gone.
+    pub async fn release(&self, handle: u64) -> FsResult<()> {
+        self.kernel.release(handle).await
+    }
+
+    /// Closes every file that is still open: the kernel is gone and will not.
+    pub async fn close_all(&self) {
+        self.kernel.close_all().await
+    }
+
+    /// Places or removes a lock, for the open file `handle`. `wait`: until it is granted or the caller has a signal to handle (`INTR`).
+    pub async fn lock(
+        &self,
+        file: (u64, u64),
+        lock: LockRange,
+        wait: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.kernel.lock(file, lock, wait, caller).await
+    }
+
+    /// The first lock in the way of `lock`.
+    pub async fn test_lock(&self, ino: u64, lock: LockRange) -> FsResult<Option<v1::Lock>> {
+        self.kernel.test_lock(ino, lock).await
+    }
+
+    /// A process closes a descriptor of the open file `handle`: drops all fcntl locks that are the process's.
+    pub async fn unlock_process(&self, file: (u64, u64), process: u64) -> FsResult<()> {
+        self.kernel.unlock_process(file, process).await
+    }
+
+    /// As [`Fs::lookup`], by a thread of this machine.
+    pub async fn lookup_by(&self, thread: u32, parent: u64, name: &[u8]) -> FsResult<Looked> {
+        self.kernel.lookup_by(thread, parent, name).await
+    }
+
+    /// The volume's data is in `store` from now on. What is on its way into the one before is committed nevertheless.
+    pub fn move_to(&self, store: Arc<SegmentStore>) {
+        self.data.move_to(store)
+    }
+
+    /// Where the volume's data is now.
+    pub fn store(&self) -> Arc<SegmentStore> {
+        self.data.store()
+    }
+
+    /// Reads up to `length` bytes from `offset`; holes read as zeros, the end of the file shortens the result.
+    ///
+    /// Errors: `IO` when the bytes can't be had or are not what was written; `STALE` when the inode is gone.
+    pub async fn read(&self, file: &FileHandle, offset: u64, length: u64) -> FsResult<Bytes> {
+        let read = self.data.read(file, offset, length).await?;
+        self.names.touch_atime(file.inode.ino, &file.atime_done);
+        Ok(read)
+    }
+
+    /// Stores and commits everything that was written to `inode` before the call.
+    pub async fn flush(&self, inode: &Arc<Inode>) -> FsResult<()> {
+        self.data.flush(inode).await
+    }
+
+    /// Shows in the metrics what is not stored, as of now. For whoever reads them: it looks at every file that is not stored.
+    pub fn show_unsaved(&self) {
+        self.data.show_unsaved()
+    }
+
+    /// Flushes everything; for unmount. Returns the inodes whose data is not stored.
+    pub async fn flush_all(&self) -> Vec<u64> {
+        self.data.flush_all().await
+    }
+
+    /// Stores a file's bytes from `offset` on, at most a frame of them. What fills no segment shares one with what comes at the same
+    /// time.
+    ///
+    /// Errors: as of fsync.
+    pub async fn place(&self, offset: u64, bytes: Vec<Bytes>) -> FsResult<Placed> {
+        self.data.place(offset, bytes).await
     }
 }

@@ -28,15 +28,15 @@ use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::{FileKind, LockKind};
 
 use crate::errno::{Errno, FsResult};
-use crate::fs::attr::AttrChange;
-use crate::fs::data::{Allocation, Seek, WriteHow};
-use crate::fs::dir::Listed;
-use crate::fs::file::OpenHow;
-use crate::fs::lock::LockRange;
-use crate::fs::namespace::{Looked, NewNode};
-use crate::fs::xattr::SetXattrHow;
 use crate::fs::{Caller, Fs};
+use crate::kernel::content::{Allocation, Seek, WriteHow};
+use crate::kernel::file::OpenHow;
+use crate::kernel::lock::LockRange;
 use crate::metrics::Op;
+use crate::names::attr::AttrChange;
+use crate::names::dir::Listed;
+use crate::names::namespace::{Looked, NewNode};
+use crate::names::xattr::SetXattrHow;
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
 use raw::Raw;
 
@@ -119,7 +119,7 @@ impl Adapter {
         let operation = operation(fs.clone());
         self.run(async move {
             // What was not begun need not fail with a session that has just ended.
-            fs.renewed(&fs.session()).await;
+            fs.cx.renewed(&fs.session()).await;
             let result = operation.await;
             let failed = result.is_err();
             asked.met(&result);
@@ -134,7 +134,7 @@ impl Adapter {
             let lines = tokio::select! {
                 lines = log.read(handle.0, size as usize) => lines,
                 // The mount ends, and with it the file.
-                () = fs.stopped() => Ok(Bytes::new()),
+                () = fs.cx.stop.cancelled() => Ok(Bytes::new()),
             };
             match lines {
                 Ok(lines) => reply.data(&lines),
@@ -158,7 +158,7 @@ impl Adapter {
             self.asked(request, op, asked),
             |fs| async move {
                 let made = fs.make_node(parent.0, &name, node, caller);
-                fs.by_path(caller.pid, &[parent.0], made).await
+                fs.kernel.by_path(caller.pid, &[parent.0], made).await
             },
             move |fs, made| reply::entry(fs, reply, (parent.0, &known), made),
         );
@@ -170,7 +170,7 @@ impl Adapter {
             self.asked(request, op, format_args!("{parent},{}", Name(&name))),
             move |fs| async move {
                 let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
-                fs.by_path(caller.pid, &[parent.0], removed).await
+                fs.kernel.by_path(caller.pid, &[parent.0], removed).await
             },
             |_, done| reply::empty(reply, done),
         );
@@ -279,8 +279,8 @@ impl Filesystem for Adapter {
             move |fs, mut entry| {
                 if let Err(Errno::STALE) = entry {
                     // The kernel looks at it before it opens it, or goes through it.
-                    fs.send_back(thread, None);
-                    entry = Err(fs.vanished(thread, &[ino.0]));
+                    fs.kernel.send_back(thread, None);
+                    entry = Err(fs.kernel.vanished(thread, &[ino.0]));
                 }
                 reply::attr(fs, reply, entry);
             },
@@ -449,7 +449,7 @@ impl Filesystem for Adapter {
                     caller,
                 );
                 let directories = [parent.0, newparent.0];
-                fs.by_path(caller.pid, &directories, renamed).await
+                fs.kernel.by_path(caller.pid, &directories, renamed).await
             },
             |_, done| reply::empty(reply, done),
         );
@@ -473,7 +473,7 @@ impl Filesystem for Adapter {
             ),
             |fs| async move {
                 let linked = fs.link(ino.0, newparent.0, &name, caller);
-                fs.by_path(caller.pid, &[newparent.0], linked).await
+                fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
             },
             move |fs, entry| reply::entry(fs, reply, (newparent.0, &known), entry),
         );

@@ -11,14 +11,14 @@ use heliofs_proto::v1;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::data::read::extents::ExtentMap;
+use crate::data::write::batches::Batches;
+use crate::data::write::budget::{Budget, Share};
+use crate::data::write::conflict::Base;
+use crate::data::write::pieces::Pieces;
+use crate::data::write::staging::StagedRecord;
+use crate::data::write::stored::Stored;
 use crate::errno::Errno;
-use crate::read::extents::ExtentMap;
-use crate::write::batches::Batches;
-use crate::write::budget::{Budget, Share};
-use crate::write::conflict::Base;
-use crate::write::pieces::Pieces;
-use crate::write::staging::StagedRecord;
-use crate::write::stored::Stored;
 
 /// See the module.
 #[derive(Debug)]
@@ -90,7 +90,7 @@ pub enum Trouble {
 
 /// An upload's result: the segment and its frames, in the order of the batch, each with its [`Frame::lead`].
 ///
-/// [`Frame::lead`]: crate::write::pieces::Frame::lead
+/// [`Frame::lead`]: crate::data::write::pieces::Frame::lead
 pub type Uploaded = Result<(Arc<Stored>, Vec<(FrameNumber, u32)>), Errno>;
 
 /// The mutable part.

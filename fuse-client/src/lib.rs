@@ -1,7 +1,7 @@
 //! The heliofs mount: a file system on a metadata session and a segment store, and its thin FUSE front.
 //!
 //! - [`mount`]: mounts, unmounts, cleans up
-//! - [`fs`]: the file system; knows nothing of FUSE
+//! - [`fs`]: the file system and its parts; knows nothing of FUSE
 //! - `fuse`: the adapter between the kernel and [`fs`]
 //! - [`coherence`]: keeps caches in step with other mounts; the session's watcher; `notices`: what the kernel is to forget
 //! - [`meta_cache`]: attributes and names; [`nameless`]: those of what was removed and is still held; [`inode`]: open and dirty
@@ -24,29 +24,34 @@
 //! # Ok(()) }
 //! ```
 
-pub mod ahead;
 pub mod clock;
 pub mod coherence;
 pub mod compact;
+mod context;
+mod data;
 pub mod errno;
 pub mod fs;
 mod fuse;
 pub mod handles;
 pub mod inode;
 mod invalidation;
+mod kernel;
 pub mod meta_cache;
 pub mod metrics;
 pub mod mount;
 pub mod nameless;
+mod names;
 mod notices;
 pub mod options;
-pub mod read;
-pub mod write;
+mod outbox;
+mod upkeep;
 
 pub use coherence::Coherence;
+pub use data::{read, write};
 pub use errno::{Errno, FsResult};
 pub use fs::Fs;
 pub use mount::{MountError, Mounted, Unstored, device_at, listed, mount};
 pub use options::{AtimePolicy, CompactionOptions, FsOptions, MountOptions};
+pub use outbox::ahead;
 pub use write::staging::{StagingError, StagingOptions};
 pub use write::whole::Placed;

@@ -32,11 +32,11 @@ use tokio::sync::watch;
 pub use unstored::{Unstored, listed};
 
 use crate::coherence::Coherence;
+use crate::data::write::staging::{Staging, StagingError};
 use crate::fs::Fs;
 use crate::fuse::Adapter;
 use crate::metrics::Metrics;
 use crate::options::MountOptions;
-use crate::write::staging::{Staging, StagingError};
 
 /// What `mount` shows as the type: `fuse.heliofs`.
 const SUBTYPE: &str = "heliofs";
@@ -160,7 +160,7 @@ async fn begin(
         runtime, session, coherence, store, staging, options.fs, metrics,
     );
     // Before anybody can look: what fsync confirmed is to be seen at once.
-    if let Err(error) = fs.resume(found.unwrap_or_default()).await {
+    if let Err(error) = fs.data.resume(found.unwrap_or_default()).await {
         fs.stop();
         fs.coherence().close();
         return Err(MountError::NotResumed(error.to_string()));

@@ -17,11 +17,11 @@ use tokio::sync::Notify;
 use super::{DirPage, reply};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Entry;
-use crate::fs::attr::AttrChange;
-use crate::fs::file::Opened;
-use crate::fs::namespace::Looked;
 use crate::handles::Handles;
+use crate::kernel::file::Opened;
 use crate::metrics::{Metrics, Op};
+use crate::names::attr::AttrChange;
+use crate::names::namespace::Looked;
 
 /// In the root, unless the volume has something of this name.
 pub(super) const NAME: &[u8] = b".accesslog";

@@ -9,7 +9,7 @@
 
 use fuser::Request;
 
-use crate::fs::attr::SetTime;
+use crate::names::attr::SetTime;
 
 /// Length of fuse_in_header.
 const HEADER: usize = 40;

@@ -7,9 +7,9 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::FileKind;
 
 use crate::errno::{Errno, FsResult};
-use crate::fs::file::Opened;
-use crate::fs::namespace::Looked;
 use crate::fs::{Entry, Fs};
+use crate::kernel::file::Opened;
+use crate::names::namespace::Looked;
 
 /// Inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);

@@ -65,10 +65,10 @@ async fn store(
             (false, Vec::new())
         });
         let (mut missing, over): (Vec<u64>, Vec<u64>) =
-            failed.into_iter().partition(|ino| fs.holds(*ino));
+            failed.into_iter().partition(|ino| fs.data.holds(*ino));
         lost.extend(over);
         if !in_bucket() {
-            missing = fs.left_unstaged(missing).await;
+            missing = fs.data.left_unstaged(missing).await;
         }
         if settled && missing.is_empty() {
             return Stored { missing, lost };
@@ -83,44 +83,14 @@ async fn store(
             () = tokio::time::sleep(PAUSE) => {}
         }
     }
-    let mut missing = fs.held_since(began);
+    let mut missing = fs.data.held_since(began);
     if !in_bucket() {
-        missing = fs.left_unstaged(missing).await;
+        missing = fs.data.left_unstaged(missing).await;
     }
     missing.extend(fs.coherence().ahead.lock().unsettled());
     missing.sort_unstable();
     missing.dedup();
     Stored { missing, lost }
-}
-
-impl Fs {
-    /// Whether it has data of this file that is not stored and may yet be.
-    fn holds(&self, ino: u64) -> bool {
-        let inode = self.dirty().lock().get(&ino).cloned();
-        inode.is_some_and(|inode| {
-            let state = inode.lock();
-            state.lost().is_none() && !state.pieces.is_empty()
-        })
-    }
-
-    /// Stages these files. Returns those of which data is in memory alone.
-    async fn left_unstaged(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
-        let mut left = self.stage_all(inos).await;
-        // What the flusher has stored meanwhile can't be staged.
-        left.retain(|ino| self.holds(*ino));
-        left
-    }
-
-    /// Files with data that was written before `began` and is not stored.
-    fn held_since(&self, began: Instant) -> Vec<u64> {
-        let dirty = self.dirty().lock();
-        let held = dirty.values().filter(|inode| {
-            let state = inode.lock();
-            let is_older = state.dirty_since.is_none_or(|since| since <= began);
-            is_older && !state.pieces.is_empty()
-        });
-        held.map(|inode| inode.ino).collect()
-    }
 }
 
 /// The last task of a mount: waits for its end, stores what is left, and ends everything.
@@ -140,7 +110,7 @@ pub(super) async fn finish(
         },
         () = orders.leave.cancelled() => {}
     }
-    let files = fs.held_since(Instant::now()).len();
+    let files = fs.data.held_since(Instant::now()).len();
     tracing::info!(
         mount_point = %mount_point.display(),
         files,
@@ -151,7 +121,7 @@ pub(super) async fn finish(
     if missing.is_empty() {
         fs.close_all().await;
     }
-    lost.extend(fs.left_unstaged(missing).await);
+    lost.extend(fs.data.left_unstaged(missing).await);
     // Changes of names that were answered, and are known to be lost, or not known to be there.
     lost.extend(fs.coherence().ahead.lock().lost());
     lost.sort_unstable();
@@ -213,13 +183,13 @@ impl Mounted {
             self.give_up_in(within);
             if self.ended.borrow().is_none() && !(self.is_there() && self.let_go()) {
                 // What they are told to be written from here on would be lost.
-                self.fs.refuse_changes();
+                self.fs.cx.refuse_changes();
                 self.orders.leave.cancel();
             }
             match tokio::time::timeout(within + LAST_STEPS, self.wait()).await {
                 Ok(ended) => ended,
                 Err(_) => {
-                    let held = self.fs.held_since(Instant::now());
+                    let held = self.fs.data.held_since(Instant::now());
                     Err(MountError::DataLost(describe(&self.fs, &held).await))
                 }
             }

@@ -42,8 +42,8 @@ pub fn listed(files: &[impl std::fmt::Display]) -> String {
 
 /// Says of each inode what is known of it, in the order of their paths.
 pub(super) async fn describe(fs: &Arc<Fs>, inos: &[u64]) -> Vec<Unstored> {
-    let mut paths = fs.paths(inos).await;
-    let dirty = fs.dirty().lock();
+    let mut paths = fs.cx.paths(inos).await;
+    let dirty = fs.data.dirty.lock();
     let described = inos.iter().map(|ino| {
         let state = dirty.get(ino).map(|inode| inode.lock());
         Unstored {

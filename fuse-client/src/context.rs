@@ -1,0 +1,275 @@
+//! What all parts of the file system use: the session, the caches that its answers go into, the options and the log.
+
+pub(crate) mod paths;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1;
+use meta_client::{ClientError, Session, Watcher};
+use tokio::sync::mpsc::Sender;
+use tokio_util::sync::CancellationToken;
+
+use crate::clock::Clock;
+use crate::coherence::Coherence;
+use crate::errno::{Errno, FsResult};
+use crate::fs::Entry;
+use crate::meta_cache::Generation;
+use crate::metrics::Metrics;
+use crate::options::FsOptions;
+
+/// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a
+/// leader.
+const RENEWED_WITHIN: Duration = Duration::from_secs(10);
+
+/// See the module.
+pub(crate) struct Context {
+    pub(crate) session: ArcSwap<Session>,
+    /// Rung when a new session has taken over.
+    pub(crate) renewals: tokio::sync::Notify,
+    pub(crate) volume: VolumeId,
+    pub(crate) coherence: Arc<Coherence>,
+    pub(crate) options: FsOptions,
+    pub(crate) metrics: Metrics,
+    pub(crate) clock: Clock,
+    pub(crate) runtime: tokio::runtime::Handle,
+    /// Ends the background.
+    pub(crate) stop: CancellationToken,
+    /// The volume's, as far as known.
+    epoch: AtomicU64,
+    /// The mount ends while programs use it: they can't change anything any more.
+    is_ending: AtomicBool,
+    /// Lines of the log that wait for a file's path.
+    lines: Sender<(u64, paths::Line)>,
+}
+
+impl Context {
+    pub(crate) fn start(
+        runtime: &tokio::runtime::Handle,
+        session: Session,
+        coherence: Arc<Coherence>,
+        options: FsOptions,
+        metrics: Metrics,
+    ) -> Arc<Self> {
+        let (lines, written) = tokio::sync::mpsc::channel(paths::LINES_MAX);
+        let cx = Arc::new(Self {
+            volume: session.volume_id(),
+            session: ArcSwap::from_pointee(session),
+            renewals: tokio::sync::Notify::new(),
+            coherence,
+            options,
+            metrics,
+            clock: Clock::default(),
+            runtime: runtime.clone(),
+            stop: CancellationToken::new(),
+            epoch: AtomicU64::new(0),
+            is_ending: AtomicBool::new(false),
+            lines,
+        });
+        runtime.spawn(cx.clone().run_lines(written));
+        cx
+    }
+
+    pub(crate) fn session(&self) -> Session {
+        Session::clone(&self.session.load())
+    }
+
+    /// Cached answers may be used.
+    pub(crate) fn trusted(&self) -> bool {
+        self.session.load().lease_valid()
+    }
+
+    /// Keeps attributes that the server told, wherever they are of use.
+    pub(crate) fn saw(&self, generation: Generation, attr: &v1::Attr, at: Position) {
+        self.saw_as(generation, attr, at, false);
+    }
+
+    pub(crate) fn saw_as(
+        &self,
+        generation: Generation,
+        attr: &v1::Attr,
+        at: Position,
+        own_content: bool,
+    ) {
+        self.clock.saw(attr.ctime);
+        self.coherence.cache.put_attr(generation, attr, at);
+        if attr.nlink == 0 {
+            self.coherence.nameless.remember(*attr);
+        }
+        if attr.kind() == v1::FileKind::File
+            && let Some(inode) = self.coherence.inodes.get(attr.ino)
+        {
+            inode.lock().saw(attr, at, own_content);
+        }
+    }
+
+    /// Whether what others have changed since this answer is told to this mount. Ask under the inode's lock.
+    pub(crate) fn is_current(&self, changed: &Changed) -> bool {
+        changed.generation == self.coherence.cache.generation()
+    }
+
+    /// What a change that was asked for at `begun` has made has the server's time.
+    pub(crate) fn saw_made(&self, reply: &v1::Reply, begun: Instant) {
+        if let Some(made) = reply.attr.as_ref().filter(|_| reply.created) {
+            self.clock.saw_now(made.ctime, begun.elapsed());
+        }
+    }
+
+    /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.
+    pub(crate) fn show(&self, mut attr: v1::Attr) -> v1::Attr {
+        if let Some(ahead) = self.coherence.ahead.lock().known(attr.ino) {
+            attr = ahead;
+        }
+        if attr.kind() == v1::FileKind::File
+            && let Some(inode) = self.coherence.inodes.get(attr.ino)
+        {
+            inode.lock().overlay(&mut attr);
+        }
+        attr
+    }
+
+    /// Keeps every attribute that a reply tells.
+    pub(crate) fn absorb(
+        &self,
+        generation: Generation,
+        reply: v1::Reply,
+        own_content: bool,
+    ) -> Changed {
+        let at = reply.position.map(Position::from).unwrap_or_default();
+        for attr in [
+            &reply.attr,
+            &reply.parent,
+            &reply.new_parent,
+            &reply.replaced,
+        ]
+        .into_iter()
+        .flatten()
+        {
+            self.saw_as(generation, attr, at, own_content);
+        }
+        self.coherence.ahead.lock().saw(at);
+        self.forget_told(&reply);
+        Changed {
+            reply,
+            at,
+            generation,
+        }
+    }
+
+    /// What a change did beside what its reply says is as if somebody else had changed it.
+    pub(crate) fn forget_told(&self, reply: &v1::Reply) {
+        for ino in &reply.forget {
+            self.coherence.invalidated(&v1::Invalidation {
+                position: reply.position,
+                ino: *ino,
+                attr: true,
+                all_names: true,
+                ..v1::Invalidation::default()
+            });
+        }
+    }
+
+    pub(crate) fn writable(&self) -> FsResult<()> {
+        let waits = self.options.follow_promotion && self.session().welcome().mirror;
+        if self.options.read_only || waits || self.is_ending.load(Ordering::Acquire) {
+            return Err(Errno::ROFS);
+        }
+        Ok(())
+    }
+
+    /// From here on every change is refused: what was answered before can be stored, and nothing comes after it.
+    pub(crate) fn refuse_changes(&self) {
+        self.is_ending.store(true, Ordering::Release);
+    }
+
+    /// Asks what changes nothing, once more in the session that follows when one ends meanwhile: a mirror's sessions end when it
+    /// is promoted, and those who read there should not notice.
+    pub(crate) async fn ask<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        question: impl Fn(Session) -> F,
+    ) -> Result<T, ClientError> {
+        loop {
+            let session = self.session();
+            match question(session.clone()).await {
+                Err(ClientError::SessionGone(_)) if self.renewed(&session).await => {}
+                answer => return answer,
+            }
+        }
+    }
+
+    /// Waits until another session goes on instead of `last`, which has ended; `false`: it has not, or none did in time.
+    pub(crate) async fn renewed(&self, last: &Session) -> bool {
+        if last.gone().is_none() {
+            return false;
+        }
+        let another = async {
+            loop {
+                let mut renewal = std::pin::pin!(self.renewals.notified());
+                renewal.as_mut().enable();
+                if self.session().id() != last.id() {
+                    return;
+                }
+                renewal.await;
+            }
+        };
+        tokio::time::timeout(RENEWED_WITHIN, another).await.is_ok()
+    }
+
+    /// Keeps what a page of a directory told.
+    pub(crate) fn keep_page(
+        &self,
+        generation: Generation,
+        parent: u64,
+        page: &v1::DirPage,
+        at: Position,
+    ) {
+        if let Some(dir) = &page.dir {
+            self.saw(generation, dir, at);
+        }
+        for entry in &page.entries {
+            if let Some(attr) = &entry.attr {
+                self.saw(generation, attr, at);
+            }
+            self.coherence
+                .cache
+                .put_name(generation, parent, &entry.name, entry.ino, at);
+        }
+    }
+
+    /// The epoch that staged records belong to.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// The volume is at `at`.
+    pub(crate) fn saw_epoch(&self, at: Position) {
+        let epoch = u64::from(at.epoch.0);
+        self.epoch
+            .fetch_max(epoch, std::sync::atomic::Ordering::Relaxed);
+    }
+}
+
+/// A change that took effect.
+pub(crate) struct Changed {
+    pub(crate) reply: v1::Reply,
+    pub(crate) at: Position,
+    pub(crate) generation: Generation,
+}
+
+impl Changed {
+    /// The inode that the change was about, as this mount shows it.
+    pub(crate) fn entry(&self, cx: &Context) -> FsResult<Entry> {
+        let attr = self.reply.attr.ok_or_else(|| {
+            tracing::error!(reply = ?self.reply, "a reply without attributes");
+            Errno::IO
+        })?;
+        Ok(Entry {
+            attr: cx.show(attr),
+            at: self.at,
+            generation: self.generation,
+        })
+    }
+}

@@ -1,0 +1,139 @@
+//! The content of files: reads, and what was written until the cluster has it.
+//!
+//! - [`read`] and [`write`]: the two ways; `handle`: an open file
+
+pub(crate) mod handle;
+pub mod read;
+pub mod write;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use arc_swap::ArcSwap;
+use blockstore::SegmentStore;
+use heliofs_proto::ids::{Ino, SegmentId};
+use parking_lot::Mutex;
+use tokio::sync::mpsc::UnboundedSender;
+
+use self::write::pack::Packer;
+use self::write::segment_ids::SegmentIds;
+use self::write::staging::Staging;
+use crate::context::Context;
+use crate::inode::Inode;
+use crate::outbox::Outbox;
+
+/// Full segments built and uploaded at once; more wait with their bytes where they are.
+const UPLOADS_MAX: usize = 16;
+
+/// See the module.
+pub(crate) struct Data {
+    pub(crate) cx: Arc<Context>,
+    pub(crate) outbox: Arc<Outbox>,
+    /// Another one when the volume has moved to a region with another bucket.
+    store: ArcSwap<SegmentStore>,
+    pub(crate) segment_ids: SegmentIds,
+    abandoned: UnboundedSender<SegmentId>,
+    packer: Packer,
+    /// Segments that are built and uploaded at once.
+    upload_turns: tokio::sync::Semaphore,
+    /// Bytes that the volume's limit leaves, when last asked; 0 before.
+    pub(crate) room: AtomicU64,
+    /// Inodes with uncommitted data.
+    pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
+    /// With writeback, or when an earlier mount has left something there.
+    pub(crate) staging: Option<Arc<Staging>>,
+}
+
+impl Data {
+    /// `abandoned` takes segments that were stored and that no commit will name.
+    pub(crate) fn new(
+        outbox: &Arc<Outbox>,
+        store: Arc<SegmentStore>,
+        staging: Option<Arc<Staging>>,
+        abandoned: UnboundedSender<SegmentId>,
+    ) -> Arc<Self> {
+        if let Some(staging) = &staging {
+            outbox.cx.session().act_as(staging.mount());
+        }
+        Arc::new(Self {
+            cx: outbox.cx.clone(),
+            outbox: outbox.clone(),
+            store: ArcSwap::new(store),
+            segment_ids: SegmentIds::default(),
+            abandoned,
+            packer: Packer::default(),
+            upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
+            room: AtomicU64::new(0),
+            dirty: Mutex::default(),
+            staging,
+        })
+    }
+
+    pub(crate) fn move_to(&self, store: Arc<SegmentStore>) {
+        self.store.store(store);
+    }
+
+    pub(crate) fn store(&self) -> Arc<SegmentStore> {
+        self.store.load_full()
+    }
+
+    /// Whether all that this mount holds back would fit twice into the volume, and into the file's tightest quota. Near a limit
+    /// closes wait, so that they can say ENOSPC or EDQUOT.
+    pub(crate) fn has_ample_room(&self, quota_room: u64) -> bool {
+        let room = self.room.load(Ordering::Relaxed).min(quota_room);
+        let staged = self.staging.as_ref().map_or(0, |staging| staging.bytes());
+        let budget = &self.cx.coherence.budget;
+        budget.used() + budget.refused() + staged <= room / 2
+    }
+
+    /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it
+    /// open, and wait for what can be stored.
+    pub(crate) fn orphaned(&self, ino: u64) {
+        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
+            {
+                let mut state = inode.lock();
+                if !self.cx.session.load().holds_write_lease(Ino(ino)) && !state.is_refused() {
+                    return;
+                }
+                if state.handles > 0 {
+                    // `Kernel::release` does it.
+                    state.unlinked = true;
+                    return;
+                }
+                state.pieces.clear();
+                state.batches.clear();
+            }
+            self.settle(&inode);
+        }
+    }
+
+    /// Whether it has data of this file that is not stored and may yet be.
+    pub(crate) fn holds(&self, ino: u64) -> bool {
+        let inode = self.dirty.lock().get(&ino).cloned();
+        inode.is_some_and(|inode| {
+            let state = inode.lock();
+            state.lost().is_none() && !state.pieces.is_empty()
+        })
+    }
+
+    /// Stages these files. Returns those of which data is in memory alone.
+    pub(crate) async fn left_unstaged(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
+        let mut left = self.stage_all(inos).await;
+        // What the flusher has stored meanwhile can't be staged.
+        left.retain(|ino| self.holds(*ino));
+        left
+    }
+
+    /// Files with data that was written before `began` and is not stored.
+    pub(crate) fn held_since(&self, began: Instant) -> Vec<u64> {
+        let dirty = self.dirty.lock();
+        let held = dirty.values().filter(|inode| {
+            let state = inode.lock();
+            let is_older = state.dirty_since.is_none_or(|since| since <= began);
+            is_older && !state.pieces.is_empty()
+        });
+        held.map(|inode| inode.ino).collect()
+    }
+}

@@ -1,0 +1,36 @@
+//! An open file.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use blockstore::ReadAhead;
+use parking_lot::Mutex;
+
+use crate::errno::Errno;
+use crate::inode::Inode;
+
+/// An open file.
+#[derive(Debug)]
+pub struct FileHandle {
+    /// What is open.
+    pub inode: Arc<Inode>,
+    /// The read-ahead window of this handle.
+    pub read_ahead: Mutex<ReadAhead>,
+    /// The access time was looked at.
+    pub(crate) atime_done: AtomicBool,
+    /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.
+    pub(crate) lost_lock: AtomicBool,
+}
+
+impl FileHandle {
+    /// What every call says since a lock on the file was lost.
+    pub(crate) fn lost_lock(&self) -> Option<Errno> {
+        let is_lost = self.lost_lock.load(Ordering::Acquire);
+        is_lost.then_some(Errno::IO)
+    }
+
+    /// The session ended, and a lock on the file with it.
+    pub(crate) fn lose_lock(&self) {
+        self.lost_lock.store(true, Ordering::Release);
+    }
+}

@@ -1,0 +1,140 @@
+//! What becomes of uncommitted data when its file is found changed, or gone.
+
+use heliofs_proto::ids::{Ino, MountId, Position};
+use heliofs_proto::v1;
+
+use super::flush::Refused;
+
+use crate::data::Data;
+use crate::errno::Errno;
+use crate::inode::{Inode, Trouble};
+
+/// A file's content, as a mount knew it when it wrote over it. The default: as it was made, by this mount.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Base {
+    /// What identified it.
+    pub data_seq: u64,
+    /// Up to here all was known that other mounts had done to it.
+    pub known_seq: u64,
+}
+
+impl Base {
+    /// That of `attr`, as of `at`.
+    pub(crate) fn of(attr: &v1::Attr, at: Position) -> Self {
+        Self {
+            data_seq: attr.data_seq,
+            known_seq: at.seq,
+        }
+    }
+
+    /// Whether the cluster would take a commit of `mount` over it, when the file is as it was `opened`.
+    pub(crate) fn stands(self, opened: &v1::Opened, mount: MountId) -> bool {
+        let is_own = |version: v1::Version| version.last_by_others(mount) <= self.known_seq;
+        opened
+            .attr
+            .is_some_and(|attr| attr.data_seq == self.data_seq)
+            || opened.version.is_some_and(is_own)
+    }
+}
+
+/// Why a file's uncommitted data can't be stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Overtaken {
+    /// Others have changed the file since it was written, and this mount had no lease by which it would have been asked.
+    Changed,
+    /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
+    Superseded,
+    /// The volume, or a quota, has no room for it, and what is kept until there is has grown too large.
+    Refused(Errno),
+    /// The file was locked, and the lock is lost: who has it now must find what is stored.
+    Unlocked,
+    /// The file has no name any more, and nobody has it open.
+    Gone,
+}
+
+impl Data {
+    /// A commit that depends on the file's content was refused, since that is another one. The caller holds `changing`.
+    pub(super) async fn overtaken(&self, inode: &Inode) -> Refused {
+        let leased = self.cx.session().owes_write_lease(Ino(inode.ino));
+        let depends = {
+            let mut state = inode.lock();
+            // Those that a reader still had when the lease was returned: they say nothing of what is uncommitted now.
+            self.remove_loose_records(&mut state);
+            state.condition(leased).is_some()
+        };
+        if !depends {
+            // The lease was returned while the commit was under way, with all that was written under it.
+            self.sync_removed().await;
+            return Refused::Again;
+        }
+        self.give_over(inode, Overtaken::Changed);
+        Refused::Failed(Errno::STALE)
+    }
+
+    /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. What is staged of a
+    /// file that still exists is kept aside.
+    pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
+        let mut state = inode.lock();
+        let records = std::mem::take(&mut state.records);
+        let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
+        match why {
+            Overtaken::Gone => {
+                // Its path is gone, too.
+                tracing::info!(
+                    ino,
+                    bytes,
+                    staged,
+                    "a file was removed elsewhere, and with it what was written here and not stored yet"
+                );
+                if let Some(staging) = self.staging.as_ref() {
+                    staging.remove(&Vec::from(records));
+                }
+            }
+            Overtaken::Changed
+            | Overtaken::Superseded
+            | Overtaken::Refused(_)
+            | Overtaken::Unlocked => {
+                let what = match why {
+                    Overtaken::Unlocked => "its lock was lost",
+                    Overtaken::Superseded => "the volume is in a later epoch",
+                    Overtaken::Refused(_) => "there is no room for it",
+                    Overtaken::Changed | Overtaken::Gone => "others have written to it since",
+                };
+                self.cx.log_of(ino, move |path| {
+                    tracing::error!(
+                        path,
+                        bytes,
+                        staged,
+                        why = what,
+                        "uncommitted data is not stored"
+                    );
+                });
+                if let Some(staging) = self.staging.as_ref() {
+                    for record in records {
+                        staging.put_aside(record.path(), &format!("inode {ino}: {what}"));
+                    }
+                }
+                // A record that is being written now was for what isn't the content any more.
+                state.content = None;
+                state.forgotten = None;
+            }
+        }
+
+        state.pieces.clear();
+        state.batches.clear();
+
+        state.written_over = None;
+        state.is_overdue = false;
+
+        let lost = match why {
+            Overtaken::Refused(errno) => Some(errno),
+            // Whoever has the file open learns it from every call.
+            Overtaken::Unlocked if state.owed_releases == 0 => None,
+            _ => Some(Errno::STALE),
+        };
+        state.trouble = lost.map(match staged {
+            0 => Trouble::Lost,
+            _ => Trouble::Superseded,
+        });
+    }
+}

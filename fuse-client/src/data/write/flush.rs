@@ -1,0 +1,606 @@
+//! Flush: uploads what is left of files' buffered data and commits everything, in order.
+//!
+//! Upload first, commit after. Data leaves the buffer only when its commit was answered; when anything fails it stays, the
+//! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
+//! segments ([`super::pack`]) and commits.
+
+use std::sync::Arc;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+use meta_client::ClientError;
+
+use super::batches::Upload;
+use super::conflict::Overtaken;
+use super::pieces::{Frame, SentPiece, concat};
+use super::staging::StagedRecord;
+use super::stored::Stored;
+use crate::data::Data;
+use crate::errno::{Errno, FsResult};
+use crate::inode::Inode;
+use crate::meta_cache::Generation;
+use crate::outbox::unsettled;
+
+/// Times that a flush uploads again because its segment ids were closed.
+const FENCED_MAX: usize = 3;
+
+/// Inline data in one commit, bytes: as much as others gladly wait behind.
+const COMMIT_INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// Why a commit has no success.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Refused {
+    /// The segment ids were closed or the segments freed: upload again under new ids.
+    Fenced,
+    /// The content was changed, and what is left to commit does not depend on it any more.
+    Again,
+    /// For this reason.
+    Failed(Errno),
+}
+
+/// One file's share of a commit.
+struct FilePart<'a> {
+    inode: &'a Arc<Inode>,
+    extents: Vec<v1::Extent>,
+    pieces: Vec<(u64, Vec<SentPiece>)>,
+}
+
+/// What one commit publishes.
+#[derive(Default)]
+struct Group<'a> {
+    segments: Vec<v1::Segment>,
+    files: Vec<FilePart<'a>>,
+    extents: usize,
+    inline_bytes: usize,
+}
+
+impl<'a> Group<'a> {
+    fn has_room(&self, inode: &Inode, extents: usize, inline_bytes: usize) -> bool {
+        let joins = self
+            .files
+            .last()
+            .is_some_and(|file| file.inode.ino == inode.ino);
+        self.extents + extents <= COMMIT_EXTENTS_MAX
+            && self.inline_bytes + inline_bytes <= COMMIT_INLINE_BYTES_MAX
+            && (joins || self.files.len() < COMMIT_FILES_MAX)
+    }
+
+    fn add(&mut self, inode: &'a Arc<Inode>, number: u64, placed: &Placed, part: &[SentPiece]) {
+        if let Placed::Segment(segment, _) = placed
+            && !self.segments.iter().any(|known| known.id == segment.id())
+        {
+            self.segments.push(segment.name());
+        }
+        let extents: Vec<_> = part.iter().map(|piece| placed.extent(piece)).collect();
+        self.extents += extents.len();
+        self.inline_bytes += extents
+            .iter()
+            .map(|extent| extent.inline_bytes.len())
+            .sum::<usize>();
+        match self.files.last_mut() {
+            Some(file) if file.inode.ino == inode.ino => {
+                file.extents.extend(extents);
+                file.pieces.push((number, part.to_vec()));
+            }
+            _ => self.files.push(FilePart {
+                inode,
+                extents,
+                pieces: vec![(number, part.to_vec())],
+            }),
+        }
+    }
+}
+
+/// Where a batch's frames ended up.
+enum Placed {
+    /// For each frame its number and [`Frame::lead`].
+    Segment(Arc<Stored>, Vec<(blockstore::FrameNumber, u32)>),
+    Inline(Arc<Vec<Frame>>),
+}
+
+impl Placed {
+    fn extent(&self, piece: &SentPiece) -> v1::Extent {
+        let mut extent = v1::Extent {
+            offset: piece.offset,
+            length: piece.length,
+            ..v1::Extent::default()
+        };
+        match self {
+            Self::Segment(segment, frames) => {
+                let (frame, lead) = frames[piece.sent.frame];
+                extent.segment = segment.id();
+                extent.frame = frame.0;
+                extent.frame_offset = lead + piece.sent.frame_offset;
+            }
+            Self::Inline(frames) => {
+                let bytes = concat(&frames[piece.sent.frame].pieces);
+                let from = piece.sent.frame_offset as usize;
+                extent.inline_bytes =
+                    bytes::Bytes::from(bytes).slice(from..from + piece.length as usize);
+            }
+        }
+        extent
+    }
+
+    fn inline_bytes(&self, part: &[SentPiece]) -> usize {
+        match self {
+            Self::Segment(..) => 0,
+            Self::Inline(_) => part.iter().map(|piece| piece.length as usize).sum(),
+        }
+    }
+}
+
+/// A file that is committed together with others, and what became of it.
+struct Flushed<'a> {
+    inode: &'a Arc<Inode>,
+    /// The last batch to be committed.
+    last: u64,
+    outcome: Result<(), Refused>,
+    /// Staged records over which something was written that is committed now.
+    hidden: Vec<Arc<StagedRecord>>,
+    /// It was written before others were let in; what comes later was not.
+    overdue: bool,
+    /// [`crate::inode::InodeState::early_closes`] when it was sealed.
+    closes: u64,
+}
+
+impl<'a> Flushed<'a> {
+    fn new(inode: &'a Arc<Inode>, last: u64) -> Self {
+        Self {
+            inode,
+            last,
+            outcome: Ok(()),
+            hidden: Vec::new(),
+            overdue: false,
+            closes: 0,
+        }
+    }
+}
+
+impl Data {
+    pub(crate) async fn flush(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
+        let nothing_left = {
+            let state = inode.lock();
+            let done = state.lost().map_or(Ok(()), Err);
+            state.pieces.is_empty().then_some(done)
+        };
+        if let Some(done) = nothing_left {
+            // Perhaps others have just stored it.
+            self.sync_removed().await;
+            return done;
+        }
+        let changing = inode.changing.lock().await;
+        let flushed = self.flush_locked(inode).await;
+        drop(changing);
+        self.settle(inode);
+        flushed
+    }
+
+    /// As [`Self::flush`] for several files, which share segments and commits. Outcomes in the order of `inodes`, in which
+    /// nobody comes twice.
+    pub(crate) async fn flush_many(self: &Arc<Self>, inodes: &[Arc<Inode>]) -> Vec<FsResult<()>> {
+        // In the order of their numbers, as everybody takes several.
+        let mut order: Vec<&Arc<Inode>> = inodes.iter().collect();
+        order.sort_unstable_by_key(|inode| inode.ino);
+        let mut changing = Vec::with_capacity(order.len());
+        for inode in order {
+            changing.push(inode.changing.lock().await);
+        }
+        let flushed = self.flush_all_locked(inodes).await;
+        drop(changing);
+        for inode in inodes {
+            self.settle(inode);
+        }
+        flushed
+    }
+
+    /// As [`Self::flush`], for a caller that holds `changing`, and that calls [`Self::settle`] when it has let go.
+    pub(crate) async fn flush_locked(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<()> {
+        let flushed = self.flush_all_locked(std::slice::from_ref(inode)).await;
+        flushed.into_iter().next().unwrap_or(Ok(()))
+    }
+
+    async fn flush_all_locked(self: &Arc<Self>, inodes: &[Arc<Inode>]) -> Vec<FsResult<()>> {
+        let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
+        for _ in 0..FENCED_MAX {
+            let mut under_way = Vec::new();
+            let mut places = Vec::new();
+            for (place, inode) in inodes.iter().enumerate() {
+                if outcomes[place].is_some() {
+                    continue;
+                }
+                let mut state = inode.lock();
+                if let Some(lost) = state.lost() {
+                    outcomes[place] = Some(Err(lost));
+                    continue;
+                }
+                self.seal(inode, &mut state, false);
+                places.push(place);
+                under_way.push(Flushed {
+                    hidden: state.pieces.take_hidden(),
+                    overdue: state.is_overdue,
+                    closes: state.early_closes,
+                    ..Flushed::new(inode, state.batches.last())
+                });
+            }
+            if under_way.is_empty() {
+                break;
+            }
+            self.pack();
+            self.commit_sealed(&mut under_way).await;
+            let (mut fenced, mut again) = (false, false);
+            for (place, flushed) in places.into_iter().zip(under_way) {
+                let mut state = flushed.inode.lock();
+                match flushed.outcome {
+                    Ok(()) => {
+                        drop(flushed.hidden);
+                        state.pieces.passed(flushed.last);
+                    }
+                    Err(_) => state.pieces.hide(flushed.hidden),
+                }
+                self.remove_loose_records(&mut state);
+                drop(state);
+                match flushed.outcome {
+                    Ok(()) => {
+                        let mut state = flushed.inode.lock();
+                        state.set_failure(None);
+                        state.stored_closes = state.stored_closes.max(flushed.closes);
+                        if flushed.overdue {
+                            state.is_overdue = false;
+                            if state.records.is_empty() {
+                                state.written_over = None;
+                            }
+                        }
+                        outcomes[place] = Some(Ok(()));
+                    }
+                    Err(Refused::Failed(error)) => {
+                        self.cx.metrics.flush_failures.inc();
+                        outcomes[place] = Some(Err(error));
+                    }
+                    Err(Refused::Fenced) => fenced = true,
+                    Err(Refused::Again) => again = true,
+                }
+            }
+            if fenced {
+                self.segment_ids.discard().await;
+            } else if !again {
+                break;
+            }
+        }
+        self.sync_removed().await;
+        let outcomes = inodes.iter().zip(outcomes).map(|(inode, outcome)| {
+            outcome.unwrap_or_else(|| {
+                self.cx.log_of(inode.ino, |path| {
+                    tracing::error!(
+                        path,
+                        "a file is not stored: its commits were refused again and again"
+                    );
+                });
+                inode.lock().set_failure(Some(Errno::IO));
+                Err(Errno::IO)
+            })
+        });
+        outcomes.collect()
+    }
+
+    /// Commits one file's batches up to `last`. The caller holds `changing`.
+    pub(super) async fn commit_up_to(&self, inode: &Arc<Inode>, last: u64) -> Result<(), Refused> {
+        let mut one = [Flushed::new(inode, last)];
+        self.commit_sealed(&mut one).await;
+        let [one] = one;
+        if one.outcome.is_ok() {
+            let mut state = inode.lock();
+            state.pieces.passed(last);
+            self.remove_loose_records(&mut state);
+        }
+        one.outcome
+    }
+
+    /// Commits sealed batches, waiting for their uploads. The caller holds `changing` of every file.
+    async fn commit_sealed(&self, files: &mut [Flushed<'_>]) {
+        let mut group = Group::default();
+        // Files of `files` from here on have parts in `group`.
+        let mut first = 0;
+        for at in 0..files.len() {
+            let inode = files[at].inode;
+            let sealed = {
+                let mut state = inode.lock();
+                state.pieces.begin_commit(files[at].last);
+                state.batches.begin_commit(files[at].last)
+            };
+            for (number, upload) in sealed {
+                let placed = match placed(upload).await {
+                    Ok(placed) => placed,
+                    Err(error) => {
+                        // What was uploaded before it is published all the same.
+                        let mut state = inode.lock();
+                        state.take_back(number);
+                        if !self.goes_on_without_the_bucket(&state) {
+                            state.set_failure(Some(error));
+                        }
+                        files[at].outcome = Err(Refused::Failed(error));
+                        break;
+                    }
+                };
+                // None if the file lost its last name meanwhile; then nothing ever names its segment.
+                let pieces = inode.lock().batches.pieces(number);
+                for part in pieces.chunks(COMMIT_EXTENTS_MAX) {
+                    let inline_bytes = placed.inline_bytes(part);
+                    if !group.has_room(inode, part.len(), inline_bytes) {
+                        self.publish(&mut group, &mut files[first..=at]).await;
+                        first = at;
+                    }
+                    if files[at].outcome.is_err() {
+                        break;
+                    }
+                    group.add(inode, number, &placed, part);
+                }
+                if files[at].outcome.is_err() {
+                    break;
+                }
+            }
+        }
+        self.publish(&mut group, &mut files[first..]).await;
+    }
+
+    /// Proposes one commit and takes what it published out of the buffers. Files that were refused say so in `files`.
+    async fn publish(&self, group: &mut Group<'_>, files: &mut [Flushed<'_>]) {
+        let mut group = std::mem::take(group);
+        if group.files.is_empty() {
+            return;
+        }
+        // Before the conditions are read: a file has its lease once its create is answered.
+        let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
+        let settled = self.outbox.settled(&inos).await;
+        let session = self.cx.session();
+        let commits = group.files.iter_mut().map(|file| {
+            let leased = session.owes_write_lease(Ino(file.inode.ino));
+            file.extents.sort_unstable_by_key(|extent| extent.offset);
+            let ends = file
+                .extents
+                .iter()
+                .map(|extent| extent.offset + extent.length);
+            let state = file.inode.lock();
+            let base = state.condition(leased);
+            v1::FileCommit {
+                ino: file.inode.ino,
+                extents: file.extents.clone(),
+                size_min: ends.max().unwrap_or(0),
+                mtime: state.mtime_on_wire(),
+                // Cleared at once when the write was made.
+                kill_suidgid: false,
+                base_seq: base.map(|base| base.data_seq),
+                known_seq: base.map(|base| base.known_seq),
+                uid: state.writer,
+            }
+        });
+        let op = Op::Commit(v1::Commit {
+            files: commits.collect(),
+            segments: group.segments.clone(),
+        });
+        let generation = self.cx.coherence.cache.generation();
+        let committed = match settled {
+            Ok(()) => self.outbox.commit(op).await,
+            Err(errno) => Err(unsettled(errno)),
+        };
+        if let Ok((reply, _)) = &committed
+            && reply.files.is_empty()
+            && group.files.len() > 1
+        {
+            // Refused as a whole, say for lack of room or quota: one by one, what can be committed is.
+            for file in group.files {
+                // Not those of the others: what a commit brings and nothing names is freed at once.
+                let named = |segment: &v1::Segment| {
+                    file.extents
+                        .iter()
+                        .any(|extent| extent.segment == segment.id)
+                };
+                let segments = group.segments.iter().filter(|one| named(one));
+                let mut alone = Group {
+                    segments: segments.copied().collect(),
+                    files: vec![file],
+                    ..Group::default()
+                };
+                Box::pin(self.publish(&mut alone, files)).await;
+            }
+            return;
+        }
+        for (at, part) in group.files.iter().enumerate() {
+            let verdict = match &committed {
+                Err(error) => Err(error.clone()),
+                Ok((reply, position)) => match reply.files.get(at) {
+                    Some(file) if file.error() == FsError::None => {
+                        part.inode.lock().quota_room = file.quota_room.unwrap_or(u64::MAX);
+                        file.attr.map(|attr| (attr, *position)).ok_or_else(|| {
+                            ClientError::Invalid("a committed file without attributes".to_owned())
+                        })
+                    }
+                    Some(file) => Err(ClientError::Verdict(file.error())),
+                    None => Err(ClientError::Verdict(reply.error())),
+                },
+            };
+            let outcome = match verdict {
+                Ok((attr, position)) => {
+                    self.committed(part, &attr, (position, generation));
+                    continue;
+                }
+                Err(ClientError::Verdict(FsError::Changed)) => {
+                    Err(self.overtaken(part.inode).await)
+                }
+                Err(error) => {
+                    let refused = self.refused(part.inode, &part.pieces, &error);
+                    if let ClientError::Verdict(FsError::NoSpace | FsError::QuotaExceeded) = error {
+                        self.forget_refused(part.inode).await;
+                    }
+                    Err(refused)
+                }
+            };
+            let file = files
+                .iter_mut()
+                .find(|file| file.inode.ino == part.inode.ino);
+            if let Some(file) = file {
+                file.outcome = outcome;
+            }
+        }
+    }
+
+    /// A file's part of a commit took effect.
+    fn committed(
+        &self,
+        part: &FilePart<'_>,
+        attr: &v1::Attr,
+        (at, generation): (Position, Generation),
+    ) {
+        let inode = part.inode;
+        let mut state = inode.lock();
+        let current = generation == self.cx.coherence.cache.generation();
+
+        let before = state.moved(attr, at, current, |content| {
+            for extent in &part.extents {
+                content.extents.overlay(extent);
+            }
+        });
+        for (batch, pieces) in &part.pieces {
+            // Of a record that is being written now, too.
+            let has_records = !state.records.is_empty() || inode.staging.try_lock().is_err();
+            if state.pieces.commit(*batch, pieces) && has_records {
+                state.committed_beside = true;
+            }
+            state.batches.committed(*batch, pieces);
+        }
+        if state.pieces.is_empty() {
+            state.mtime = None;
+            state.dirty_since = None;
+            state.retry = None;
+        }
+        self.remove_loose_records(&mut state);
+        drop(state);
+        self.cx
+            .coherence
+            .cache
+            .pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
+    }
+
+    pub(super) fn refused(
+        &self,
+        inode: &Inode,
+        pieces: &[(u64, Vec<SentPiece>)],
+        error: &ClientError,
+    ) -> Refused {
+        let mut state = inode.lock();
+        match error {
+            ClientError::Verdict(FsError::SegmentFenced) => {
+                if let Some((first, _)) = pieces.first() {
+                    state.take_back(*first);
+                }
+                Refused::Fenced
+            }
+            ClientError::Verdict(FsError::Stale | FsError::NotFound) => {
+                // The inode is gone (its last name was removed elsewhere and nobody had it open any more).
+                drop(state);
+                self.give_over(inode, Overtaken::Gone);
+                Refused::Failed(Errno::STALE)
+            }
+            // What was uploaded stays: the same commit is proposed again by the next flush. When the session is over, the next
+            // one decides (`Upkeep::adopt`).
+            ClientError::SessionGone(_)
+            | ClientError::Verdict(_)
+            | ClientError::Unavailable { .. }
+            | ClientError::Unknown { .. }
+            | ClientError::Refused(_)
+            | ClientError::Invalid(_) => {
+                let errno = Errno::from(error.clone());
+                let why = error.clone();
+                self.cx.log_of(inode.ino, move |path| {
+                    tracing::warn!(path, error = %why, "a file's data is in the bucket, and the metadata does not take it yet");
+                });
+                // A verdict (no space, say) is for programs to know; the rest passes.
+                if matches!(error, ClientError::Verdict(_))
+                    || !self.goes_on_without_the_bucket(&state)
+                {
+                    state.set_failure(Some(errno));
+                }
+                Refused::Failed(errno)
+            }
+        }
+    }
+
+    /// What the volume has no room for is kept until it has; unless nobody can ever read it, or it is more than memory takes.
+    async fn forget_refused(&self, inode: &Inode) {
+        let (refused, is_open) = {
+            let state = inode.lock();
+            let refused = state.failure().filter(|_| state.is_refused());
+            (refused, state.handles > 0)
+        };
+        let Some(errno) = refused else {
+            return;
+        };
+        if !is_open {
+            // Its data alone may be what fills the volume, and it is not removed before this mount lets go.
+            let asked = self.cx.session().get_attr(Ino(inode.ino)).await;
+            if asked.is_ok_and(|(attr, _)| attr.nlink == 0) {
+                return self.give_over(inode, Overtaken::Gone);
+            }
+        }
+        let budget = &self.cx.coherence.budget;
+        if !budget.keeps_too_much(1) {
+            return;
+        }
+        // What is staged takes no memory, and a sync may have confirmed it: such files go last, and their records are put aside.
+        inode.release_staged();
+        let is_too_much = {
+            let state = inode.lock();
+            state.pieces.memory() > 0 && (state.records.is_empty() || budget.keeps_too_much(2))
+        };
+        if is_too_much {
+            self.give_over(inode, Overtaken::Refused(errno));
+        }
+    }
+
+    /// After a flush: an inode whose data is safe or lost is no longer dirty, and its closed handles are taken back at the
+    /// server.
+    pub(crate) fn settle(&self, inode: &Inode) {
+        {
+            let mut dirty = self.dirty.lock();
+            let mut state = inode.lock();
+            if !state.pieces.is_empty() {
+                return;
+            }
+            state.set_failure(None);
+            state.dirty_since = None;
+            if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
+                dirty.remove(&inode.ino);
+            }
+            drop(dirty);
+            self.remove_loose_records(&mut state);
+        }
+        let owed = self.cx.coherence.inodes.settled(inode);
+        let session = self.cx.session();
+        for _ in 0..owed {
+            session.release(Ino(inode.ino));
+        }
+    }
+}
+
+async fn placed(upload: Upload) -> Result<Placed, Errno> {
+    match upload {
+        Upload::Inline(frames) => Ok(Placed::Inline(frames)),
+        Upload::Segment(mut done) => {
+            // An upload that vanished without a word (a panic in it) counts as failed.
+            let uploaded = match done.wait_for(Option::is_some).await {
+                Ok(uploaded) => uploaded.clone(),
+                Err(_) => None,
+            };
+            match uploaded.as_deref() {
+                Some(Ok((segment, frames))) => {
+                    Ok(Placed::Segment(Arc::clone(segment), frames.clone()))
+                }
+                Some(Err(error)) => Err(*error),
+                None => Err(Errno::IO),
+            }
+        }
+    }
+}

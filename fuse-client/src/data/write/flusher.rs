@@ -1,0 +1,461 @@
+//! What flushes without being asked by a program here: old data, data of closed files whose flush failed, and the oldest when memory runs short.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::INLINE_BYTES_MAX;
+use tokio::sync::Semaphore;
+
+use super::stage::Stage;
+use crate::data::Data;
+use crate::inode::{Inode, InodeState};
+
+/// How often it looks for old data.
+const TICK: Duration = Duration::from_millis(250);
+
+/// Groups of files flushed at once.
+const PARALLEL: usize = 8;
+
+/// Files in a group at most; they wait for each other.
+const CHUNK_FILES_MAX: usize = 512;
+
+/// Dirty files beyond which the oldest are flushed whatever their age.
+const DIRTY_FILES_MAX: usize = 8192;
+
+/// Longest that somebody waits for a lease to be returned while the bucket takes nothing of this mount; well below the time that
+/// operations wait for an answer.
+pub(crate) const RECALL_WAIT: Duration = Duration::from_secs(10);
+
+/// Dirty files of a directory that is given back are stored within this time.
+const STORE_MAX: Duration = Duration::from_secs(10);
+
+/// First and longest pause between two attempts to store a file's data.
+pub(crate) const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+impl InodeState {
+    /// Whether the file is too large to lie in the metadata: storing it takes a bucket that answers.
+    pub(crate) fn needs_the_bucket(&self) -> bool {
+        self.size() > INLINE_BYTES_MAX as u64
+    }
+}
+
+impl Data {
+    /// Runs until the file system stops.
+    pub(crate) async fn run_flusher(self: Arc<Self>) {
+        let stop = self.cx.stop.clone();
+        let mut tick = tokio::time::interval(TICK);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let turns = Arc::new(Semaphore::new(PARALLEL));
+        let relief = Arc::new(Semaphore::new(1));
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = tick.tick() => {}
+                () = self.cx.coherence.budget.pressure() => {}
+            }
+            let budget = &self.cx.coherence.budget;
+            self.cx
+                .metrics
+                .buffered_bytes
+                .set(i64::try_from(budget.used()).unwrap_or(i64::MAX));
+            self.show_staged();
+            self.begin_relief(&relief);
+            // Under pressure every write wakes this up, and a look goes through all dirty files: not before something can be done
+            // about them. Meanwhile memory can be freed by staging.
+            let mut turn = loop {
+                tokio::select! {
+                    () = stop.cancelled() => return,
+                    turn = Arc::clone(&turns).acquire_owned() => break turn.ok(),
+                    _ = tick.tick() => {
+                        self.show_staged();
+                        self.begin_relief(&relief);
+                    }
+                }
+            };
+            for inodes in groups(self.due(), self.cx.options.segment_bytes) {
+                // Groups that are held up hold up no others; with all turns taken there is enough to do.
+                let Some(turn) = turn
+                    .take()
+                    .or_else(|| Arc::clone(&turns).try_acquire_owned().ok())
+                else {
+                    break;
+                };
+                let group = Flushing::new(inodes);
+                let data = self.clone();
+                self.cx.runtime.spawn(async move {
+                    data.flush_in_background(group).await;
+                    drop(turn);
+                });
+            }
+        }
+    }
+
+    pub(crate) fn show_unsaved(&self) {
+        let dirty = self.dirty.lock();
+        let oldest = dirty.values().filter_map(|it| it.lock().dirty_since).min();
+        drop(dirty);
+        let age = oldest.map_or(0, |since| since.elapsed().as_secs());
+        let metrics = &self.cx.metrics;
+        metrics.unsaved_oldest_seconds.set(age as i64);
+        let buffered = self.cx.coherence.budget.used();
+        metrics
+            .buffered_bytes
+            .set(i64::try_from(buffered).unwrap_or(i64::MAX));
+        self.show_staged();
+    }
+
+    /// Frees memory by staging, if it runs short and nobody does so already.
+    fn begin_relief(self: &Arc<Self>, relief: &Arc<Semaphore>) {
+        if self.cx.coherence.budget.is_pressed()
+            && self.stages()
+            && let Ok(turn) = Arc::clone(relief).try_acquire_owned()
+        {
+            let data = self.clone();
+            self.cx.runtime.spawn(async move {
+                data.relieve().await;
+                drop(turn);
+            });
+        }
+    }
+
+    /// The files to flush now, oldest data first, and how much each holds.
+    fn due(&self) -> Vec<(Arc<Inode>, u64)> {
+        let now = Instant::now();
+        let flush_age = self.cx.options.flush_age;
+        let stages = self.stages();
+        let mut waiting: Vec<(Reverse<Duration>, u64, Arc<Inode>)> = self
+            .dirty
+            .lock()
+            .values()
+            .filter_map(|inode| {
+                let state = inode.lock();
+                if state.flushing {
+                    return None;
+                }
+                let age = state.dirty_since.map_or(flush_age, |since| now - since);
+                // What the bucket doesn't take now, or is to take later, can be staged meanwhile.
+                let stage = stages && age >= flush_age && self.is_to_be_staged(&state, now);
+                let retry = state.retry.is_none_or(|(at, _)| now >= at);
+                let upload = retry && self.is_to_be_uploaded(inode, &state, age);
+                (stage || upload).then(|| (Reverse(age), state.pieces.memory(), inode.clone()))
+            })
+            .collect();
+        waiting.sort_by_key(|(age, _, inode)| (*age, inode.ino));
+        let budget = &self.cx.coherence.budget;
+        // With a staging folder memory is freed by staging.
+        let mut excess = if budget.is_pressed() && !stages {
+            budget.used() / 2
+        } else {
+            0
+        };
+        let mut too_many = waiting.len().saturating_sub(DIRTY_FILES_MAX);
+        waiting
+            .into_iter()
+            .filter(|(Reverse(age), bytes, _)| {
+                let pressed = excess > 0 || too_many > 0;
+                excess = excess.saturating_sub(*bytes);
+                too_many = too_many.saturating_sub(1);
+                pressed || *age >= flush_age
+            })
+            .map(|(_, bytes, inode)| (inode, bytes))
+            .collect()
+    }
+
+    /// Whether something would not survive a crash, and it is time to stage it.
+    fn is_to_be_staged(&self, state: &InodeState, now: Instant) -> bool {
+        state
+            .staged_at
+            .is_none_or(|at| now - at >= self.cx.options.flush_age)
+            && state.pieces.has_unsafe()
+    }
+
+    /// Whether data of this age is to be stored, whatever its file's flush age says: staged data may wait longer.
+    fn is_to_be_uploaded(&self, inode: &Inode, state: &InodeState, age: Duration) -> bool {
+        let Some(staging) = self.staging.as_ref() else {
+            return true;
+        };
+        age >= staging.upload_delay()
+            || state.pieces.has_unsafe() && !self.stages()
+            // Nobody would ask here before he looks at the file.
+            || !self.cx.session.load().holds_write_lease(Ino(inode.ino))
+    }
+
+    async fn flush_in_background(self: &Arc<Self>, group: Flushing) {
+        let mut inodes = group.0.clone();
+        if self.stages() {
+            for inode in &inodes {
+                // What can't be staged is stored.
+                let staged = self.stage(inode, Stage::Private).await;
+                if let Err(error) = staged {
+                    tracing::debug!(ino = inode.ino, %error, "not staged");
+                }
+            }
+            let now = Instant::now();
+            inodes.retain(|inode| {
+                let state = inode.lock();
+                let age = state.dirty_since.map_or(Duration::MAX, |since| now - since);
+                state.retry.is_none_or(|(at, _)| now >= at)
+                    && (self.is_to_be_uploaded(inode, &state, age) || state.pieces.has_unsafe())
+            });
+        }
+        // What somebody is at is left to the next look: others would wait for it.
+        inodes.retain(|inode| inode.changing.try_lock().is_ok());
+        let flushed = self.flush_many(&inodes).await;
+        for (inode, flushed) in inodes.iter().zip(flushed) {
+            let mut state = inode.lock();
+            let Err(error) = flushed else { continue };
+            let pause = state
+                .retry
+                .map_or(RETRY_MIN, |(_, pause)| (pause * 2).min(RETRY_MAX));
+            state.retry = Some((Instant::now() + pause, pause));
+            self.cx.log_of(inode.ino, move |path| {
+                tracing::warn!(path, %error, ?pause, "a file could not be stored yet; trying again after the pause");
+            });
+        }
+    }
+
+    /// Waits for `work` for as long as the bucket takes anything of this mount, and `longest` more. `None`: it takes nothing.
+    pub(crate) async fn while_data_moves<T>(
+        &self,
+        longest: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut work = std::pin::pin!(work);
+        let longest = longest
+            + self
+                .store()
+                .bucket()
+                .held_back(self.cx.options.segment_bytes);
+        let (mut taken, mut since) = (self.taken_bytes(), Instant::now());
+        while let Some(left) = longest.checked_sub(since.elapsed()) {
+            tokio::select! {
+                done = &mut work => return Some(done),
+                () = tokio::time::sleep(left.min(RETRY_MIN)) => {}
+            }
+            let now = self.taken_bytes();
+            if now > taken {
+                (taken, since) = (now, Instant::now());
+            }
+        }
+        None
+    }
+
+    /// The mount ends and these files' data is not in the bucket: stages it. Returns those whose data is lost.
+    pub(crate) async fn stage_all(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
+        let mut lost = Vec::new();
+        let mut staged = 0;
+        for ino in inos {
+            let inode = self.dirty.lock().get(&ino).cloned();
+            let safe = match &inode {
+                Some(inode) => {
+                    let staged = self.stage(inode, Stage::All).await.unwrap_or(false);
+                    staged || !inode.lock().pieces.has_unsafe()
+                }
+                None => false,
+            };
+            match safe {
+                true => staged += 1,
+                false => lost.push(ino),
+            }
+        }
+        if staged > 0
+            && let Some(staging) = self.staging.as_ref()
+        {
+            tracing::warn!(
+                files = staged,
+                directory = %staging.directory().display(),
+                "the bucket has not taken everything; the next mount with this cache directory stores the rest"
+            );
+        }
+        lost
+    }
+
+    pub(crate) async fn flush_all(self: &Arc<Self>) -> Vec<u64> {
+        if let Err(error) = self.outbox.settled_all(None).await {
+            tracing::error!(%error, "changes that were answered are not known to have taken effect");
+        }
+        let all = self.dirty.lock().values().cloned().collect();
+        self.flush_files(all).await
+    }
+
+    /// Stores what programs here were told is closed. They tell others of it, say by giving up a lock, and these must find it even if this
+    /// mount is silent from then on. What fails stays, and the next program that opens it is told.
+    pub(crate) async fn store_closed(self: &Arc<Self>) {
+        if let Err(error) = self.outbox.settled_all(None).await {
+            tracing::warn!(%error, "changes that were answered are not known to have taken effect");
+        }
+        // With --writeback they are promised the local disk, and wait for no bucket.
+        if self.staging.as_ref().is_some() {
+            return;
+        }
+        let mut closed: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
+        closed.retain(|inode| {
+            let state = inode.lock();
+            state.is_held_back() && state.failure().is_none()
+        });
+        if closed.is_empty() {
+            return;
+        }
+        let data = self.clone();
+        let flush = self
+            .cx
+            .runtime
+            .spawn(async move { data.flush_files(closed).await });
+        match self.while_data_moves(RECALL_WAIT, flush).await {
+            Some(Ok(failed)) if failed.is_empty() => {}
+            _ => tracing::warn!("a lock is given up before what was closed under it is stored"),
+        }
+    }
+
+    /// Returns the inodes whose data is not stored.
+    async fn flush_files(self: &Arc<Self>, files: Vec<Arc<Inode>>) -> Vec<u64> {
+        let sized = files.into_iter().map(|inode| {
+            let bytes = inode.lock().pieces.bytes();
+            (inode, bytes)
+        });
+        let mut sized: Vec<_> = sized.collect();
+        sized.sort_unstable_by_key(|(inode, _)| inode.ino);
+        let failed = futures::stream::iter(groups(sized, self.cx.options.segment_bytes))
+            .map(|inodes| async move {
+                let flushed = self.flush_many(&inodes).await;
+                let outcomes = inodes.iter().zip(flushed);
+                let failed = outcomes.filter(|(_, flushed)| flushed.is_err());
+                failed.map(|(inode, _)| inode.ino).collect::<Vec<_>>()
+            })
+            .buffer_unordered(PARALLEL);
+        failed.concat().await
+    }
+
+    /// Stores files that are closed and not committed, and of which this mount does not have the write lease: until now nobody
+    /// could see them.
+    pub(crate) async fn store_unleased(self: &Arc<Self>, directories: &[u64]) {
+        if self.dirty.lock().is_empty() {
+            return;
+        }
+        let session = self.cx.session();
+        let inos: BTreeSet<u64> = {
+            let state = self.cx.coherence.ahead.lock();
+            directories
+                .iter()
+                .flat_map(|ino| state.inos_in(*ino))
+                .collect()
+        };
+        let mut dirty: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
+        dirty.retain(|inode| match inos.contains(&inode.ino) {
+            true => !session.holds_write_lease(Ino(inode.ino)),
+            // After a refusal it is not known any more what lies where.
+            false => inode.lock().is_held_back() && !session.owes_write_lease(Ino(inode.ino)),
+        });
+        dirty.sort_unstable_by_key(|inode| inode.ino);
+        if dirty.is_empty() {
+            return;
+        }
+        // By itself: broken off, a commit would have no answer here, and be taken for that of others later.
+        let (data, inodes) = (Arc::clone(self), dirty.clone());
+        let flush = self
+            .cx
+            .runtime
+            .spawn(async move { data.flush_many(&inodes).await });
+        match tokio::time::timeout(STORE_MAX, flush).await {
+            Ok(Ok(outcomes)) => {
+                for (inode, outcome) in dirty.iter().zip(outcomes) {
+                    if let Err(error) = outcome {
+                        self.cx.log_of(inode.ino, move |path| {
+                            tracing::warn!(path, %error, "a file that others may see now is not stored yet");
+                        });
+                    }
+                }
+            }
+            Ok(Err(error)) => {
+                tracing::error!(%error, "storing what others may see now was broken off");
+            }
+            Err(_) => tracing::warn!("files that others may see now are not stored yet"),
+        }
+    }
+}
+
+/// Files that the background is at. However that ends, they can be flushed again after it.
+struct Flushing(Vec<Arc<Inode>>);
+
+impl Flushing {
+    fn new(inodes: Vec<Arc<Inode>>) -> Self {
+        for inode in &inodes {
+            inode.lock().flushing = true;
+        }
+        Self(inodes)
+    }
+}
+
+impl Drop for Flushing {
+    fn drop(&mut self) {
+        for inode in &self.0 {
+            inode.lock().flushing = false;
+        }
+    }
+}
+
+/// As [`chunks`]; but files that lie in the metadata come first, and wait for no others, since they need no bucket.
+pub(crate) fn groups(files: Vec<(Arc<Inode>, u64)>, segment_bytes: u64) -> Vec<Vec<Arc<Inode>>> {
+    let (small, others): (Vec<_>, Vec<_>) = files
+        .into_iter()
+        .partition(|(inode, _)| !inode.lock().needs_the_bucket());
+    let mut groups = chunks(small, segment_bytes);
+    groups.extend(chunks(others, segment_bytes));
+    groups
+}
+
+/// Cuts a list of files with their bytes into parts that are flushed together.
+fn chunks(files: Vec<(Arc<Inode>, u64)>, segment_bytes: u64) -> Vec<Vec<Arc<Inode>>> {
+    let mut chunks: Vec<Vec<Arc<Inode>>> = Vec::new();
+    let mut left = 0;
+    for (inode, bytes) in files {
+        match chunks.last_mut() {
+            Some(chunk) if left > 0 && chunk.len() < CHUNK_FILES_MAX => chunk.push(inode),
+            _ => {
+                left = segment_bytes;
+                chunks.push(vec![inode]);
+            }
+        }
+        left = left.saturating_sub(bytes);
+    }
+    chunks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::budget::Budget;
+    use super::*;
+
+    #[test]
+    fn what_lies_in_the_metadata_waits_for_no_file_that_needs_the_bucket() {
+        let budget = Arc::new(Budget::new(1 << 20));
+        let file = |ino, bytes: u64| {
+            let inode = Arc::new(Inode::new(ino, budget.clone()));
+            inode.lock().size_hint = bytes;
+            (inode, bytes)
+        };
+        let files = vec![file(1, 8), file(2, 100), file(3, 100_000), file(4, 5_000)];
+        let groups = groups(files, 1 << 20);
+        let inos = groups
+            .iter()
+            .map(|group| group.iter().map(|inode| inode.ino).collect());
+        assert_eq!(inos.collect::<Vec<Vec<u64>>>(), [[1, 2], [3, 4]]);
+    }
+
+    #[test]
+    fn a_flush_that_panics_leaves_its_files_to_the_next() {
+        let inode = Arc::new(Inode::new(7, Arc::new(Budget::new(1))));
+        let group = Flushing::new(vec![inode.clone()]);
+        assert!(inode.lock().flushing);
+        let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(move || {
+            assert!(group.0.is_empty(), "the panic of this test");
+        }));
+        assert!(panicked.is_err());
+        assert!(!inode.lock().flushing);
+    }
+}

@@ -1,0 +1,268 @@
+//! Whenever a mount with writeback dies: what sync confirmed or others have seen is there after it, or something newer.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use proptest::prelude::*;
+
+use super::record::{Frames, StagedRecord};
+use crate::data::write::batches::Upload;
+use crate::data::write::budget::Budget;
+use crate::data::write::pieces::{SentPiece, concat};
+use crate::inode::Inode;
+
+const FILE_BYTES: usize = 60;
+const PIECE_BYTES_MAX: usize = 64;
+/// Small, so that a file has several records.
+const RECORD_BYTES_MAX: u64 = 20;
+const PASSES_MAX: usize = 4;
+
+type Write = (usize, usize);
+
+/// One file. Each byte is the number of the write that it is of, so that newer ones are greater.
+struct Model {
+    inode: Inode,
+    writes: u8,
+    file: [u8; FILE_BYTES],
+    committed: [u8; FILE_BYTES],
+    promised: [u8; FILE_BYTES],
+    /// Those that a crash leaves, by number.
+    on_disk: BTreeMap<u64, Vec<(u64, Vec<u8>)>>,
+    records: u64,
+}
+
+impl Model {
+    fn new() -> Self {
+        Self {
+            inode: Inode::new(7, Arc::new(Budget::new(u64::MAX))),
+            writes: 0,
+            file: [0; FILE_BYTES],
+            committed: [0; FILE_BYTES],
+            promised: [0; FILE_BYTES],
+            on_disk: BTreeMap::new(),
+            records: 0,
+        }
+    }
+
+    fn write(&mut self, (at, length): Write) {
+        self.writes += 1;
+        let end = (at + length).min(FILE_BYTES);
+        self.file[at..end].fill(self.writes);
+        let mut state = self.inode.lock();
+        let data = &self.file[at..end];
+        state.pieces.write(at as u64, data, PIECE_BYTES_MAX);
+    }
+
+    fn promise(&mut self, content: &[u8; FILE_BYTES]) {
+        for (promised, byte) in self.promised.iter_mut().zip(content) {
+            *promised = (*promised).max(*byte);
+        }
+    }
+
+    fn remove_loose_records(&mut self) {
+        for record in self.inode.lock().loose_records() {
+            self.on_disk.remove(&record.number());
+        }
+        self.crash();
+    }
+
+    /// What the next mount finds.
+    fn crash(&self) {
+        let mut found = self.committed;
+        for (at, bytes) in self.on_disk.values().flatten() {
+            found[*at as usize..][..bytes.len()].copy_from_slice(bytes);
+        }
+        let mut both = found.iter().zip(&self.promised);
+        assert!(
+            both.all(|(found, promised)| found >= promised),
+            "promised {:?}\nfound {found:?}",
+            self.promised
+        );
+    }
+
+    /// As `Data::stage`: false if it must be flushed instead.
+    fn stage(&mut self, between: Option<Write>) -> bool {
+        let file = self.file;
+        'passes: for _ in 0..PASSES_MAX {
+            let (hidden, overwrites) = {
+                let mut state = self.inode.lock();
+                if state.records.is_empty() {
+                    state.committed_beside = false;
+                }
+                if state.committed_beside {
+                    return false;
+                }
+                state.pieces.freeze_open();
+                (state.pieces.take_hidden(), state.pieces.overwrites())
+            };
+            let (mut first, mut assigned) = (true, false);
+            loop {
+                if !assigned && overwrites != self.inode.lock().pieces.overwrites() {
+                    self.inode.lock().pieces.hide(hidden);
+                    continue 'passes;
+                }
+                self.records += 1;
+                let record = StagedRecord::new(self.records, 7, PathBuf::new());
+                let record = Arc::new(record);
+                let parts = self.inode.lock().pieces.assign(&record, RECORD_BYTES_MAX);
+                if parts.is_empty() {
+                    break;
+                }
+                assigned = !self.inode.lock().pieces.has_unassigned();
+                if let Some(write) = between.filter(|_| first) {
+                    self.write(write);
+                }
+                first = false;
+                let parts = parts.into_iter().map(|(at, bytes)| (at, bytes.to_vec()));
+                self.on_disk.insert(record.number(), parts.collect());
+                record.written(Frames {
+                    base: 0,
+                    entries: Vec::new(),
+                });
+                self.inode.lock().records.push_back(record);
+                self.crash();
+            }
+            if overwrites != self.inode.lock().pieces.overwrites() {
+                self.inode.lock().pieces.hide(hidden);
+            } else {
+                drop(hidden);
+            }
+            self.remove_loose_records();
+            self.promise(&file);
+            self.crash();
+            return true;
+        }
+        false
+    }
+
+    fn seal(&mut self) {
+        let mut state = self.inode.lock();
+        let state = &mut *state;
+        let batches = &mut state.batches;
+        let frozen = state.pieces.freeze(20, 2, false, || batches.next_number());
+        for (number, frames) in frozen {
+            let pieces = SentPiece::of_frames(number, &frames);
+            batches.seal(number, pieces, Upload::Inline(Arc::new(frames)));
+        }
+    }
+
+    /// As `Data::flush`, and with `but` as its commits of what is uploaded already, which leave out so many of the newest batches.
+    fn flush(&mut self, but: Option<u64>, between: Option<Write>, fails: Option<(usize, bool)>) {
+        let mut hidden = Vec::new();
+        if but.is_none() {
+            self.seal();
+            hidden = self.inode.lock().pieces.take_hidden();
+        }
+        let newest = self.inode.lock().batches.last();
+        let last = newest.saturating_sub(but.unwrap_or(0));
+        let sealed = {
+            let mut state = self.inode.lock();
+            state.pieces.begin_commit(last);
+            state.batches.begin_commit(last)
+        };
+        if let Some(write) = between {
+            self.write(write);
+        }
+        let mut stored = true;
+        for (at, (number, upload)) in sealed.into_iter().enumerate() {
+            if let Some((_, uploaded)) = fails.filter(|(failing, _)| *failing == at) {
+                stored = false;
+                if !uploaded {
+                    let mut state = self.inode.lock();
+                    state.pieces.unsend(number);
+                    state.batches.forget(number);
+                }
+                break;
+            }
+            let Upload::Inline(frames) = upload else {
+                unreachable!("the model seals nothing else");
+            };
+            let pieces = self.inode.lock().batches.pieces(number);
+            for piece in &pieces {
+                let frame = concat(&frames[piece.sent.frame].pieces);
+                let bytes = &frame[piece.sent.frame_offset as usize..][..piece.length as usize];
+                self.committed[piece.offset as usize..piece.end() as usize].copy_from_slice(bytes);
+            }
+            drop(frames);
+            {
+                let mut state = self.inode.lock();
+                let has_records = !state.records.is_empty();
+                if state.pieces.commit(number, &pieces) && has_records {
+                    state.committed_beside = true;
+                }
+                state.batches.committed(number, &pieces);
+            }
+            self.remove_loose_records();
+        }
+        {
+            let mut state = self.inode.lock();
+            match stored {
+                true => {
+                    drop(hidden);
+                    state.pieces.passed(last);
+                }
+                false => state.pieces.hide(hidden),
+            }
+        }
+        self.remove_loose_records();
+        if stored && but.is_none() {
+            let committed = self.committed;
+            self.promise(&committed);
+            self.crash();
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Write(Write),
+    Sync(Option<Write>),
+    Seal,
+    CommitUploaded(u64, Option<Write>),
+    Flush(Option<Write>, Option<(usize, bool)>),
+}
+
+fn write() -> impl Strategy<Value = Write> {
+    (0..FILE_BYTES, 1..30usize)
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let between = || proptest::option::of(write());
+    prop_oneof![
+        4 => write().prop_map(Step::Write),
+        2 => between().prop_map(Step::Sync),
+        1 => Just(Step::Seal),
+        1 => (0..3u64, between()).prop_map(|(but, write)| Step::CommitUploaded(but, write)),
+        2 => (between(), proptest::option::of((0..3usize, any::<bool>())))
+            .prop_map(|(write, fails)| Step::Flush(write, fails)),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(10_000))]
+
+    #[test]
+    fn a_crash_takes_back_nothing_that_was_synced_or_seen(
+        steps in proptest::collection::vec(step(), 1..50)
+    ) {
+        let mut model = Model::new();
+        for step in steps {
+            match step {
+                Step::Write(write) => model.write(write),
+                Step::Sync(between) => {
+                    if !model.stage(between) {
+                        model.flush(None, None, None);
+                    }
+                }
+                Step::Seal => model.seal(),
+                Step::CommitUploaded(but, between) => model.flush(Some(but), between, None),
+                Step::Flush(between, fails) => model.flush(None, between, fails),
+            }
+            model.crash();
+        }
+        model.flush(None, None, None);
+        prop_assert_eq!(model.committed, model.file);
+        prop_assert!(model.on_disk.is_empty());
+    }
+}

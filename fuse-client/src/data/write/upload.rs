@@ -1,0 +1,178 @@
+//! Buffered bytes into the bucket: what fills a segment has it for itself.
+
+use std::sync::Arc;
+
+use blockstore::Kind;
+use bytes::Bytes;
+use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, INLINE_BYTES_MAX};
+use tokio::sync::watch;
+
+use super::batches::Upload;
+use super::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
+use super::stored::Stored;
+use crate::data::Data;
+use crate::errno::Errno;
+use crate::inode::{Inode, InodeState, Uploaded};
+
+/// Uploaded batches that wait for a commit before one is made without anybody asking: their bytes stay in memory until then.
+const COMMIT_BATCHES: usize = 8;
+
+/// What leads a frame.
+static ZEROS: [u8; FILE_PAGE_BYTES as usize] = [0; FILE_PAGE_BYTES as usize];
+
+impl InodeState {
+    /// Batches from this one on are to be uploaded anew.
+    pub(super) fn take_back(&mut self, batch: u64) {
+        self.batches.take_back(batch, &mut self.pieces);
+    }
+}
+
+impl Data {
+    /// Freezes what is not on its way yet (`full_only`: only full runs). What fills a segment is uploaded at once, the rest waits
+    /// for [`Self::pack`].
+    pub(crate) fn seal(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        state: &mut InodeState,
+        full_only: bool,
+    ) {
+        if !state.pieces.has_unsent() {
+            return;
+        }
+        // What is staged comes from there: first the flusher stages it, and memory is free again.
+        if full_only && self.stages() {
+            return;
+        }
+        let inline = !full_only && state.size() <= INLINE_BYTES_MAX as u64;
+        let InodeState {
+            pieces, batches, ..
+        } = state;
+        let frozen = pieces.freeze(
+            self.cx.options.segment_bytes,
+            COMMIT_EXTENTS_MAX,
+            full_only,
+            || batches.next_number(),
+        );
+        for (number, mut frames) in frozen {
+            let brings = SentPiece::of_frames(number, &frames);
+            let bytes: u64 = frames.iter().map(|frame| frame.length).sum();
+            let inline = inline && frames.iter().all(Frame::is_in_memory);
+            if bytes >= self.cx.options.segment_bytes {
+                // It may wait for long until it is its turn.
+                let pieces = frames.iter_mut().flat_map(|frame| &mut frame.pieces);
+                pieces.for_each(Held::release);
+            }
+            let memory: u64 = frames.iter().map(Frame::memory).sum();
+            let upload = if inline {
+                Upload::Inline(Arc::new(frames))
+            } else if bytes < self.cx.options.segment_bytes {
+                let memory = self.cx.coherence.budget.upload(memory);
+                Upload::Segment(self.packer.add(frames, memory))
+            } else {
+                let memory = self.cx.coherence.budget.upload(memory);
+                let (sender, receiver) = watch::channel(None);
+                let (data, inode) = (self.clone(), inode.clone());
+                self.cx.runtime.spawn(async move {
+                    // Before its bytes are copied into a segment. What is not wanted any more keeps no record.
+                    let turn = tokio::select! {
+                        turn = data.upload_turns.acquire() => turn,
+                        () = sender.closed() => return,
+                    };
+                    if turn.is_err() {
+                        return;
+                    }
+                    let uploaded = data.upload(frames).await;
+                    drop((turn, memory));
+                    let stored = uploaded.is_ok();
+                    // Nobody listens when the batch was dropped with its inode.
+                    sender.send_replace(Some(Arc::new(uploaded)));
+                    if stored {
+                        data.commit_when_many(&inode).await;
+                    }
+                });
+                Upload::Segment(receiver)
+            };
+            state.batches.seal(number, brings, upload);
+        }
+    }
+
+    /// Brings into memory what of `frames` is in records only.
+    pub(super) async fn load_frames(&self, frames: &mut [Frame]) -> Result<(), Errno> {
+        for held in frames.iter_mut().flat_map(|frame| &mut frame.pieces) {
+            let bytes = self.load(held.lend()).await?;
+            if bytes.len() != held.len() {
+                tracing::error!(
+                    expected = held.len(),
+                    found = bytes.len(),
+                    "buffered data is missing"
+                );
+                return Err(Errno::IO);
+            }
+            *held = bytes.into();
+        }
+        Ok(())
+    }
+
+    pub(super) async fn upload(&self, mut frames: Vec<Frame>) -> Uploaded {
+        self.load_frames(&mut frames).await?;
+        let session = self.cx.session();
+        let id = self.segment_ids.next(&session).await.map_err(|error| {
+            tracing::warn!(%error, "nothing can be uploaded now: the cluster gives no numbers for segments");
+            Errno::from(error)
+        })?;
+        let leads: Vec<u32> = frames.iter().map(Frame::lead).collect();
+        let led = frames.iter().zip(&leads).map(|(frame, &lead)| {
+            let lead = (lead > 0).then(|| Bytes::from_static(&ZEROS[..lead as usize]));
+            let bytes = frame.pieces.iter().filter_map(Held::bytes).cloned();
+            lead.into_iter().chain(bytes).collect()
+        });
+        let (segment, numbers) = self.store().build(id, led.collect()).await?;
+        let mut record = segment.record();
+        record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
+        let stored = self.store().put_or_hand_over(segment).await;
+        record.dirty = stored.map_err(|error| {
+            // The store has said why, and whoever wants the data stored says of which file it is.
+            tracing::debug!(segment = id.0, %error, "upload failed");
+            if error.kind() == Kind::Unavailable {
+                // Perhaps it is stored, and the answer did not come. The next attempt has another id. Without a receiver gc finds it.
+                self.abandoned.clone().send(id).ok();
+            }
+            Errno::from(error)
+        })?;
+        let frames = numbers.into_iter().zip(leads).collect();
+        Ok((
+            Arc::new(Stored::new(record, self.abandoned.clone())),
+            frames,
+        ))
+    }
+
+    /// See [`blockstore::SegmentStore::taken_bytes`].
+    pub(crate) fn taken_bytes(&self) -> u64 {
+        self.store().taken_bytes()
+    }
+
+    /// Commits uploaded batches in the background once enough of them wait.
+    async fn commit_when_many(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let last = {
+            let mut state = inode.lock();
+            if state.commit_scheduled {
+                return;
+            }
+            match state.batches.uploaded() {
+                Some((last, count)) if count >= COMMIT_BATCHES => {
+                    state.commit_scheduled = true;
+                    last
+                }
+                _ => return,
+            }
+        };
+        let changing = inode.changing.lock().await;
+        inode.lock().commit_scheduled = false;
+        if let Err(refused) = self.commit_up_to(inode, last).await {
+            // Why is in the log already, for the programs' sake.
+            tracing::debug!(ino = inode.ino, ?refused, "commit failed");
+        }
+        drop(changing);
+        self.settle(inode);
+    }
+}

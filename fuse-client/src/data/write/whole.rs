@@ -1,0 +1,86 @@
+//! Bytes of files that are put whole, in one command: stored as other data is, before anything names them.
+
+use std::sync::Arc;
+
+use blockstore::FrameNumber;
+use bytes::Bytes;
+use heliofs_proto::v1;
+use tokio::sync::watch;
+
+use super::pieces::Frame;
+use super::stored::Stored;
+use crate::data::Data;
+use crate::errno::{Errno, FsResult};
+use crate::inode::Uploaded;
+
+/// Bytes that lie in the bucket. Dropped without a command that names them, they are deleted again.
+#[derive(Clone, Debug)]
+pub struct Placed {
+    segment: Arc<Stored>,
+    frame: FrameNumber,
+    lead: u32,
+    offset: u64,
+    length: u64,
+}
+
+impl Placed {
+    /// For a command that is about to be proposed.
+    pub fn name(&self) -> (v1::Segment, v1::Extent) {
+        let segment = self.segment.name();
+        let extent = v1::Extent {
+            offset: self.offset,
+            length: self.length,
+            segment: segment.id,
+            frame: self.frame.0,
+            frame_offset: self.lead,
+            ..v1::Extent::default()
+        };
+        (segment, extent)
+    }
+
+    /// That command was refused, and will never take effect.
+    pub fn refused(&self) {
+        self.segment.refused();
+    }
+}
+
+impl Data {
+    pub(crate) async fn place(
+        self: &Arc<Self>,
+        offset: u64,
+        bytes: Vec<Bytes>,
+    ) -> FsResult<Placed> {
+        let length = bytes.iter().map(|piece| piece.len() as u64).sum();
+        let frame = Frame {
+            offset,
+            pieces: bytes.into_iter().map(Into::into).collect(),
+            length,
+        };
+        let memory = self.cx.coherence.budget.upload(frame.memory());
+        let placed = |uploaded: &Uploaded| match uploaded {
+            Ok((segment, frames)) => {
+                let (frame, lead) = *frames.first().ok_or(Errno::IO)?;
+                Ok(Placed {
+                    segment: Arc::clone(segment),
+                    frame,
+                    lead,
+                    offset,
+                    length,
+                })
+            }
+            Err(error) => Err(*error),
+        };
+        if length >= self.cx.options.segment_bytes {
+            let turn = self.upload_turns.acquire().await;
+            let uploaded = self.upload(vec![frame]).await;
+            drop((turn, memory));
+            return placed(&uploaded);
+        }
+        let mut stored: watch::Receiver<Option<Arc<Uploaded>>> =
+            self.packer.add(vec![frame], memory);
+        self.pack();
+        let uploaded = stored.wait_for(Option::is_some).await;
+        let uploaded = uploaded.map_err(|_| Errno::IO)?;
+        uploaded.as_ref().map_or(Err(Errno::IO), |it| placed(it))
+    }
+}

@@ -1,0 +1,74 @@
+//! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
+//!
+//! - [`file`]: open, close; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
+//! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
+
+pub mod content;
+pub mod file;
+pub mod lock;
+mod reopen;
+mod vanished;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::v1;
+
+use self::reopen::SentBack;
+use self::vanished::LookingAgain;
+use crate::context::Context;
+use crate::data::Data;
+use crate::data::handle::FileHandle;
+use crate::fs::{Entry, KERNEL_LIFETIME_MAX};
+use crate::handles::Handles;
+use crate::names::Names;
+use crate::outbox::Outbox;
+
+/// See the module.
+pub(crate) struct Kernel {
+    pub(crate) cx: Arc<Context>,
+    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) data: Arc<Data>,
+    pub(crate) names: Arc<Names>,
+    pub(crate) files: Handles<FileHandle>,
+    /// Not while a new session takes over: what is open then must be counted exactly.
+    pub(crate) adoption: tokio::sync::RwLock<()>,
+    sent_back: SentBack,
+    looking_again: LookingAgain,
+    locks: lock::FileLocks,
+}
+
+impl Kernel {
+    pub(crate) fn new(names: &Arc<Names>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: names.cx.clone(),
+            outbox: names.outbox.clone(),
+            data: names.data.clone(),
+            names: names.clone(),
+            files: Handles::default(),
+            adoption: tokio::sync::RwLock::new(()),
+            sent_back: SentBack::default(),
+            looking_again: LookingAgain::default(),
+            locks: lock::FileLocks::default(),
+        })
+    }
+
+    pub(crate) fn kernel_lifetime(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Duration {
+        let ino = entry.attr.ino;
+        let cache = &self.cx.coherence.cache;
+        let session = self.cx.session.load();
+        if session.lease_left().is_zero() {
+            return Duration::ZERO;
+        }
+        // Before the lease is read, and the cache: whoever takes the one back or corrects the other sees what is noted by then.
+        match entry.attr.kind() {
+            v1::FileKind::Directory => self.cx.coherence.kernel_told_directory(ino, name),
+            _ => self.cx.coherence.kernel_told(ino, name),
+        }
+        if entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, name) {
+            session.lease_left().min(KERNEL_LIFETIME_MAX)
+        } else {
+            Duration::ZERO
+        }
+    }
+}

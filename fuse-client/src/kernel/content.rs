@@ -1,0 +1,406 @@
+//! Content: write, sync, fallocate, copy_file_range, seek. Reads are in [`crate::data::read::gather`].
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::FILE_BYTES_MAX;
+use heliofs_proto::planted::Bug;
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+
+use super::Kernel;
+use crate::context::Changed;
+
+use crate::data::handle::FileHandle;
+use crate::data::write::stage::Stage;
+use crate::errno::{Errno, FsResult};
+use crate::fs::Caller;
+use crate::inode::{Inode, Privileges};
+
+/// Extents per request when a seek walks through them.
+const SEEK_EXTENTS: u32 = 512;
+
+/// How a write is meant.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct WriteHow {
+    /// File offset; of an append: where the kernel believes that the file ends.
+    pub offset: u64,
+    /// O_APPEND: at the end of the file, wherever that is by now.
+    pub append: bool,
+    /// Clear setuid and setgid, since the caller is not privileged.
+    pub kill_suidgid: bool,
+    /// Who writes; `None`: the kernel, on behalf of whoever has mapped the file.
+    pub uid: Option<u32>,
+}
+
+/// What fallocate does to a range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Allocation {
+    /// The file's length stays.
+    pub keep_size: bool,
+    /// The range reads as zeros and takes no space.
+    pub punch_hole: bool,
+    /// The range reads as zeros.
+    pub zero_range: bool,
+}
+
+impl Allocation {
+    /// From fallocate's mode. `NOTSUP` for modes that move data or that nobody knows.
+    pub fn from_mode(mode: i32) -> FsResult<Self> {
+        const KEEP: i32 = libc::FALLOC_FL_KEEP_SIZE;
+        const PUNCH: i32 = libc::FALLOC_FL_PUNCH_HOLE;
+        const ZERO: i32 = libc::FALLOC_FL_ZERO_RANGE;
+        if mode & !(KEEP | PUNCH | ZERO) != 0 || mode & (PUNCH | ZERO) == PUNCH | ZERO {
+            return Err(Errno::NOTSUP);
+        }
+        if mode & PUNCH != 0 && mode & KEEP == 0 {
+            return Err(Errno::NOTSUP);
+        }
+        Ok(Self {
+            keep_size: mode & KEEP != 0,
+            punch_hole: mode & PUNCH != 0,
+            zero_range: mode & ZERO != 0,
+        })
+    }
+}
+
+/// Where a seek goes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Seek {
+    /// To the next data.
+    Data,
+    /// To the next hole; the end of the file is one.
+    Hole,
+}
+
+/// Data is shared from this length on: both files must be stored for that, and the cluster asked.
+const SHARED_MIN: u64 = 64 << 10;
+
+/// Longest that a write waits while the buffer is full and nothing is stored. Nobody can end a program that waits in it.
+const ROOM_WAIT: Duration = Duration::from_secs(120);
+
+impl Kernel {
+    pub(crate) fn try_write(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        how: WriteHow,
+        data: &[u8],
+    ) -> Option<FsResult<u32>> {
+        self.buffer(file, how, data, false)
+    }
+
+    fn buffer(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        how: WriteHow,
+        data: &[u8],
+        cleared: bool,
+    ) -> Option<FsResult<u32>> {
+        let inode = &file.inode;
+        let Ok(length) = u32::try_from(data.len()) else {
+            return Some(Err(Errno::INVAL));
+        };
+        if let Err(error) = self.cx.writable() {
+            return Some(Err(error));
+        }
+        let (first, moved) = {
+            let mut state = inode.lock();
+            if let Some(error) = state.lost().or(file.lost_lock()) {
+                return Some(Err(error));
+            }
+            // While data can't be stored, more of it would only be lost as well; sync and close try again.
+            if let Some(error) = state.failure() {
+                return Some(Err(error));
+            }
+            if state.privileges != Privileges::None && !cleared {
+                return None;
+            }
+            if !self.cx.coherence.budget.has_room(data.len() as u64) {
+                return None;
+            }
+            if how.append && state.content.is_none() || state.must_learn(self.cx.trusted()) {
+                return None;
+            }
+            let offset = if how.append { state.size() } else { how.offset };
+            let end = offset.checked_add(data.len() as u64);
+            if end.is_none_or(|end| end > FILE_BYTES_MAX) {
+                return Some(Err(Errno::FBIG));
+            }
+            let first = state.pieces.is_empty();
+            let segment_bytes = self.cx.options.segment_bytes;
+            let filled = state.pieces.write(offset, data, segment_bytes as usize);
+            state.mtime = Some(self.cx.clock.now());
+            if first || how.uid.is_some() {
+                state.writer = how.uid;
+            }
+            if first {
+                state.dirty_since = Some(Instant::now());
+                state.is_overdue = false;
+                state.stored_closes = state.early_closes;
+                state.written_over = state.known();
+            }
+            if filled as u64 >= segment_bytes {
+                self.data.seal(inode, &mut state, true);
+            }
+            (first, offset != how.offset)
+        };
+        if first {
+            self.data.dirty.lock().insert(inode.ino, inode.clone());
+        }
+        if moved {
+            // Another mount has appended. The kernel put the bytes where it believed the end to be.
+            self.cx.coherence.tell_pages(inode.ino);
+        }
+        self.cx.metrics.written_bytes.inc_by(u64::from(length));
+        Some(Ok(length))
+    }
+
+    pub(crate) async fn write(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        how: WriteHow,
+        data: Bytes,
+        caller: Caller,
+    ) -> FsResult<u32> {
+        let inode = &file.inode;
+        let progress = || self.data.taken_bytes() + self.cx.coherence.budget.given_back();
+        let mut hope = (Instant::now(), progress());
+        loop {
+            let privileges = inode.lock().privileges;
+            if privileges == Privileges::Unknown {
+                let attr = self.names.get_attr(inode.ino).await?;
+                inode.lock().saw(&attr.attr, attr.at, true);
+            }
+            if inode.lock().privileges == Privileges::Some {
+                self.names
+                    .drop_privileges(inode, how.kill_suidgid, caller)
+                    .await?;
+            }
+            let is_unknown = {
+                let state = inode.lock();
+                how.append && state.content.is_none() || state.must_learn(self.cx.trusted())
+            };
+            if is_unknown {
+                self.data.fetch_extents(inode, 0).await?;
+            }
+            let budget = &self.cx.coherence.budget;
+            let mut freed = std::pin::pin!(budget.freed());
+            freed.as_mut().enable();
+            if let Some(written) = self.buffer(file, how, &data, true) {
+                return written;
+            }
+            if budget.has_room(data.len() as u64) {
+                continue;
+            }
+            budget.press();
+            // Attempts to store something end, too, and wake who waits.
+            if progress() > hope.1 {
+                hope = (Instant::now(), progress());
+            }
+            let deadline = hope.0 + ROOM_WAIT;
+            if tokio::time::timeout_at(deadline.into(), freed)
+                .await
+                .is_err()
+                && progress() <= hope.1
+            {
+                self.cx.log_of(inode.ino, |path| {
+                    tracing::error!(
+                        path,
+                        "a write fails: the buffer is full, and nothing can be stored"
+                    );
+                });
+                return Err(Errno::IO);
+            }
+        }
+    }
+
+    pub(crate) async fn sync(self: &Arc<Self>, file: &FileHandle) -> FsResult<()> {
+        if Bug::EarlyAnswers.is_planted() {
+            return Ok(());
+        }
+        self.outbox.settled_all(Some(file.inode.ino)).await?;
+        if self.data.stage(&file.inode, Stage::Private).await? {
+            return Ok(());
+        }
+        loop {
+            let session = self.cx.session();
+            let flushed = self.data.flush(&file.inode).await;
+            if let Some(error) = file.lost_lock() {
+                return Err(error);
+            }
+            // A session that ended says nothing of the data: the next one stores it again.
+            if flushed.is_ok() || !self.cx.renewed(&session).await {
+                return flushed;
+            }
+        }
+    }
+
+    pub(crate) async fn fallocate(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        (offset, length): (u64, u64),
+        how: Allocation,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.cx.writable()?;
+        let inode = &file.inode;
+        let changing = inode.changing.lock().await;
+        let _staging = inode.staging.lock().await;
+        self.data.flush_locked(inode).await?;
+        let op = Op::Fallocate(v1::Fallocate {
+            ino: inode.ino,
+            offset,
+            length,
+            keep_size: how.keep_size,
+            punch_hole: how.punch_hole,
+            zero_range: how.zero_range,
+            kill_suidgid: caller.uid != 0,
+        });
+        let privileged = inode.lock().privileges != Privileges::None;
+        let changed = self.outbox.mutate(caller, op).await?;
+        self.content_replaced(inode, &changed, privileged)?;
+        drop(changing);
+        Ok(())
+    }
+
+    /// The content changed in a way that only the server can tell. `privileged`: setuid and setgid may have been cleared with that,
+    /// which the kernel does not expect.
+    fn content_replaced(&self, inode: &Inode, changed: &Changed, privileged: bool) -> FsResult<()> {
+        if privileged {
+            self.cx.coherence.tell_attr(inode.ino);
+        }
+        let attr = changed.reply.attr.ok_or(Errno::IO)?;
+        let before = {
+            let mut state = inode.lock();
+            let current = self.cx.is_current(changed);
+            state.moved(&attr, changed.at, current, |content| {
+                content.extents.clear();
+            })
+        };
+        if let Some(before) = before {
+            self.cx
+                .coherence
+                .cache
+                .pages_moved(inode.ino, before, attr.data_seq);
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn copy_range(
+        self: &Arc<Self>,
+        (source, source_offset): (&FileHandle, u64),
+        (target, target_offset): (&FileHandle, u64),
+        length: u64,
+        caller: Caller,
+    ) -> FsResult<u32> {
+        self.cx.writable()?;
+        let (source, target) = (&source.inode, &target.inode);
+        let left = self.names.get_attr(source.ino).await?.attr.size;
+        if length.min(left.saturating_sub(source_offset)) < SHARED_MIN {
+            return Err(Errno::NOTSUP);
+        }
+        // The answer has 32 bits, and whole pages keep the kernel's copies aligned.
+        let length = length.min(u64::from(u32::MAX) & !0xfff);
+        let same = source.ino == target.ino;
+        if same && source_offset.abs_diff(target_offset) < length {
+            return Err(Errno::INVAL);
+        }
+        // In the order of their numbers, so that two copies in opposite directions don't wait for each other.
+        let (first, second) = if source.ino <= target.ino {
+            (source, target)
+        } else {
+            (target, source)
+        };
+        let _first = first.changing.lock().await;
+        let _second = match same {
+            true => None,
+            false => Some(second.changing.lock().await),
+        };
+        let _staging = target.staging.lock().await;
+        self.data.flush_locked(source).await?;
+        if !same {
+            self.data.flush_locked(target).await?;
+        }
+        let op = Op::CopyRange(v1::CopyRange {
+            source: source.ino,
+            source_offset,
+            target: target.ino,
+            target_offset,
+            length,
+            kill_suidgid: caller.uid != 0,
+        });
+        let privileged = target.lock().privileges != Privileges::None;
+        let changed = self.outbox.mutate(caller, op).await?;
+        self.content_replaced(target, &changed, privileged)?;
+        u32::try_from(changed.reply.value).map_err(|_| Errno::IO)
+    }
+
+    pub(crate) async fn seek(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        offset: u64,
+        seek: Seek,
+    ) -> FsResult<u64> {
+        let inode = &file.inode;
+        self.data.flush(inode).await?;
+        self.outbox.settled(&[inode.ino]).await?;
+        let mut at = offset;
+        loop {
+            let session = self.cx.session();
+            let (page, _) = session
+                .get_extents(Ino(inode.ino), at, u64::MAX - at, SEEK_EXTENTS)
+                .await?;
+            let size = page.attr.ok_or(Errno::IO)?.size;
+            if offset >= size {
+                return Err(Errno::NXIO);
+            }
+            for extent in &page.extents {
+                let end = extent.offset.saturating_add(extent.length);
+                match seek {
+                    Seek::Data if extent.offset < size => return Ok(extent.offset.max(offset)),
+                    Seek::Data => return Err(Errno::NXIO),
+                    Seek::Hole if extent.offset > at => return Ok(at.min(size)),
+                    Seek::Hole => at = at.max(end),
+                }
+            }
+            let complete_to = page.complete_to.max(at);
+            match seek {
+                Seek::Data if complete_to >= size => return Err(Errno::NXIO),
+                Seek::Hole if complete_to > at || at >= size => return Ok(at.min(size)),
+                Seek::Data | Seek::Hole => at = complete_to,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn modes_of_fallocate_that_move_data_are_refused() {
+        let keep = libc::FALLOC_FL_KEEP_SIZE;
+        assert!(Allocation::from_mode(0).is_ok());
+        assert!(Allocation::from_mode(keep).unwrap().keep_size);
+        assert!(
+            Allocation::from_mode(libc::FALLOC_FL_PUNCH_HOLE | keep)
+                .unwrap()
+                .punch_hole
+        );
+        assert!(
+            Allocation::from_mode(libc::FALLOC_FL_ZERO_RANGE)
+                .unwrap()
+                .zero_range
+        );
+        assert_eq!(
+            Allocation::from_mode(libc::FALLOC_FL_COLLAPSE_RANGE),
+            Err(Errno::NOTSUP)
+        );
+        assert_eq!(
+            Allocation::from_mode(libc::FALLOC_FL_PUNCH_HOLE),
+            Err(Errno::NOTSUP)
+        );
+    }
+}

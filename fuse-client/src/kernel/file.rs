@@ -1,0 +1,400 @@
+//! Open files: open, create, release.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use blockstore::{ReadAhead, ReadAheadOptions};
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{self, FileKind};
+use parking_lot::Mutex;
+
+use super::Kernel;
+use super::reopen::Again;
+use crate::context::Context;
+use crate::errno::{Errno, FsResult};
+use crate::fs::{Caller, Entry};
+use crate::inode::{Content, Inode, Trouble};
+use crate::names::attr::{AttrChange, SetTime};
+use crate::names::namespace::NewNode;
+
+pub use crate::data::handle::FileHandle;
+
+/// Extents that come with an open: enough for a file of 256 MiB that was written in one go.
+const OPEN_EXTENTS: u32 = 64;
+
+/// An answer to open or create.
+#[derive(Clone, Copy, Debug)]
+pub struct Opened {
+    /// The handle's number.
+    pub handle: u64,
+    /// The kernel's pages are still good.
+    pub keep_pages: bool,
+}
+
+/// How a file is opened.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct OpenHow {
+    /// O_TRUNC
+    pub truncate: bool,
+    /// Truncation clears setuid and setgid, since the caller is not privileged.
+    pub kill_suidgid: bool,
+    /// O_WRONLY or O_RDWR
+    pub write: bool,
+}
+
+impl Kernel {
+    fn new_handle(&self, inode: Arc<Inode>) -> u64 {
+        let max = self.cx.options.read_ahead_bytes_max;
+        let options = ReadAheadOptions {
+            bytes_min: ReadAheadOptions::default().bytes_min.min(max),
+            bytes_max: max,
+        };
+        self.files.insert(Arc::new(FileHandle {
+            inode,
+            read_ahead: Mutex::new(ReadAhead::new(options)),
+            atime_done: AtomicBool::default(),
+            lost_lock: AtomicBool::new(false),
+        }))
+    }
+
+    pub(crate) fn file(&self, handle: u64) -> FsResult<Arc<FileHandle>> {
+        let file = self.files.get(handle)?;
+        file.lost_lock().map_or(Ok(file), Err)
+    }
+
+    pub(crate) async fn open(
+        self: &Arc<Self>,
+        ino: u64,
+        how: OpenHow,
+        caller: Caller,
+    ) -> FsResult<Opened> {
+        let again = self.sent_back.take(caller.pid);
+        self.open_by(ino, how, caller, again).await
+    }
+
+    /// `again`: it is just this file that is wanted, whether it has lost a name or not.
+    async fn open_by(
+        self: &Arc<Self>,
+        ino: u64,
+        how: OpenHow,
+        caller: Caller,
+        again: Option<Again>,
+    ) -> FsResult<Opened> {
+        if how.truncate || how.write {
+            self.cx.writable()?;
+        }
+        loop {
+            let session = self.cx.session();
+            let adoption = self.adoption.read().await;
+            let inode = self.cx.coherence.inodes.acquire(ino);
+            match self
+                .open_at_server(&inode, how, caller, again.as_ref())
+                .await
+            {
+                Ok(keep_pages) => {
+                    return Ok(Opened {
+                        handle: self.new_handle(inode),
+                        keep_pages,
+                    });
+                }
+                Err(error) => {
+                    self.cx.coherence.inodes.abandon(&inode);
+                    drop(adoption);
+                    if error == Errno::STALE && again.is_none() {
+                        self.send_back(caller.pid, Some(how.write));
+                    }
+                    // Of a change nobody knows whether it took effect.
+                    if how.truncate || !self.cx.renewed(&session).await {
+                        return Err(error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Opens a file that nobody else can know of, for reading: what the server would answer is known here. It is told of the open
+    /// before the file can lose its name (`Outbox::tell_opens`).
+    fn open_unseen(&self, inode: &Inode) -> Option<bool> {
+        if !self.cx.trusted() {
+            return None;
+        }
+        let cache = &self.cx.coherence.cache;
+        let attr = {
+            let mut ahead = self.cx.coherence.ahead.lock();
+            if ahead.session() != Some(self.cx.session().id()) {
+                return None;
+            }
+            let attr = match ahead.unseen(inode.ino)? {
+                Some(attr) => attr,
+                None => cache.attr(inode.ino)?.0,
+            };
+            ahead.opened(inode.ino, Instant::now());
+            attr
+        };
+        self.cx.metrics.cache_hits.inc();
+        Some(cache.keep_pages(inode.ino, attr.data_seq))
+    }
+
+    async fn open_at_server(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        how: OpenHow,
+        caller: Caller,
+        again: Option<&Again>,
+    ) -> FsResult<bool> {
+        let ino = inode.ino;
+        let (failed, lost) = {
+            let state = inode.lock();
+            (state.failure().is_some(), state.lost())
+        };
+        if let Some(lost) = lost.filter(|_| !how.truncate) {
+            return Err(lost);
+        }
+        if failed && !how.truncate {
+            // Whoever opens the file must not believe in data that could not be stored.
+            self.data.flush(inode).await?;
+        }
+        if !how.write
+            && !how.truncate
+            && let Some(keep_pages) = self.open_unseen(inode)
+        {
+            return Ok(keep_pages);
+        }
+        self.outbox.settled(&[ino]).await?;
+        let cache = &self.cx.coherence.cache;
+        let generation = cache.generation();
+        let session = self.cx.session();
+        let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, how.write).await?;
+        let opened = Paid {
+            cx: &self.cx,
+            ino,
+            answer: opened,
+            kept: false,
+        };
+        let attr = opened.answer.attr.ok_or(Errno::IO)?;
+        self.cx.saw(generation, &attr, at);
+        if again.is_none() && self.has_outdated_path(&attr, caller.pid) {
+            return Err(Errno::STALE);
+        }
+        if how.write && attr.flags & v1::AttrFlag::Snapshot as u32 != 0 {
+            return Err(Errno::ROFS);
+        }
+        let quota_room = opened.answer.quota_room;
+        if let Some(room) = quota_room.or_else(|| again?.quota_room()) {
+            inode.lock().quota_room = room;
+        }
+        if let Some(page) = &opened.answer.extents {
+            self.data.store().note_elsewhere(&page.elsewhere);
+            let mut state = inode.lock();
+            state.learn(&attr, at, 0..page.complete_to, &page.extents);
+        }
+        let mut data_seq = attr.data_seq;
+        if how.truncate {
+            let change = AttrChange {
+                size: Some(0),
+                mtime: Some(SetTime::Now),
+                kill_suidgid: how.kill_suidgid,
+                ..AttrChange::default()
+            };
+            // What was lost is not wanted any more.
+            let lost = inode
+                .lock()
+                .trouble
+                .take_if(|it| !matches!(it, Trouble::Failed(_)));
+            match self.names.set_attr(ino, change, caller).await {
+                Ok(entry) => data_seq = entry.attr.data_seq,
+                Err(error) => {
+                    let mut state = inode.lock();
+                    state.trouble = lost.or(state.trouble);
+                    return Err(error);
+                }
+            }
+        }
+        opened.keep();
+        Ok(cache.keep_pages(ino, data_seq))
+    }
+
+    pub(crate) async fn create(
+        self: &Arc<Self>,
+        parent: u64,
+        name: &[u8],
+        (mode, umask): (u32, u32),
+        exclusive: bool,
+        how: OpenHow,
+        caller: Caller,
+    ) -> FsResult<(Entry, Opened)> {
+        drop(self.sent_back.take(caller.pid));
+        let node = NewNode {
+            kind: FileKind::File,
+            mode,
+            umask,
+            rdev: 0,
+            target: bytes::Bytes::new(),
+        };
+        let adoption = self.adoption.read().await;
+        let made = self.names.make(parent, name, node, exclusive, true, caller);
+        let made = self.by_path(caller.pid, &[parent], made).await;
+        let (entry, created, quota_room) = match made {
+            // Something else than a file: it must be looked up and treated by its own rules.
+            Err(Errno::EXIST) if !exclusive => return Err(Errno::STALE),
+            made => made?,
+        };
+        let ino = entry.attr.ino;
+        if created && let Some(opened) = self.open_made(&entry, quota_room) {
+            return Ok((entry, opened));
+        }
+        drop(adoption);
+        // The kernel believed that there was no such name and has checked no permissions for it. Only its maker and root pass
+        // without a check; for others it looks the name up again and opens by the usual way.
+        let opened = if created || caller.uid == 0 {
+            let truncate = how.truncate && !created;
+            let how = OpenHow { truncate, ..how };
+            self.open_by(ino, how, caller, Some(Again::now())).await
+        } else {
+            self.send_back(caller.pid, Some(how.write));
+            Err(Errno::STALE)
+        };
+        // `open` counted an open of its own.
+        self.cx.session().release(Ino(ino));
+        Ok((self.names.get_attr(ino).await?, opened?))
+    }
+
+    /// Opens a file that this mount has just made, as an empty one. `None`: others may have written to it, since the answer was
+    /// long on its way or is the repetition of a lost one.
+    fn open_made(&self, entry: &Entry, quota_room: Option<u64>) -> Option<Opened> {
+        let (ino, cache) = (entry.attr.ino, &self.cx.coherence.cache);
+        // First: from here on invalidations reach it.
+        let inode = self.cx.coherence.inodes.acquire(ino);
+        let is_fresh =
+            entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, None);
+        if !is_fresh && !self.cx.coherence.ahead.lock().is_pending(ino) {
+            self.cx.coherence.inodes.abandon(&inode);
+            return None;
+        }
+        {
+            let mut state = inode.lock();
+            state.saw(&entry.attr, entry.at, false);
+            state.quota_room = quota_room.unwrap_or(u64::MAX);
+            if state.content.is_none() && entry.at >= state.content_floor {
+                let mut content = Content::of(&entry.attr, entry.at);
+                content.extents.truncate(0);
+                state.content = Some(content);
+            }
+        }
+        cache.keep_pages(ino, entry.attr.data_seq);
+        Some(Opened {
+            handle: self.new_handle(inode),
+            // A new inode has no pages.
+            keep_pages: true,
+        })
+    }
+
+    pub(crate) async fn close(self: &Arc<Self>, file: &FileHandle) -> FsResult<()> {
+        let is_stored = {
+            let state = file.inode.lock();
+            state.pieces.is_empty() && state.lost().is_none()
+        };
+        if self.may_defer(&file.inode) || (is_stored && self.cx.options.defer_close) {
+            file.inode.lock().early_closes += u64::from(!is_stored);
+            return Ok(());
+        }
+        self.sync(file).await
+    }
+
+    /// Whether the file's data may be kept back after close: nobody else can look at it without asking us, storing it has not
+    /// failed, and neither the volume nor a quota is about to be full.
+    fn may_defer(&self, inode: &Inode) -> bool {
+        let (fails, quota_room) = {
+            let state = inode.lock();
+            (state.trouble.is_some(), state.quota_room)
+        };
+        !fails
+            && self.cx.options.defer_close
+            && self.data.has_ample_room(quota_room)
+            && (self.cx.session.load().holds_write_lease(Ino(inode.ino))
+                || self.is_unseen(inode.ino))
+    }
+
+    /// Whether nobody else can see the file without asking for the directory that it was made in.
+    fn is_unseen(&self, ino: u64) -> bool {
+        self.cx.trusted() && self.cx.coherence.ahead.lock().is_being_made(ino)
+    }
+
+    pub(crate) async fn release(self: &Arc<Self>, handle: u64) -> FsResult<()> {
+        let file = self.files.remove(handle)?;
+        let inode = &file.inode;
+        let forgotten = {
+            let mut state = inode.lock();
+            // Nobody can read it any more, here or, under the write lease, elsewhere. Storing it may not even be possible: what
+            // was written past a limit would be kept for ever.
+            let forgotten = state.unlinked
+                && state.handles == 1
+                && self.cx.session.load().holds_write_lease(Ino(inode.ino));
+            if forgotten {
+                state.pieces.clear();
+                state.batches.clear();
+            }
+            forgotten
+        };
+        if forgotten {
+            self.data.settle(inode);
+        }
+        let unsafe_data = !inode.lock().pieces.is_empty();
+        if unsafe_data
+            && !self.may_defer(inode)
+            && let Err(error) = self.sync(&file).await
+        {
+            // It stays buffered, the flusher tries again, and the open at the server stays with it.
+            self.cx.log_of(inode.ino, move |path| {
+                tracing::warn!(path, %error, "a closed file is not stored yet; trying again");
+            });
+        }
+        let unlocked = self.unlock_file((handle, inode.ino)).await;
+        let _adoption = self.adoption.read().await;
+        self.take_back(inode);
+        // Two handles may have been closed at once.
+        if inode.lock().unlinked {
+            self.data.orphaned(inode.ino);
+        }
+        unlocked
+    }
+
+    pub(crate) async fn close_all(self: &Arc<Self>) {
+        for file in self.files.drain() {
+            // A failure is logged by the flush, and counted when everything is flushed.
+            let _ = self.sync(&file).await;
+            self.take_back(&file.inode);
+        }
+    }
+
+    /// Takes a handle back, here and at the server.
+    fn take_back(&self, inode: &Inode) {
+        let told = !self.cx.coherence.ahead.lock().closed(inode.ino);
+        if self.cx.coherence.inodes.release(inode, told) {
+            self.cx.session().release(Ino(inode.ino));
+        }
+    }
+}
+
+/// Takes an open at the server back unless it is kept.
+struct Paid<'a> {
+    cx: &'a Context,
+    ino: u64,
+    answer: v1::Opened,
+    kept: bool,
+}
+
+impl Paid<'_> {
+    fn keep(mut self) {
+        self.kept = true;
+    }
+}
+
+impl Drop for Paid<'_> {
+    fn drop(&mut self) {
+        if !self.kept {
+            self.cx.session().release(Ino(self.ino));
+        }
+    }
+}

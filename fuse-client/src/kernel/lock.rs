@@ -1,0 +1,422 @@
+//! fcntl and flock locks, across mounts.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1;
+use meta_client::ClientError;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::Kernel;
+use crate::errno::{Errno, FsResult};
+use crate::fs::Caller;
+
+/// How often a blocked caller is looked at. fuser 0.18 answers the kernel's interrupt requests with ENOSYS, after which the
+/// kernel sends no more of them, so that a signal can only be noticed by looking.
+const SIGNAL_POLL: Duration = Duration::from_millis(50);
+
+/// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
+/// after this time: the kernel tells of a last close long before, however busy the machine is.
+const CLOSE_WAIT: Duration = Duration::from_millis(200);
+
+/// Locks that belong to open files, not to processes: of flock(2), and the open-file-description locks of fcntl(2). They end with the
+/// last descriptor, and the kernel says so behind close(2), which does not wait for it: until it has, who wants the lock waits.
+#[derive(Debug)]
+pub(super) struct FileLocks {
+    /// By handle.
+    held: Mutex<HashMap<u64, Held>>,
+    /// Counts handles whose locks have ended; also touched when those of one are about to.
+    ended: watch::Sender<u64>,
+}
+
+#[derive(Debug)]
+struct Held {
+    ino: u64,
+    /// The kernel's lock owners, and whether it is about flock; processes among them until they close the file.
+    owners: HashSet<(u64, bool)>,
+    open: Open,
+}
+
+/// Whether a file with locks has a descriptor.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Open {
+    Yes,
+    /// One was closed, and nothing says yet whether it was the last.
+    Perhaps,
+    No,
+}
+
+impl Default for FileLocks {
+    fn default() -> Self {
+        Self {
+            held: Mutex::default(),
+            ended: watch::Sender::new(0),
+        }
+    }
+}
+
+impl FileLocks {
+    fn granted(&self, handle: u64, ino: u64, lock: &LockRange) {
+        let mut held = self.held.lock();
+        let held = held.entry(handle).or_insert_with(|| Held {
+            ino,
+            owners: HashSet::new(),
+            open: Open::Yes,
+        });
+        held.owners.insert((lock.owner, lock.flock));
+        held.open = Open::Yes;
+    }
+
+    /// Whether `owner` has locked something of the open file.
+    fn are_held(&self, handle: u64, owner: u64, flock: bool) -> bool {
+        let held = self.held.lock();
+        held.get(&handle)
+            .is_some_and(|held| held.owners.contains(&(owner, flock)))
+    }
+
+    /// Whether anybody has locked something of the open file.
+    fn has_any(&self, handle: u64) -> bool {
+        self.held.lock().contains_key(&handle)
+    }
+
+    /// `owner` has unlocked all of the file. The kernel may give his number to the next one who opens a file before it tells of the last
+    /// close, and what ended then must not be that one's lock.
+    fn unlocked(&self, handle: u64, owner: u64, flock: bool) {
+        let mut all = self.held.lock();
+        if let Some(held) = all.get_mut(&handle) {
+            held.owners.remove(&(owner, flock));
+            if held.owners.is_empty() {
+                all.remove(&handle);
+            }
+        }
+    }
+
+    /// A process closes a descriptor; its own locks end with that.
+    fn closed(&self, handle: u64, process: u64) {
+        let mut all = self.held.lock();
+        if let Some(held) = all.get_mut(&handle) {
+            held.owners.remove(&(process, false));
+            held.open = Open::Perhaps;
+            if held.owners.is_empty() {
+                all.remove(&handle);
+            }
+        }
+    }
+
+    /// The last descriptor was closed. Whose locks end: [`FileLocks::end`] when they have.
+    fn ends(&self, handle: u64) -> HashSet<(u64, bool)> {
+        let owners = match self.held.lock().get_mut(&handle) {
+            Some(held) => {
+                held.open = Open::No;
+                held.owners.clone()
+            }
+            None => return HashSet::new(),
+        };
+        self.ended.send_modify(|_| {});
+        owners
+    }
+
+    fn end(&self, handle: u64) {
+        if self.held.lock().remove(&handle).is_some() {
+            self.ended.send_modify(|ended| *ended += 1);
+        }
+    }
+
+    /// A lock of `ino` was refused: whether it is worth asking again, since locks of files have ended since there were `before` of them.
+    /// Waits for those of `ino` that are about to.
+    async fn have_ended(&self, ino: u64, before: u64) -> bool {
+        let mut ended = self.ended.subscribe();
+        let decided = Instant::now() + CLOSE_WAIT;
+        loop {
+            if *ended.borrow_and_update() != before {
+                return true;
+            }
+            let open = {
+                let held = self.held.lock();
+                let of_it = held.values().filter(|held| held.ino == ino);
+                of_it.map(|held| held.open).max()
+            };
+            // The sender lives as long as this.
+            let waited = match open {
+                None | Some(Open::Yes) => return false,
+                Some(Open::Perhaps) => timeout_at(decided, ended.changed()).await,
+                Some(Open::No) => Ok(ended.changed().await),
+            };
+            if waited.is_err() {
+                let mut held = self.held.lock();
+                let closed = held.values_mut();
+                let closed = closed.filter(|held| held.ino == ino && held.open == Open::Perhaps);
+                closed.for_each(|held| held.open = Open::Yes);
+                return false;
+            }
+        }
+    }
+}
+
+/// A lock to place, remove or test.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LockRange {
+    /// The kernel's lock owner.
+    pub owner: u64,
+    /// Unlock, read or write.
+    pub kind: v1::LockKind,
+    /// First byte.
+    pub start: u64,
+    /// Last byte; `i64::MAX` (what the kernel sends) or more: to the end of the file.
+    pub end: u64,
+    /// flock: the whole file, and apart from fcntl locks.
+    pub flock: bool,
+    /// Whose lock it is, as F_GETLK shows it.
+    pub pid: u32,
+}
+
+impl LockRange {
+    fn to_wire(self, ino: u64, wait: bool) -> v1::Lock {
+        let end = if self.end >= i64::MAX as u64 {
+            u64::MAX
+        } else {
+            self.end
+        };
+        v1::Lock {
+            ino,
+            owner: self.owner,
+            kind: self.kind as i32,
+            start: self.start,
+            end,
+            flock: self.flock,
+            wait,
+            pid: self.pid,
+        }
+    }
+}
+
+impl Kernel {
+    pub(crate) async fn lock(
+        self: &Arc<Self>,
+        (handle, ino): (u64, u64),
+        lock: LockRange,
+        wait: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.outbox.settled(&[ino]).await?;
+        // A write lock may become a read lock.
+        if lock.kind != v1::LockKind::Write && self.locks.are_held(handle, lock.owner, lock.flock) {
+            self.data.store_closed().await;
+        }
+        if lock.kind == v1::LockKind::Unlock {
+            self.cx.coherence.unlocked(ino);
+            if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
+                self.locks.unlocked(handle, lock.owner, lock.flock);
+            }
+            return match self.cx.session().lock(lock.to_wire(ino, false)).await {
+                // Nothing was held: the session is new, or the lock never was.
+                Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => Ok(()),
+                answer => Ok(answer?),
+            };
+        }
+        match wait {
+            true => self.wait_for_lock(ino, lock, caller).await?,
+            false => self.try_lock(ino, lock).await?,
+        }
+        self.locks.granted(handle, ino, &lock);
+        self.cx.coherence.locked(ino);
+        // What the last holder wrote was announced before the grant.
+        self.cx.coherence.kernel_knows(ino).await;
+        Ok(())
+    }
+
+    async fn try_lock(&self, ino: u64, lock: LockRange) -> FsResult<()> {
+        loop {
+            let ended = *self.locks.ended.borrow();
+            match self.cx.session().lock(lock.to_wire(ino, false)).await {
+                Err(ClientError::Verdict(FsError::WouldBlock))
+                    if self.locks.have_ended(ino, ended).await => {}
+                answer => return Ok(answer?),
+            }
+        }
+    }
+
+    async fn wait_for_lock(&self, ino: u64, lock: LockRange, caller: Caller) -> FsResult<()> {
+        let session = self.cx.session();
+        let granted = session.lock(lock.to_wire(ino, true));
+        tokio::pin!(granted);
+        loop {
+            tokio::select! {
+                answer = &mut granted => return Ok(answer?),
+                // Dropping the future takes the request back.
+                () = tokio::time::sleep(SIGNAL_POLL) => {
+                    if has_signal(caller.pid) {
+                        return Err(Errno::INTR);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) async fn test_lock(&self, ino: u64, lock: LockRange) -> FsResult<Option<v1::Lock>> {
+        self.outbox.settled(&[ino]).await?;
+        loop {
+            let ended = *self.locks.ended.borrow();
+            let in_the_way = self
+                .cx
+                .session()
+                .test_lock(lock.to_wire(ino, false))
+                .await?;
+            if in_the_way.is_none() || !self.locks.have_ended(ino, ended).await {
+                return Ok(in_the_way);
+            }
+        }
+    }
+
+    pub(crate) async fn unlock_process(
+        self: &Arc<Self>,
+        (handle, ino): (u64, u64),
+        process: u64,
+    ) -> FsResult<()> {
+        // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
+        if self.locks.has_any(handle) {
+            self.data.store_closed().await;
+        }
+        let released = self.release_locks(ino, process, false).await;
+        self.locks.closed(handle, process);
+        released
+    }
+
+    /// The last descriptor of the open file `handle` was closed: drops the locks that belong to it.
+    pub(super) async fn unlock_file(&self, (handle, ino): (u64, u64)) -> FsResult<()> {
+        let mut released = Ok(());
+        for (owner, flock) in self.locks.ends(handle) {
+            released = released.and(self.release_locks(ino, owner, flock).await);
+        }
+        self.locks.end(handle);
+        released
+    }
+
+    async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
+        self.cx.coherence.unlocked(ino);
+        match self
+            .cx
+            .session()
+            .release_locks(Ino(ino), owner, flock)
+            .await
+        {
+            // With the session its locks are gone, too.
+            Err(ClientError::SessionGone(_)) => Ok(()),
+            answer => Ok(answer?),
+        }
+    }
+}
+
+/// Whether a thread has a signal that it neither blocks nor ignores, or is gone. Source: proc_pid_status(5).
+fn has_signal(thread: u32) -> bool {
+    if thread == 0 {
+        // It lives in another process name space and can't be looked at.
+        return false;
+    }
+    match std::fs::read_to_string(format!("/proc/{thread}/status")) {
+        Ok(status) => is_signalled(&status),
+        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
+    }
+}
+
+fn is_signalled(status: &str) -> bool {
+    let mask = |name: &str| {
+        status
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+            .and_then(|value| u64::from_str_radix(value.trim(), 16).ok())
+            .unwrap_or(0)
+    };
+    let pending = mask("SigPnd") | mask("ShdPnd");
+    pending & !mask("SigBlk") & !mask("SigIgn") != 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn whole(owner: u64, flock: bool) -> LockRange {
+        LockRange {
+            owner,
+            kind: v1::LockKind::Write,
+            start: 0,
+            end: u64::MAX,
+            flock,
+            pid: 1,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_wants_the_lock_of_a_closed_file_waits_until_it_has_ended() {
+        const PROCESS: u64 = 1;
+        let locks = FileLocks::default();
+        // A process's own lock ends before its close does.
+        locks.granted(7, 100, &whole(PROCESS, false));
+        locks.closed(7, PROCESS);
+        assert!(!locks.have_ended(100, 0).await);
+        assert!(locks.ends(7).is_empty());
+
+        locks.granted(8, 100, &whole(2, false));
+        let asked = Instant::now();
+        assert!(!locks.have_ended(100, 0).await);
+        assert_eq!(asked.elapsed(), Duration::ZERO, "nobody has closed it");
+        locks.closed(8, PROCESS);
+        assert!(!locks.have_ended(101, 0).await, "another file");
+        let (ended, ()) = tokio::join!(locks.have_ended(100, 0), async {
+            assert_eq!(locks.ends(8), HashSet::from([(2, false)]));
+            // The cluster takes its time.
+            tokio::time::sleep(CLOSE_WAIT * 10).await;
+            locks.end(8);
+        });
+        assert!(ended);
+        assert!(locks.have_ended(100, 0).await, "a moment ago");
+        assert!(!locks.have_ended(100, 1).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lock_whose_file_has_another_descriptor_is_waited_for_once() {
+        let locks = FileLocks::default();
+        locks.granted(8, 100, &whole(2, true));
+        locks.closed(8, 1);
+        let asked = Instant::now();
+        for _ in 0..3 {
+            assert!(!locks.have_ended(100, 0).await);
+        }
+        assert!((CLOSE_WAIT..CLOSE_WAIT * 2).contains(&asked.elapsed()));
+    }
+
+    #[test]
+    fn only_signals_that_would_be_delivered_interrupt() {
+        let status = |pending: &str, blocked: &str, ignored: &str| {
+            format!(
+                "Name:\tx\nSigPnd:\t0000000000000000\nShdPnd:\t{pending}\nSigBlk:\t{blocked}\nSigIgn:\t{ignored}\n"
+            )
+        };
+        let (none, int) = ("0000000000000000", "0000000000000002");
+        assert!(is_signalled(&status(int, none, none)));
+        assert!(!is_signalled(&status(int, int, none)));
+        assert!(!is_signalled(&status(int, none, int)));
+        assert!(!is_signalled(&status(none, none, none)));
+        assert!(!has_signal(std::process::id()));
+        assert!(!has_signal(0));
+    }
+
+    #[test]
+    fn the_kernels_end_of_file_is_the_wires() {
+        let lock = LockRange {
+            owner: 1,
+            kind: v1::LockKind::Write,
+            start: 0,
+            end: i64::MAX as u64,
+            flock: true,
+            pid: 1,
+        };
+        assert_eq!(lock.to_wire(5, true).end, u64::MAX);
+        assert_eq!(LockRange { end: 9, ..lock }.to_wire(5, true).end, 9);
+    }
+}

@@ -1,0 +1,35 @@
+//! Names and attributes: answered from what is held or cached, or by the cluster.
+//!
+//! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings
+//! - [`attr`]: getattr, setattr; [`xattr`]: extended attributes and ACLs
+
+pub mod attr;
+pub mod dir;
+pub mod namespace;
+pub mod xattr;
+
+use std::sync::Arc;
+
+use crate::context::Context;
+use crate::data::Data;
+use crate::handles::Handles;
+use crate::outbox::Outbox;
+
+/// See the module.
+pub(crate) struct Names {
+    pub(crate) cx: Arc<Context>,
+    pub(crate) outbox: Arc<Outbox>,
+    pub(crate) data: Arc<Data>,
+    dirs: Handles<dir::DirHandle>,
+}
+
+impl Names {
+    pub(crate) fn new(data: &Arc<Data>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: data.cx.clone(),
+            outbox: data.outbox.clone(),
+            data: data.clone(),
+            dirs: Handles::default(),
+        })
+    }
+}

@@ -1,0 +1,376 @@
+//! Attributes: getattr and setattr.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+use meta_client::ClientError;
+
+use super::Names;
+use crate::context::Changed;
+use crate::errno::{Errno, FsResult};
+use crate::fs::{Caller, Entry};
+use crate::inode::{Inode, Privileges};
+use crate::options::AtimePolicy;
+use crate::outbox::ahead::Plan;
+
+/// Relative access times are updated when they are older than this, nanoseconds. Source: relatime in mount(8).
+const RELATIME_NANOS: i64 = 24 * 3600 * 1_000_000_000;
+
+/// A time to set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SetTime {
+    /// The server's time when it makes the change.
+    Now,
+    /// Nanoseconds since 1970.
+    At(i64),
+}
+
+impl SetTime {
+    fn to_wire(self) -> v1::SetTime {
+        v1::SetTime {
+            to: Some(match self {
+                Self::Now => v1::set_time::To::Now(true),
+                Self::At(nanos) => v1::set_time::To::Nanos(nanos),
+            }),
+        }
+    }
+}
+
+/// What setattr changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct AttrChange {
+    /// Permission bits.
+    pub mode: Option<u32>,
+    /// Owner.
+    pub uid: Option<u32>,
+    /// Group.
+    pub gid: Option<u32>,
+    /// Truncates or extends.
+    pub size: Option<u64>,
+    /// Access time.
+    pub atime: Option<SetTime>,
+    /// Modification time.
+    pub mtime: Option<SetTime>,
+    /// Clear setuid and setgid, since the caller is not privileged.
+    pub kill_suidgid: bool,
+    /// Somebody has only read: ctime stays.
+    pub keep_ctime: bool,
+}
+
+impl AttrChange {
+    /// As it is proposed.
+    pub(crate) fn to_wire(self, ino: u64) -> v1::SetAttr {
+        v1::SetAttr {
+            ino,
+            mode: self.mode,
+            uid: self.uid,
+            gid: self.gid,
+            size: self.size,
+            atime: self.atime.map(SetTime::to_wire),
+            mtime: self.mtime.map(SetTime::to_wire),
+            kill_suidgid: self.kill_suidgid,
+            keep_ctime: self.keep_ctime,
+        }
+    }
+}
+
+impl Names {
+    pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
+        let generation = self.cx.coherence.cache.generation();
+        let known = self
+            .outbox
+            .ahead(|ahead| match ahead.attr(ino) {
+                Plan::Answered(attr) => Plan::Answered((attr, ahead.at())),
+                Plan::Wait => Plan::Wait,
+                Plan::Usual => Plan::Usual,
+            })
+            .await?;
+        if let Some((attr, at)) = known {
+            return Ok(Entry {
+                attr: self.cx.show(attr),
+                at,
+                generation,
+            });
+        }
+        self.outbox.settled(&[ino]).await?;
+        if self.cx.trusted()
+            && let Some((attr, at)) = self.cx.coherence.cache.attr(ino)
+        {
+            self.cx.metrics.cache_hits.inc();
+            return Ok(Entry {
+                attr: self.cx.show(attr),
+                at,
+                generation,
+            });
+        }
+        self.cx.metrics.cache_misses.inc();
+        let asked = self
+            .cx
+            .ask(|session| async move { session.get_attr(Ino(ino)).await })
+            .await;
+        let (attr, at) = match asked {
+            Err(ClientError::Verdict(FsError::Stale)) => {
+                let attr = self.nameless(ino).ok_or(Errno::STALE)?;
+                return Ok(Entry {
+                    attr,
+                    at: Position::START,
+                    generation,
+                });
+            }
+            asked => asked?,
+        };
+        self.cx.saw(generation, &attr, at);
+        Ok(Entry {
+            attr: self.cx.show(attr),
+            at,
+            generation,
+        })
+    }
+
+    /// The last attributes of what the server does not know any more, if a program here may hold it. `None` as well for what another
+    /// mount has just removed: who came by a path has to look it up again.
+    pub(super) fn nameless(&self, ino: u64) -> Option<v1::Attr> {
+        match self.cx.coherence.lost_name(ino) {
+            true => None,
+            false => self.cx.coherence.nameless.attr(ino),
+        }
+    }
+
+    pub(crate) async fn set_attr(
+        self: &Arc<Self>,
+        ino: u64,
+        change: AttrChange,
+        caller: Caller,
+    ) -> FsResult<Entry> {
+        self.cx.writable()?;
+        let generation = self.cx.coherence.cache.generation();
+        let inode = self.cx.coherence.inodes.get(ino);
+        if change.size.is_none()
+            && let Some((changed, at)) = self
+                .set_attr_ahead(ino, inode.as_deref(), &change, caller)
+                .await?
+        {
+            return Ok(Entry {
+                attr: self.cx.show(changed),
+                at,
+                generation,
+            });
+        }
+        let Some(inode) = inode else {
+            let changed = self.propose_attr(ino, &change, caller).await?;
+            self.forget_opened(&changed, &change, None);
+            return changed.entry(&self.cx);
+        };
+        if change.size.is_none() && change.mtime.is_none() {
+            return self
+                .propose_attr(ino, &change, caller)
+                .await?
+                .entry(&self.cx);
+        }
+        // A commit under way would bring back a time or a length that this replaces.
+        let changing = inode.changing.lock().await;
+        // Nothing is staged while it is cut: the record would be of what was before.
+        let _staging = match change.size {
+            Some(_) => Some(inode.staging.lock().await),
+            None => None,
+        };
+        if let Some(lost) = inode.lock().lost() {
+            return Err(lost);
+        }
+        let (is_dirty, is_staged, may_be_overtaken) = {
+            let state = inode.lock();
+            let may_be_overtaken =
+                state.is_overdue || state.is_held_back() || state.content.is_none();
+            (
+                !state.pieces.is_empty(),
+                !state.records.is_empty(),
+                may_be_overtaken,
+            )
+        };
+        // Of data that goes nothing needs to be stored, and perhaps it can't be.
+        let stays = change.size != Some(0);
+        if (is_staged || is_dirty && may_be_overtaken) && stays && change.size.is_some() {
+            // A crash must not bring back what is cut off; and after this change nothing tells any more whether others have written
+            // since.
+            self.data.flush_locked(&inode).await?;
+        }
+        if let (true, Some(SetTime::At(time))) = (is_dirty && stays, change.mtime)
+            && time > self.cx.clock.now()
+        {
+            // The server limits a commit's time to its own: a time in the future must be set after the data is there.
+            self.data.flush_locked(&inode).await?;
+        }
+        let changed = self.propose_attr(ino, &change, caller).await?;
+        self.forget_opened(&changed, &change, Some(&inode));
+        let attr = changed.reply.attr.ok_or(Errno::IO)?;
+        {
+            let mut state = inode.lock();
+            if let Some(size) = change.size {
+                state.pieces.cut(size..u64::MAX);
+                state.batches.cut_off(size);
+                let current = self.cx.is_current(&changed);
+                let before = state.moved(&attr, changed.at, current, |content| {
+                    content.extents.truncate(content.size.min(size));
+                });
+                if let Some(before) = before {
+                    self.cx
+                        .coherence
+                        .cache
+                        .pages_moved(ino, before, attr.data_seq);
+                }
+            }
+            state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
+            // Before anything new is written: records of what was cut off must not outlive it.
+            self.data.remove_loose_records(&mut state);
+        }
+        drop(changing);
+        self.data.settle(&inode);
+        if is_staged {
+            self.data.sync_removed().await;
+        }
+        changed.entry(&self.cx)
+    }
+
+    /// Changes what is known ahead; `None`: it goes the usual way.
+    async fn set_attr_ahead(
+        &self,
+        ino: u64,
+        inode: Option<&Inode>,
+        change: &AttrChange,
+        caller: Caller,
+    ) -> FsResult<Option<(v1::Attr, Position)>> {
+        // A later commit is to keep the time that is set here.
+        let timed = inode.filter(|_| change.mtime.is_some());
+        if let Some(inode) = timed {
+            let state = inode.lock();
+            let in_future =
+                matches!(change.mtime, Some(SetTime::At(at)) if at > self.cx.clock.now());
+            if state.lost().is_some() || (in_future && !state.pieces.is_empty()) {
+                return Ok(None);
+            }
+        }
+        let changed = self
+            .outbox
+            .ahead(|ahead| {
+                // One that is under way would bring back the time of before.
+                let changing = match timed.map(|inode| inode.changing.try_lock()) {
+                    Some(Err(_)) => return Plan::Usual,
+                    Some(Ok(changing)) => Some(changing),
+                    None => None,
+                };
+                match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
+                    Plan::Answered(changed) => Plan::Answered((changed, ahead.at(), changing)),
+                    Plan::Wait => Plan::Wait,
+                    Plan::Usual => Plan::Usual,
+                }
+            })
+            .await?;
+        let Some((changed, at, _changing)) = changed else {
+            return Ok(None);
+        };
+        let attr = changed?;
+        if let Some(inode) = inode.filter(|_| change.mode.is_some()) {
+            inode.lock().privileges = Privileges::Unknown;
+        }
+        if let Some(inode) = timed {
+            let mut state = inode.lock();
+            state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
+        }
+        Ok(Some((attr, at)))
+    }
+
+    /// The file may have been opened anew while its length was changed; what that open was told may be from before.
+    fn forget_opened(&self, changed: &Changed, change: &AttrChange, known: Option<&Inode>) {
+        let ino = changed.reply.attr.map_or(0, |attr| attr.ino);
+        if change.size.is_some()
+            && let Some(opened) = self.cx.coherence.inodes.get(ino)
+            && !known.is_some_and(|known| known.is(&opened))
+        {
+            opened.lock().invalidate_content(changed.at);
+        }
+    }
+
+    async fn propose_attr(
+        &self,
+        ino: u64,
+        change: &AttrChange,
+        caller: Caller,
+    ) -> FsResult<Changed> {
+        self.outbox
+            .mutate(caller, Op::SetAttr(change.to_wire(ino)))
+            .await
+    }
+
+    /// Clears what a write by `caller` must clear, before the write is answered, so that the next stat shows it.
+    pub(crate) async fn drop_privileges(
+        &self,
+        inode: &Inode,
+        kill_suidgid: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        let attr = self.get_attr(inode.ino).await?.attr;
+        // Setgid without group execution marks mandatory locking, not a privilege. Source: setattr_should_drop_suidgid.
+        let suidgid = attr.mode & 0o4000 != 0 || attr.mode & 0o2010 == 0o2010;
+        if kill_suidgid && suidgid {
+            let change = AttrChange {
+                kill_suidgid: true,
+                ..AttrChange::default()
+            };
+            self.propose_attr(inode.ino, &change, caller).await?;
+            self.cx.coherence.tell_attr(inode.ino);
+        }
+        if attr.flags & v1::AttrFlag::Capability as u32 != 0 {
+            match self
+                .remove_xattr(inode.ino, b"security.capability", caller)
+                .await
+            {
+                Ok(()) | Err(Errno::NODATA) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// A program reads a file, a directory or a symlink: whether the access time follows is the policy's matter. `done`: it was looked
+    /// at since this was opened.
+    pub(crate) fn touch_atime(self: &Arc<Self>, ino: u64, done: &AtomicBool) {
+        if self.cx.options.atime == AtimePolicy::Off
+            || done.swap(true, Ordering::Relaxed)
+            || self.cx.writable().is_err()
+        {
+            return;
+        }
+        let names = self.clone();
+        self.cx.runtime.spawn(async move {
+            let due = match names.cx.options.atime {
+                AtimePolicy::Off => false,
+                AtimePolicy::Strict => true,
+                AtimePolicy::Relative => match names.get_attr(ino).await {
+                    Ok(Entry { attr, .. }) => {
+                        attr.atime <= attr.mtime
+                            || attr.atime <= attr.ctime
+                            || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS
+                    }
+                    Err(_) => false,
+                },
+            };
+            let change = AttrChange {
+                atime: Some(SetTime::Now),
+                keep_ctime: true,
+                ..AttrChange::default()
+            };
+            if !due {
+                return;
+            }
+            // The kernel asks for it anew within a second. Told to forget the file now, it would not take the length that it may be
+            // asking for.
+            if let Err(error) = names.set_attr(ino, change, Caller::default()).await {
+                tracing::debug!(ino, %error, "access time not updated");
+            }
+        });
+    }
+}

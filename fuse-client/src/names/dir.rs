@@ -1,0 +1,386 @@
+//! Listings: pages of a directory by cookie, correct while it changes.
+//!
+//! Pages are fetched ahead of what the kernel takes; before an entry is handed out it is compared with what has changed since
+//! its page was read, and the rest of the page is fetched anew if it did. Otherwise an entry that was removed meanwhile would
+//! come back to life in the kernel's cache.
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
+use meta_client::ClientError;
+use parking_lot::Mutex;
+
+use super::Names;
+use crate::errno::FsResult;
+use crate::fs::Entry;
+use crate::meta_cache::Generation;
+use crate::outbox::ahead;
+
+/// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
+const PAGE_MIN: u32 = 128;
+const PAGE_MAX: u32 = 2048;
+
+/// Attempts to get a page that nothing has changed since it was read.
+const FETCHES_MAX: usize = 8;
+
+/// Files whose attributes are asked for one by one, at the same time.
+const ASKED_AT_ONCE: usize = 64;
+
+/// Names that are remembered as changed since a page was read.
+const CHANGES_MAX: usize = 1000;
+
+/// Names of a listing that are not listed again.
+const TAKEN_MAX: usize = 10_000;
+
+/// An open directory.
+#[derive(Debug)]
+pub struct DirHandle {
+    /// The directory.
+    pub ino: u64,
+    listing: tokio::sync::Mutex<Listing>,
+    changes: Mutex<Changes>,
+    /// The access time was looked at.
+    atime_done: AtomicBool,
+}
+
+#[derive(Debug)]
+struct Listing {
+    buffer: VecDeque<v1::DirEntry>,
+    /// Position and cache generation of `buffer`.
+    at: Position,
+    generation: Generation,
+    /// With attributes.
+    plus: bool,
+    /// Cookie of the entry before the buffer's first.
+    before: u64,
+    /// Nothing follows the buffer.
+    end: bool,
+    page_entries: u32,
+    /// A listing from the start without gaps: what [`crate::meta_cache::MetaCache::listing`] gave.
+    whole: Option<(Generation, u64)>,
+    /// What the last answer held; the kernel may not have taken all of it.
+    answered: Vec<(u64, Bytes)>,
+    /// Names that were listed: whoever is moved away and back meanwhile comes again behind all others.
+    taken: HashSet<Bytes>,
+}
+
+/// What changed since the buffer was filled.
+#[derive(Debug, Default)]
+struct Changes {
+    names: HashMap<Bytes, Position>,
+    all: Position,
+    forgotten: bool,
+}
+
+/// An entry of a listing.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// Name.
+    pub name: Bytes,
+    /// Inode.
+    pub ino: u64,
+    /// Kind.
+    pub kind: v1::FileKind,
+    /// Where to go on after it.
+    pub cookie: u64,
+    /// Its attributes, if they were asked for.
+    pub entry: Option<Entry>,
+}
+
+/// What has become of an entry since its page was read.
+enum Current {
+    /// It is this.
+    Is(Listed),
+    /// It is no more.
+    Gone,
+    /// The page must be read anew.
+    Outdated,
+}
+
+impl DirHandle {
+    /// A name of the directory changed at `at`; `None`: any.
+    pub fn changed(&self, name: Option<&Bytes>, at: Position) {
+        let mut changes = self.changes.lock();
+        match name {
+            Some(name) => {
+                if changes.names.len() >= CHANGES_MAX {
+                    // Nobody lists it: the next page is read anew.
+                    let all = changes.names.drain().map(|(_, at)| at).max();
+                    changes.all = changes.all.max(all.unwrap_or_default());
+                }
+                let newest = changes.names.entry(name.clone()).or_insert(at);
+                *newest = at.max(*newest);
+            }
+            None => changes.all = changes.all.max(at),
+        }
+    }
+
+    /// Everything may have changed.
+    pub fn forget(&self) {
+        self.changes.lock().forgotten = true;
+    }
+
+    fn is_stale(&self, name: &Bytes, at: Position) -> bool {
+        let changes = self.changes.lock();
+        changes.forgotten
+            || changes.all > at
+            || changes.names.get(name).is_some_and(|changed| *changed > at)
+    }
+}
+
+impl Names {
+    pub(crate) fn open_dir(&self, ino: u64) -> u64 {
+        let handle = Arc::new(DirHandle {
+            ino,
+            listing: tokio::sync::Mutex::new(Listing {
+                buffer: VecDeque::new(),
+                at: Position::START,
+                generation: self.cx.coherence.cache.generation(),
+                plus: false,
+                before: 0,
+                end: false,
+                page_entries: PAGE_MIN,
+                whole: None,
+                answered: Vec::new(),
+                taken: HashSet::new(),
+            }),
+            changes: Mutex::default(),
+            atime_done: AtomicBool::default(),
+        });
+        self.cx.coherence.dir_opened(&handle);
+        self.dirs.insert(handle)
+    }
+
+    pub(crate) fn release_dir(&self, handle: u64) -> FsResult<()> {
+        let handle = self.dirs.remove(handle)?;
+        self.cx.coherence.dir_closed(&handle);
+        Ok(())
+    }
+
+    pub(crate) async fn parent_of(&self, ino: u64) -> FsResult<u64> {
+        if ino == Ino::ROOT.0 {
+            return Ok(ino);
+        }
+        Ok(self.get_attr(ino).await?.attr.parent)
+    }
+
+    pub(crate) async fn read_dir(
+        self: &Arc<Self>,
+        handle: u64,
+        after: u64,
+        entries_max: usize,
+        plus: bool,
+    ) -> FsResult<Vec<Listed>> {
+        let handle = self.dirs.get(handle)?;
+        self.touch_atime(handle.ino, &handle.atime_done);
+        let mut listing = handle.listing.lock().await;
+        self.go_to(&handle, &mut listing, after, plus);
+        let mut listed = Vec::with_capacity(entries_max.min(256));
+        let mut fetches = 0;
+        let mut next = 0;
+        loop {
+            while listed.len() < entries_max
+                && let Some(entry) = listing.buffer.get(next)
+            {
+                match self.current(&handle, &listing, entry) {
+                    Current::Is(entry) if listing.taken.contains(&entry.name) => {}
+                    Current::Is(entry) => listed.push(entry),
+                    Current::Gone => {}
+                    Current::Outdated if fetches < FETCHES_MAX => break,
+                    Current::Outdated if listing.plus && entry.attr.is_none() => {}
+                    // It changes all the time; what was read is as true as anything else could be.
+                    Current::Outdated => listed.push(self.as_read(&listing, entry)),
+                }
+                next += 1;
+            }
+            // Half an answer now is better than a full one later.
+            let exhausted = listing.end && next >= listing.buffer.len();
+            if !listed.is_empty() || exhausted {
+                let answered = listed.iter().map(|it| (it.cookie, it.name.clone()));
+                listing.answered = answered.collect();
+                return Ok(listed);
+            }
+            // Nothing of the buffer could be used.
+            let from = if next == 0 {
+                listing.before
+            } else {
+                listing.buffer[next - 1].cookie
+            };
+            self.fetch(&handle, &mut listing, from, plus).await?;
+            fetches += 1;
+            next = 0;
+        }
+    }
+
+    /// Brings the buffer to the entry after `after`, if it is in there.
+    fn go_to(&self, handle: &DirHandle, listing: &mut Listing, after: u64, plus: bool) {
+        // 1 and 2 are `.` and `..`.
+        let after = if after < 3 { 0 } else { after };
+        let answered = std::mem::take(&mut listing.answered);
+        if listing.taken.len() < TAKEN_MAX {
+            let taken = answered.into_iter().filter(|(cookie, _)| *cookie <= after);
+            listing.taken.extend(taken.map(|(_, name)| name));
+        }
+        while let Some(front) = listing.buffer.front()
+            && front.cookie <= after
+        {
+            listing.before = front.cookie;
+            listing.buffer.pop_front();
+        }
+        if after == 0 {
+            let cache = &self.cx.coherence.cache;
+            listing.whole = Some((cache.generation(), cache.listing(handle.ino)));
+            listing.page_entries = PAGE_MIN;
+            listing.taken.clear();
+        } else if listing.before != after {
+            // Somewhere else.
+            listing.whole = None;
+            listing.taken.clear();
+        } else if !plus || listing.plus {
+            return;
+        }
+        listing.buffer.clear();
+        listing.before = after;
+        listing.end = false;
+    }
+
+    /// Fills the buffer with the page after cookie `from`.
+    async fn fetch(
+        &self,
+        handle: &DirHandle,
+        listing: &mut Listing,
+        from: u64,
+        plus: bool,
+    ) -> FsResult<()> {
+        self.outbox.settled(&[handle.ino]).await?;
+        let cache = &self.cx.coherence.cache;
+        let generation = cache.generation();
+        handle.changes.lock().forgotten = false;
+        let (ino, entries) = (Ino(handle.ino), listing.page_entries);
+        let asked = self
+            .cx
+            .ask(|session| async move { session.read_dir(ino, from, entries, plus).await })
+            .await;
+        let (mut page, at) = match asked {
+            // It was removed while it is open.
+            Err(ClientError::Verdict(FsError::Stale)) if self.nameless(handle.ino).is_some() => {
+                let page = v1::DirPage {
+                    end: true,
+                    ..v1::DirPage::default()
+                };
+                (page, Position::START)
+            }
+            asked => asked?,
+        };
+        if plus {
+            self.ask_writers(&mut page).await?;
+        }
+        self.cx.keep_page(generation, handle.ino, &page, at);
+        handle
+            .changes
+            .lock()
+            .names
+            .retain(|_, changed| *changed > at);
+        listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
+        listing.buffer = page.entries.into();
+        listing.before = from;
+        listing.at = at;
+        listing.generation = generation;
+        listing.plus = plus;
+        listing.end = page.end;
+        if page.end
+            && let Some((generation, began)) = listing.whole.take()
+        {
+            cache.listed(generation, handle.ino, began);
+        }
+        Ok(())
+    }
+
+    /// A page has no attributes of files that another mount holds back data of: asking for one makes it come forth. Those of files that
+    /// are gone by then stay missing.
+    async fn ask_writers(&self, page: &mut v1::DirPage) -> FsResult<()> {
+        let session = self.cx.session();
+        let missing: Vec<u64> = page
+            .entries
+            .iter()
+            .filter(|entry| entry.attr.is_none())
+            .map(|entry| entry.ino)
+            .collect();
+        let mut asked = futures::stream::iter(missing)
+            .map(|ino| {
+                let session = session.clone();
+                async move { (ino, session.get_attr(Ino(ino)).await) }
+            })
+            .buffer_unordered(ASKED_AT_ONCE);
+        let mut answers = HashMap::new();
+        while let Some((ino, answer)) = asked.next().await {
+            match answer {
+                Ok((attr, _)) => answers.insert(ino, attr),
+                Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => None,
+                Err(error) => return Err(error.into()),
+            };
+        }
+        for entry in &mut page.entries {
+            entry.attr = entry.attr.or_else(|| answers.get(&entry.ino).copied());
+        }
+        Ok(())
+    }
+
+    /// The entry as it is now.
+    fn current(&self, handle: &DirHandle, listing: &Listing, entry: &v1::DirEntry) -> Current {
+        if listing.plus && entry.attr.is_none() {
+            // The file is gone. Another one may have its name.
+            return Current::Outdated;
+        }
+        let mut listed = self.as_read(listing, entry);
+        let known = {
+            let state = self.cx.coherence.ahead.lock();
+            let known = state.listed(handle.ino, &entry.name, entry.ino);
+            known.map(|known| (known, state.at()))
+        };
+        if let Some(((what, attr), at)) = known {
+            match what {
+                ahead::Listed::Same => {}
+                ahead::Listed::Moved => return Current::Outdated,
+                ahead::Listed::Gone => return Current::Gone,
+            }
+            if let (Some(shown), Some(attr)) = (&mut listed.entry, attr) {
+                (shown.attr, shown.at) = (self.cx.show(attr), at);
+                return Current::Is(listed);
+            }
+        } else if handle.is_stale(&entry.name, listing.at) {
+            return Current::Outdated;
+        }
+        if let Some(shown) = &mut listed.entry {
+            match self.cx.coherence.cache.newer_attr(entry.ino, listing.at) {
+                Ok(Some(newer)) => shown.attr = self.cx.show(newer),
+                // Not for the kernel to keep: changes of it may be under way.
+                Ok(None) if known.is_some() => shown.at = Position::START,
+                Ok(None) => {}
+                Err(_) if known.is_some() => shown.at = Position::START,
+                Err(_) => return Current::Outdated,
+            }
+        }
+        Current::Is(listed)
+    }
+
+    fn as_read(&self, listing: &Listing, entry: &v1::DirEntry) -> Listed {
+        Listed {
+            name: entry.name.clone(),
+            ino: entry.ino,
+            kind: entry.kind(),
+            cookie: entry.cookie,
+            entry: entry.attr.map(|attr| Entry {
+                attr: self.cx.show(attr),
+                at: listing.at,
+                generation: listing.generation,
+            }),
+        }
+    }
+}

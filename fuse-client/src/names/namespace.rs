@@ -1,0 +1,443 @@
+//! Names: lookup, create, link, unlink, rename, symlinks.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use bytes::Bytes;
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::limits::NAME_BYTES_MAX;
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::{self, FileKind};
+use meta_client::ClientError;
+
+use super::Names;
+use crate::context::Changed;
+use crate::errno::{Errno, FsResult};
+use crate::fs::{Caller, Entry};
+use crate::meta_cache::{Found, PREFETCH_ENTRIES};
+use crate::outbox::ahead::{Plan, State};
+
+/// What a lookup found.
+#[derive(Clone, Copy, Debug)]
+pub enum Looked {
+    /// The name exists.
+    Found(Entry),
+    /// It does not.
+    Absent,
+}
+
+/// What to make.
+#[derive(Clone, Debug)]
+pub struct NewNode {
+    /// Kind of the inode.
+    pub kind: FileKind,
+    /// Permission bits.
+    pub mode: u32,
+    /// The caller's umask; the server applies it unless a default ACL takes its place.
+    pub umask: u32,
+    /// Devices.
+    pub rdev: u32,
+    /// Symlinks.
+    pub target: Bytes,
+}
+
+pub(super) fn check_name(name: &[u8]) -> FsResult<()> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Errno::NAMETOOLONG);
+    }
+    Ok(())
+}
+
+/// An answer with the position that it reflects.
+fn with_position<T>(plan: Plan<T>, at: Position) -> Plan<(T, Position)> {
+    match plan {
+        Plan::Answered(answer) => Plan::Answered((answer, at)),
+        Plan::Wait => Plan::Wait,
+        Plan::Usual => Plan::Usual,
+    }
+}
+
+impl Names {
+    pub(crate) async fn lookup(self: &Arc<Self>, parent: u64, name: &[u8]) -> FsResult<Looked> {
+        check_name(name)?;
+        let cache = &self.cx.coherence.cache;
+        let generation = cache.generation();
+        let known = self
+            .outbox
+            .ahead(|ahead| with_position(ahead.lookup(parent, name), ahead.at()))
+            .await?;
+        match known {
+            Some((None, _)) => return Ok(Looked::Absent),
+            Some((Some((_, Some(attr))), at)) => {
+                return Ok(Looked::Found(Entry {
+                    attr: self.cx.show(attr),
+                    at,
+                    generation,
+                }));
+            }
+            Some((Some((ino, None)), _)) => return Ok(Looked::Found(self.get_attr(ino).await?)),
+            None => self.outbox.settled(&[parent]).await?,
+        }
+        if self.cx.trusted() {
+            // Before the look: what has changed up to there is known to the cache by now.
+            let before = self.cx.coherence.ahead.lock().at();
+            match cache.lookup(parent, name) {
+                Found::Attr(attr, at) => {
+                    self.cx.metrics.cache_hits.inc();
+                    let ahead = self.cx.coherence.ahead.lock().known(attr.ino);
+                    let (attr, at) = match ahead {
+                        Some(ahead) => (ahead, at.max(before)),
+                        None => (attr, at),
+                    };
+                    return Ok(Looked::Found(Entry {
+                        attr: self.cx.show(attr),
+                        at,
+                        generation,
+                    }));
+                }
+                Found::Unknown {
+                    prefetch: Some(after),
+                } => self.prefetch(parent, after),
+                // Another mount may have made it, and nobody waits until we know.
+                Found::Absent(_) | Found::Unknown { prefetch: None } => {}
+            }
+        }
+        self.cx.metrics.cache_misses.inc();
+        let name = Bytes::copy_from_slice(name);
+        let found = self
+            .cx
+            .ask(|session| {
+                let name = name.clone();
+                async move { session.try_lookup(Ino(parent), name).await }
+            })
+            .await;
+        let (attr, at) = match found {
+            // Nothing is in a directory that was removed while a program works there.
+            Err(ClientError::Verdict(FsError::Stale)) if self.nameless(parent).is_some() => {
+                return Ok(Looked::Absent);
+            }
+            found => found?,
+        };
+        let Some(attr) = attr else {
+            cache.put_name(generation, parent, &name, 0, at);
+            return Ok(Looked::Absent);
+        };
+        self.cx.saw(generation, &attr, at);
+        cache.put_name(generation, parent, &name, attr.ino, at);
+        Ok(Looked::Found(Entry {
+            attr: self.cx.show(attr),
+            at,
+            generation,
+        }))
+    }
+
+    /// Fetches a page of a directory into the cache, in the background.
+    fn prefetch(self: &Arc<Self>, parent: u64, after: u64) {
+        let names = self.clone();
+        self.cx.runtime.spawn(async move {
+            let cache = &names.cx.coherence.cache;
+            let generation = cache.generation();
+            let page = names
+                .cx
+                .session()
+                .read_dir(Ino(parent), after, PREFETCH_ENTRIES, true)
+                .await;
+            let next = match page {
+                Ok((page, at)) => {
+                    names.cx.keep_page(generation, parent, &page, at);
+                    match page.entries.last() {
+                        Some(last) if !page.end => Some(last.cookie),
+                        _ => None,
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(parent, %error, "a directory could not be fetched ahead");
+                    None
+                }
+            };
+            cache.prefetched(parent, next);
+        });
+    }
+
+    /// This mount made `name` in `parent` be `ino` (0: nothing).
+    fn named(&self, changed: &Changed, parent: u64, name: &Bytes, ino: u64) {
+        self.cx
+            .coherence
+            .cache
+            .put_name(changed.generation, parent, name, ino, changed.at);
+        self.cx
+            .coherence
+            .name_changed(parent, Some(name), changed.at);
+    }
+
+    /// Makes an inode; `exclusive`: an existing name is refused, otherwise an existing regular file is returned. Second part:
+    /// whether it was made; third: the room that its quotas leave, if any limits it. `open`: it is open at the server afterwards, made or not.
+    pub(crate) async fn make(
+        &self,
+        parent: u64,
+        name: &[u8],
+        node: NewNode,
+        exclusive: bool,
+        open: bool,
+        caller: Caller,
+    ) -> FsResult<(Entry, bool, Option<u64>)> {
+        self.cx.writable()?;
+        check_name(name)?;
+        let name = Bytes::copy_from_slice(name);
+        let kind = node.kind;
+        self.outbox.hold_if_busy(&[parent]).await;
+        let generation = self.cx.coherence.cache.generation();
+        let made = self
+            .outbox
+            .ahead(|ahead| {
+                let by = (caller, self.cx.clock.now());
+                let made = ahead.create((parent, &name), &node, exclusive, by);
+                if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
+                    // Under the lock, so that it is known when the answer comes.
+                    self.cx.session().expect_open(Ino(attr.ino));
+                }
+                with_position(made, ahead.at())
+            })
+            .await?;
+        if let Some((made, at)) = made {
+            let attr = made?;
+            let entry = Entry {
+                attr,
+                at,
+                generation,
+            };
+            return Ok((entry, true, None));
+        }
+        let create = v1::Create {
+            parent,
+            name: name.clone(),
+            kind: kind as i32,
+            mode: node.mode,
+            umask: node.umask,
+            rdev: node.rdev,
+            symlink_target: node.target,
+            exclusive,
+            ..v1::Create::default()
+        };
+        let session = self.cx.session();
+        let changed = if open {
+            let _proposing = self.outbox.make_way(&Op::Create(create.clone())).await?;
+            let generation = self.cx.coherence.cache.generation();
+            let begun = Instant::now();
+            let reply = self.cx.session().create_open(caller.into(), create).await?;
+            self.cx.saw_made(&reply, begun);
+            self.outbox.made_way(&reply).await;
+            self.cx.absorb(generation, reply, false)
+        } else {
+            self.outbox.mutate(caller, Op::Create(create)).await?
+        };
+        let entry = changed.entry(&self.cx)?;
+        self.named(&changed, parent, &name, entry.attr.ino);
+        if kind == FileKind::Directory {
+            self.cx.coherence.cache.put_new_directory(
+                changed.generation,
+                entry.attr.ino,
+                changed.at,
+            );
+            self.outbox
+                .directory_made(&session, &entry.attr, changed.at);
+        }
+        Ok((entry, changed.reply.created, changed.reply.quota_room))
+    }
+
+    pub(crate) async fn make_node(
+        &self,
+        parent: u64,
+        name: &[u8],
+        node: NewNode,
+        caller: Caller,
+    ) -> FsResult<Entry> {
+        Ok(self.make(parent, name, node, true, false, caller).await?.0)
+    }
+
+    pub(crate) async fn unlink(
+        &self,
+        parent: u64,
+        name: &[u8],
+        directory: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.cx.writable()?;
+        check_name(name)?;
+        let name = Bytes::copy_from_slice(name);
+        self.outbox.hold_if_busy(&[parent]).await;
+        let gone = self
+            .outbox
+            .ahead(|ahead| {
+                self.loses_name(ahead, parent, &name);
+                ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
+            })
+            .await?;
+        if let Some(gone) = gone {
+            return gone.map(drop);
+        }
+        let op = Op::Unlink(v1::Unlink {
+            parent,
+            name: name.clone(),
+            directory,
+        });
+        let changed = self.outbox.mutate(caller, op).await?;
+        self.named(&changed, parent, &name, 0);
+        if changed.reply.orphaned
+            && let Some(attr) = &changed.reply.attr
+        {
+            self.data.orphaned(attr.ino);
+        }
+        Ok(())
+    }
+
+    /// What a leased directory's name stands for is about to be removed, or replaced: a program may hold it.
+    fn loses_name(&self, ahead: &mut State, parent: u64, name: &[u8]) {
+        if let Plan::Answered(Some((ino, known))) = ahead.lookup(parent, name)
+            && let Some(attr) = known.or_else(|| Some(self.cx.coherence.cache.attr(ino)?.0))
+        {
+            self.cx.coherence.nameless.remember(attr);
+        }
+    }
+
+    pub(crate) async fn rename(
+        self: &Arc<Self>,
+        (parent, name): (u64, &[u8]),
+        (new_parent, new_name): (u64, &[u8]),
+        no_replace: bool,
+        exchange: bool,
+        caller: Caller,
+    ) -> FsResult<()> {
+        self.cx.writable()?;
+        check_name(name)?;
+        check_name(new_name)?;
+        let (name, new_name) = (
+            Bytes::copy_from_slice(name),
+            Bytes::copy_from_slice(new_name),
+        );
+        match parent == new_parent {
+            true => self.outbox.hold_if_busy(&[parent]).await,
+            false => self.outbox.hold_if_busy(&[parent, new_parent]).await,
+        }
+        self.store_before_renaming((parent, &name), (new_parent, &new_name))
+            .await?;
+        let told = || {
+            let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
+            self.cx.coherence.kernel_renamed(from, to, exchange);
+        };
+        let moved = match exchange {
+            true => None,
+            false => {
+                let (from, to) = ((parent, &name), (new_parent, &new_name));
+                self.outbox
+                    .ahead(|ahead| {
+                        self.loses_name(ahead, new_parent, &new_name);
+                        ahead.rename(from, to, no_replace, (caller, self.cx.clock.now()))
+                    })
+                    .await?
+            }
+        };
+        if let Some(moved) = moved {
+            return moved.map(|_| told());
+        }
+        let op = Op::Rename(v1::Rename {
+            parent,
+            name: name.clone(),
+            new_parent,
+            new_name: new_name.clone(),
+            no_replace,
+            exchange,
+        });
+        let changed = self.outbox.mutate(caller, op).await?;
+        told();
+        let reply = &changed.reply;
+        let moved = reply.attr.ok_or(Errno::IO)?;
+        match (&reply.replaced, exchange) {
+            (Some(other), true) => self.named(&changed, parent, &name, other.ino),
+            // Without a replaced inode an exchange was one of two names of the same inode.
+            (None, true) => self.named(&changed, parent, &name, moved.ino),
+            // It may have been a rename between two names of one inode, which does nothing.
+            (None, false) if moved.kind() != FileKind::Directory && moved.nlink > 1 => {
+                self.cx
+                    .coherence
+                    .cache
+                    .name_changed(parent, &name, changed.at);
+                self.cx
+                    .coherence
+                    .name_changed(parent, Some(&name), changed.at);
+            }
+            (_, false) => self.named(&changed, parent, &name, 0),
+        }
+        self.named(&changed, new_parent, &new_name, moved.ino);
+        if reply.orphaned
+            && let Some(replaced) = &reply.replaced
+        {
+            self.data.orphaned(replaced.ino);
+        }
+        Ok(())
+    }
+
+    /// Whoever writes a file aside and then gives it its name wants others to find it whole, or the one of before, whatever becomes of this
+    /// machine or the bucket: its data is stored first. Where nobody else has ever looked, only if it takes the place of something.
+    async fn store_before_renaming(
+        self: &Arc<Self>,
+        (parent, name): (u64, &[u8]),
+        (new_parent, new_name): (u64, &[u8]),
+    ) -> FsResult<()> {
+        if self.data.dirty.lock().is_empty() {
+            return Ok(());
+        }
+        let cache = &self.cx.coherence.cache;
+        let is_leased = |ino| self.cx.coherence.ahead.lock().is_leased(ino);
+        let was_never_shared = self.cx.coherence.ahead.lock().was_never_shared(new_parent);
+        if was_never_shared && let Looked::Absent = self.lookup(new_parent, new_name).await? {
+            return Ok(());
+        }
+        let ino = match cache.lookup(parent, name) {
+            Found::Attr(attr, _) if !is_leased(parent) => attr.ino,
+            _ => match self.lookup(parent, name).await? {
+                Looked::Found(found) => found.attr.ino,
+                Looked::Absent => return Ok(()),
+            },
+        };
+        match self.cx.coherence.inodes.get(ino) {
+            Some(inode) => self.data.flush(&inode).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) async fn link(
+        &self,
+        ino: u64,
+        parent: u64,
+        name: &[u8],
+        caller: Caller,
+    ) -> FsResult<Entry> {
+        check_name(name)?;
+        let name = Bytes::copy_from_slice(name);
+        let op = Op::Link(v1::Link {
+            ino,
+            parent,
+            name: name.clone(),
+        });
+        let changed = self.outbox.mutate(caller, op).await?;
+        self.named(&changed, parent, &name, ino);
+        changed.entry(&self.cx)
+    }
+
+    pub(crate) async fn read_link(self: &Arc<Self>, ino: u64) -> FsResult<Bytes> {
+        self.outbox.settled(&[ino]).await?;
+        // The kernel asks once, and keeps the answer.
+        self.touch_atime(ino, &AtomicBool::default());
+        match self.cx.session().read_link(Ino(ino)).await {
+            Err(ClientError::Verdict(FsError::NotFound)) => Err(Errno::STALE),
+            answer => Ok(answer?),
+        }
+    }
+
+    pub(crate) async fn stat_fs(&self, ino: u64) -> FsResult<v1::StatFsReply> {
+        Ok(self.cx.session().stat_fs(Ino(ino)).await?)
+    }
+}

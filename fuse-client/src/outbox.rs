@@ -1,0 +1,394 @@
+//! The way of every change to the cluster. Changes in held directories are answered first and sent later, in order; all others wait
+//! until those have taken effect.
+//!
+//! - [`ahead`]: what is known of held directories, what may be answered, and the changes that wait
+//! - `send`: sends these, in one session after the other; `holding`: asks for directories where that pays
+
+pub mod ahead;
+mod holding;
+mod send;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+use meta_client::{ClientError, Session};
+
+use self::ahead::{Plan, State};
+use self::holding::Proposing;
+use crate::context::{Changed, Context};
+use crate::errno::{Errno, FsResult};
+use crate::fs::Caller;
+
+/// Changes that travel together.
+const BATCH: usize = 64;
+
+/// An operation waits no longer than this for changes to take effect: as long as for an answer.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// See the module.
+pub(crate) struct Outbox {
+    pub(crate) cx: Arc<Context>,
+    /// The session in use, or the next one while that takes over.
+    newest: tokio::sync::watch::Sender<Session>,
+}
+
+/// Nothing is answered ahead while this lives.
+pub(crate) struct Frozen<'a>(pub(crate) &'a Outbox);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let ahead = &self.0.cx.coherence.ahead;
+        ahead.lock().thaw();
+        ahead.wake();
+    }
+}
+
+/// Somebody waits for changes to be settled while this lives.
+struct Waiting<'a>(&'a Outbox);
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.0.cx.coherence.ahead.lock().waits(-1);
+    }
+}
+
+impl Outbox {
+    pub(crate) fn new(cx: &Arc<Context>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            newest: tokio::sync::watch::Sender::new(cx.session()),
+        })
+    }
+
+    /// Tries an operation on what is known ahead, as often as it has to wait; `None`: it goes the usual way.
+    pub(crate) async fn ahead<T>(
+        &self,
+        mut plan: impl FnMut(&mut State) -> Plan<T>,
+    ) -> FsResult<Option<T>> {
+        let ahead = &self.cx.coherence.ahead;
+        let give_up = tokio::time::Instant::now() + WAIT_MAX;
+        loop {
+            let (planned, queued, answered) = {
+                let mut state = ahead.lock();
+                let mark = state.mark();
+                let planned = match state.is_idle() || !self.cx.trusted() {
+                    true => Plan::Usual,
+                    false => plan(&mut state),
+                };
+                let answered = state.mark() - mark;
+                let queued = match answered {
+                    0 => 0,
+                    _ => state.queued(),
+                };
+                (planned, queued, answered)
+            };
+            if answered > 0 {
+                self.cx.metrics.ahead_changes.inc_by(answered);
+            }
+            let mut moved = match planned {
+                Plan::Answered(answer) => {
+                    // Who sends knows of those in between.
+                    if queued == 1 || queued == BATCH {
+                        ahead.work.notify_one();
+                    }
+                    return Ok(Some(answer));
+                }
+                Plan::Usual => return Ok(None),
+                Plan::Wait => ahead.watch(),
+            };
+            ahead.work.notify_one();
+            // What moved since the look is seen by another one soon.
+            let again = tokio::time::timeout(Duration::from_millis(5), moved.changed());
+            if again.await.is_err() && tokio::time::Instant::now() > give_up {
+                return Err(Errno::IO);
+            }
+        }
+    }
+
+    /// Waits until the changes up to `mark` have an outcome.
+    pub(crate) async fn settle_up_to(&self, mark: u64) {
+        let ahead = &self.cx.coherence.ahead;
+        let mut moved = ahead.watch();
+        {
+            let mut state = ahead.lock();
+            if state.has_settled(mark) {
+                return;
+            }
+            state.waits(1);
+        }
+        let _waiting = Waiting(self);
+        ahead.work.notify_one();
+        while !ahead.lock().has_settled(mark) {
+            if moved.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn settle_soon(&self, mark: u64) -> FsResult<()> {
+        if mark == 0 {
+            return Ok(());
+        }
+        let settled = tokio::time::timeout(WAIT_MAX, self.settle_up_to(mark));
+        settled.await.map_err(|_| Errno::IO)
+    }
+
+    /// Waits until what was answered about these inodes, and about names in them, has taken effect: for questions to the cluster.
+    pub(crate) async fn settled(&self, inos: &[u64]) -> FsResult<()> {
+        let mark = self.cx.coherence.ahead.lock().mark_of(inos);
+        self.settle_soon(mark).await
+    }
+
+    pub(crate) async fn settled_all(&self, ino: Option<u64>) -> FsResult<()> {
+        let mark = self.cx.coherence.ahead.lock().mark();
+        self.settle_soon(mark).await?;
+        match ino.and_then(|ino| self.cx.coherence.ahead.lock().failure(ino)) {
+            Some(errno) => Err(errno),
+            None => Ok(()),
+        }
+    }
+
+    /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
+    /// waits until all that was answered before has taken effect (data: what was answered about its files).
+    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<Proposing<'_>> {
+        let (mut directories, inos) = named(op);
+        let proposing = Proposing::new(self, directories.clone());
+        let (leased, mark) = {
+            let state = self.cx.coherence.ahead.lock();
+            if state.is_idle() {
+                return Ok(proposing);
+            }
+            if let Op::Link(op) = op {
+                // It is to have more than one name.
+                directories.extend(state.parent_of(op.ino));
+            }
+            let removes =
+                matches!(op, Op::Rename(_)) || matches!(op, Op::Unlink(op) if op.directory);
+            if removes {
+                directories.extend(self.moved_directories(op));
+            }
+            // Changes of names take effect in the order in which they are answered, wherever they are. Data has its own order.
+            let mark = match op {
+                Op::Commit(_) => state.mark_of(&inos),
+                _ => state.mark(),
+            };
+            (state.in_the_way(&directories), mark)
+        };
+        if !leased.is_empty() {
+            self.give_back(&leased).await?;
+        }
+        self.settle_soon(mark).await?;
+        let mut state = self.cx.coherence.ahead.lock();
+        // Perhaps a moment ago: nothing may be there that was made after what is missing.
+        if let Some(errno) = directories.iter().find_map(|ino| state.failure_once(*ino)) {
+            return Err(errno);
+        }
+        state.ask_about(&inos);
+        Ok(proposing)
+    }
+
+    /// Inodes that the names of a rename or a rmdir stand for, as far as known.
+    fn moved_directories(&self, op: &Op) -> Vec<u64> {
+        let names: Vec<(u64, &[u8])> = match op {
+            Op::Unlink(op) => vec![(op.parent, &op.name)],
+            Op::Rename(op) => vec![(op.parent, &op.name), (op.new_parent, &op.new_name)],
+            _ => Vec::new(),
+        };
+        let known = names
+            .into_iter()
+            .map(|(parent, name)| self.cx.coherence.cache.lookup(parent, name));
+        known
+            .filter_map(|found| match found {
+                crate::meta_cache::Found::Attr(attr, _) => Some(attr.ino),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// After a change in the usual way: what it changed of leased directories is not known ahead.
+    pub(crate) async fn made_way(&self, reply: &v1::Reply) {
+        let attrs = [
+            &reply.attr,
+            &reply.parent,
+            &reply.new_parent,
+            &reply.replaced,
+        ];
+        let inos: Vec<u64> = attrs.into_iter().flatten().map(|attr| attr.ino).collect();
+        let leased = {
+            let state = self.cx.coherence.ahead.lock();
+            if state.is_idle() {
+                return;
+            }
+            state.in_the_way(&inos)
+        };
+        if !leased.is_empty()
+            && let Err(error) = self.give_back(&leased).await
+        {
+            tracing::warn!(%error, "a changed directory could not be given back");
+        }
+    }
+
+    /// Gives leases of directories back.
+    async fn give_back(&self, directories: &[u64]) -> FsResult<()> {
+        let ahead = &self.cx.coherence.ahead;
+        let mark = {
+            let mut state = ahead.lock();
+            state.freeze();
+            state.mark()
+        };
+        let frozen = Frozen(self);
+        self.settle_soon(mark).await?;
+        self.tell_opens(State::untold).await?;
+        {
+            let mut state = ahead.lock();
+            directories.iter().for_each(|ino| state.dropped(*ino));
+        }
+        let session = self.cx.session();
+        for ino in directories {
+            session.return_directory(Ino(*ino));
+        }
+        drop(frozen);
+        Ok(())
+    }
+
+    /// Tells the server of files that are open here, before somebody may remove them.
+    ///
+    /// Errors: no leader heard of all of them within an operation's time.
+    pub(crate) async fn tell_opens(&self, which: impl Fn(&State) -> Vec<u64>) -> FsResult<()> {
+        let untold = which(&self.cx.coherence.ahead.lock());
+        if untold.is_empty() {
+            return Ok(());
+        }
+        let session = self.cx.session();
+        let told = untold.into_iter().map(async |ino| {
+            let told = session.open(Ino(ino), 0, false).await;
+            let mut ahead = self.cx.coherence.ahead.lock();
+            match told {
+                Ok(_) if ahead.closed(ino) => {}
+                // It was closed meanwhile.
+                Ok(_) => session.release(Ino(ino)),
+                // The next one is told of all that is open.
+                Err(ClientError::SessionGone(_)) => {}
+                Err(
+                    error @ (ClientError::Unavailable { .. }
+                    | ClientError::Unknown { .. }
+                    | ClientError::Refused(_)),
+                ) => {
+                    return Err(error.into());
+                }
+                Err(error) => {
+                    self.cx.log_of(ino, move |path| {
+                        tracing::warn!(path, %error, "an open file is gone");
+                    });
+                    ahead.refused(ino);
+                }
+            }
+            Ok(())
+        });
+        try_join_all(told).await.map(drop)
+    }
+
+    /// As [`Self::tell_opens`], for as long as it takes.
+    pub(crate) async fn tell_opens_surely(&self, which: impl Fn(&State) -> Vec<u64>) {
+        while let Err(error) = self.tell_opens(&which).await {
+            tracing::warn!(%error, "the cluster does not know yet which files are open");
+        }
+    }
+
+    /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
+    /// and nothing has happened in it yet.
+    pub(crate) fn directory_made(&self, session: &Session, attr: &v1::Attr, at: Position) {
+        let ino = Ino(attr.ino);
+        let ahead = &self.cx.coherence.ahead;
+        {
+            let mut state = ahead.lock();
+            if !session.holds_directory(ino) {
+                return;
+            }
+            let untouched =
+                matches!(self.cx.coherence.cache.attr(attr.ino), Some((_, known)) if known == at);
+            if untouched && session.id() == self.cx.session().id() {
+                state.granted(session.id(), *attr, at);
+                ahead.work.notify_one();
+                return;
+            }
+        }
+        session.return_directory(ino);
+    }
+
+    /// The session that recalls are answered in: also the next one, while that takes over.
+    pub(crate) fn newest(&self) -> Session {
+        self.newest.borrow().clone()
+    }
+
+    /// Proposes a change and keeps every attribute that the reply tells.
+    pub(crate) async fn mutate(&self, caller: Caller, op: v1::command::Op) -> FsResult<Changed> {
+        use v1::command::Op;
+        self.cx.writable()?;
+        let generation = self.cx.coherence.cache.generation();
+        let own_content = match &op {
+            Op::Fallocate(change) => Some(change.ino),
+            Op::CopyRange(change) => Some(change.target),
+            Op::SetAttr(change) => change.size.map(|_| change.ino),
+            _ => None,
+        };
+        let _proposing = self.make_way(&op).await?;
+        let begun = Instant::now();
+        let answer = self.cx.session().mutate(caller.into(), op).await;
+        if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
+            && let Some(inode) = own_content.and_then(|ino| self.cx.coherence.inodes.get(ino))
+        {
+            inode.lock().forget();
+        }
+        let reply = answer?;
+        self.cx.saw_made(&reply, begun);
+        self.made_way(&reply).await;
+        Ok(self.cx.absorb(generation, reply, own_content.is_some()))
+    }
+
+    /// Proposes a commit. What it says about each file is in the reply, unless it is refused as a whole.
+    pub(crate) async fn commit(
+        &self,
+        op: v1::command::Op,
+    ) -> Result<(v1::Reply, Position), ClientError> {
+        let generation = self.cx.coherence.cache.generation();
+        let caller = Caller::default().into();
+        let _proposing = self.make_way(&op).await.map_err(unsettled)?;
+        let reply = self.cx.session().mutate_raw(caller, op).await?;
+        let at = reply.position.map(Position::from).unwrap_or_default();
+        self.cx.saw_epoch(at);
+        for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
+            self.cx.saw_as(generation, attr, at, true);
+        }
+        Ok((reply, at))
+    }
+}
+
+/// The directories whose names, or which, a command changes; and whatever else it is about.
+fn named(op: &Op) -> (Vec<u64>, Vec<u64>) {
+    match op {
+        Op::Create(op) => (vec![op.parent], vec![]),
+        Op::Link(op) => (vec![op.parent], vec![op.ino]),
+        Op::Unlink(op) => (vec![op.parent], vec![]),
+        Op::Rename(op) => (vec![op.parent, op.new_parent], vec![]),
+        Op::SetAttr(op) => (vec![op.ino], vec![op.ino]),
+        Op::SetXattr(op) => (vec![op.ino], vec![op.ino]),
+        Op::RemoveXattr(op) => (vec![op.ino], vec![op.ino]),
+        Op::Commit(op) => (vec![], op.files.iter().map(|file| file.ino).collect()),
+        Op::Fallocate(op) => (vec![], vec![op.ino]),
+        Op::CopyRange(op) => (vec![], vec![op.source, op.target]),
+        _ => (vec![], vec![]),
+    }
+}
+
+/// Why a commit is not proposed; the next flush tries again.
+pub(crate) fn unsettled(errno: Errno) -> ClientError {
+    ClientError::Unavailable {
+        waited: WAIT_MAX,
+        detail: format!("what was answered before has not taken effect: {errno}"),
+    }
+}

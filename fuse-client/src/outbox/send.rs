@@ -1,0 +1,247 @@
+//! Sends the changes that were answered: one batch at a time, each once, also after the end of a session.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::{self, change};
+use meta_client::{ClientError, Session, Watcher};
+
+use super::ahead::Queued;
+use super::{BATCH, Outbox};
+use crate::context::paths;
+use crate::errno::{Errno, FsResult};
+use crate::inode::Privileges;
+
+/// How long a change waits for others to travel with, unless somebody waits for it.
+const GATHER: Duration = Duration::from_millis(2);
+
+/// Inode numbers reserved at once, and how few are left when more are.
+const INOS: u32 = 4096;
+const INOS_LOW: u64 = 2048;
+
+impl Outbox {
+    /// Sends what was answered ahead, until the mount ends. `orphaned` is told of inodes that have lost their last names.
+    pub(crate) async fn run_ahead(self: Arc<Self>, orphaned: impl Fn(u64)) {
+        let ahead = &self.cx.coherence.ahead;
+        let stop = self.cx.stop.clone();
+        loop {
+            if ahead.lock().needs_inos(INOS_LOW) {
+                self.reserve_inos().await;
+            }
+            let due = ahead.lock().due(BATCH, GATHER);
+            match due {
+                Ok(None) => {
+                    let changes = ahead.lock().take(BATCH);
+                    self.send_changes(changes, &orphaned).await;
+                }
+                Ok(Some(at)) => tokio::select! {
+                    () = tokio::time::sleep_until(at.into()) => {
+                        let changes = ahead.lock().take(BATCH);
+                        self.send_changes(changes, &orphaned).await;
+                    }
+                    () = ahead.work.notified() => {}
+                    () = stop.cancelled() => return,
+                },
+                Err(()) => tokio::select! {
+                    () = ahead.work.notified() => {}
+                    () = stop.cancelled() => return,
+                },
+            }
+        }
+    }
+
+    async fn reserve_inos(&self) {
+        let session = self.cx.session();
+        let op = Op::InosReserve(v1::InosReserve { count: INOS });
+        match session.mutate(v1::Caller::default(), op).await {
+            Ok(reply) => {
+                let inos = reply.value..reply.value + u64::from(INOS);
+                self.cx.coherence.ahead.lock().reserved(session.id(), inos);
+            }
+            Err(error) => {
+                tracing::warn!(%error, "no inode numbers could be reserved: changes wait for the cluster");
+                self.cx.coherence.ahead.lock().forget_inos();
+                self.cx.coherence.return_all_directories();
+            }
+        }
+        self.cx.coherence.ahead.wake();
+    }
+
+    /// Sends what was answered in a new session, and waits for its outcome.
+    ///
+    /// Errors: that session has ended, too.
+    pub(crate) async fn send_in(&self, session: &Session) -> Result<(), ClientError> {
+        self.newest.send_replace(session.clone());
+        let mark = self.cx.coherence.ahead.lock().mark();
+        tokio::select! {
+            () = self.settle_up_to(mark) => Ok(()),
+            why = session.ended() => Err(ClientError::SessionGone(why)),
+        }
+    }
+
+    /// Sends a batch in one session after the other, until one is answered.
+    ///
+    /// Errors: it is refused as a whole, or a forced promotion has fenced what was answered before it.
+    async fn send_surely(&self, changes: &[Queued]) -> FsResult<(Session, v1::Reply)> {
+        let batch = v1::Batch {
+            changes: changes.iter().map(|queued| queued.change.clone()).collect(),
+            id: rand::random(),
+        };
+        let mut newest = self.newest.subscribe();
+        loop {
+            let (session, answered_in) = (newest.borrow_and_update().clone(), self.cx.session());
+            if session.seen().epoch > answered_in.seen().epoch && session.id() != answered_in.id() {
+                return Err(Errno::IO);
+            }
+            match session.send_batch(batch.clone()).await {
+                Ok(reply) if reply.error() == FsError::None => return Ok((session, reply)),
+                Ok(reply) => return Err(reply.error().into()),
+                Err(ClientError::SessionGone(_)) => {}
+                Err(error) => return Err(error.into()),
+            }
+            let renewed = self.cx.stop.run_until_cancelled(newest.changed()).await;
+            renewed.and_then(Result::ok).ok_or(Errno::IO)?;
+        }
+    }
+
+    async fn send_changes(&self, changes: Vec<Queued>, orphaned: impl Fn(u64)) {
+        if changes.is_empty() {
+            return;
+        }
+        self.tell_opens_surely(|state| state.untold_of(&changes))
+            .await;
+        let generation = self.cx.coherence.cache.generation();
+        let (session, reply) = match self.send_surely(&changes).await {
+            Ok(answered) => answered,
+            Err(errno) => return self.changes_failed(&changes, true, errno),
+        };
+        let at = reply.position.map(Position::from).unwrap_or_default();
+        self.cx.saw_epoch(at);
+        self.cx.metrics.ahead_batches.inc();
+        let (done, refused) = changes.split_at((reply.applied as usize).min(changes.len()));
+        self.forget_changed(done, at);
+        self.cx.forget_told(&reply);
+        let known = {
+            let mut state = self.cx.coherence.ahead.lock();
+            let (known, made) = state.took_effect(done, at);
+            if refused.is_empty() {
+                state.settle_before_queue();
+            }
+            for ino in made {
+                // Without a lease of its own it is this mount's only as long as the directory that names it is.
+                if !session.holds_directory(Ino(ino)) {
+                    state.freeze();
+                    self.cx.coherence.return_directory(ino);
+                }
+            }
+            for ino in state.surplus() {
+                state.freeze();
+                self.cx.coherence.return_directory(ino);
+            }
+            known
+        };
+        let cache = &self.cx.coherence.cache;
+        for attr in &known {
+            cache.put_attr(generation, attr, at);
+            if attr.kind() == v1::FileKind::File {
+                cache.keep_pages(attr.ino, attr.data_seq);
+            }
+        }
+        for queued in done {
+            let directory = match &queued.change.op {
+                Some(change::Op::Unlink(op)) => op.directory,
+                Some(change::Op::Create(op)) => op.kind() == v1::FileKind::Directory,
+                _ => false,
+            };
+            // It is gone, or what was known of it is.
+            let is_kept = |ino| {
+                session.id() == self.cx.session().id()
+                    && self.cx.coherence.ahead.lock().is_known(ino)
+            };
+            if directory && !is_kept(queued.inos[0]) {
+                session.return_directory(Ino(queued.inos[0]));
+            }
+        }
+        if !refused.is_empty() {
+            self.changes_failed(refused, false, reply.refused().into());
+        } else if !reply.deferrable {
+            self.cx.coherence.return_all_directories();
+        }
+        self.cx.coherence.ahead.wake();
+        reply.orphans.into_iter().for_each(orphaned);
+    }
+
+    /// What the caches know from before these changes is outdated; files that they made have a content now.
+    fn forget_changed(&self, changes: &[Queued], at: Position) {
+        let cache = &self.cx.coherence.cache;
+        let mut directories: Vec<u64> = changes.iter().flat_map(Queued::parents).collect();
+        directories.sort_unstable();
+        directories.dedup();
+        for ino in directories {
+            cache.invalidate(&v1::Invalidation {
+                position: Some(at.into()),
+                ino,
+                attr: true,
+                all_names: true,
+                ..v1::Invalidation::default()
+            });
+            self.cx.coherence.name_changed(ino, None, at);
+        }
+        for queued in changes {
+            for ino in &queued.inos {
+                cache.attr_changed(*ino, at);
+            }
+            if let Some(change::Op::SetAttr(op)) = &queued.change.op
+                && let Some(inode) = self.cx.coherence.inodes.get(op.ino)
+            {
+                // A commit's answer may have told of those before.
+                inode.lock().privileges = Privileges::Unknown;
+            }
+            if let Some(change::Op::Create(op)) = &queued.change.op
+                && let Some(inode) = self.cx.coherence.inodes.get(op.ino)
+            {
+                let mut state = inode.lock();
+                if let Some(content) = &mut state.content
+                    && content.data_seq == 0
+                {
+                    content.data_seq = at.seq;
+                }
+                // Forgotten meanwhile.
+                let state = &mut *state;
+                for base in [&mut state.forgotten, &mut state.written_over]
+                    .into_iter()
+                    .flatten()
+                {
+                    if base.data_seq == 0 {
+                        base.data_seq = at.seq;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The first of these changes is refused, or `all` that were answered are. What builds on them is lost, too.
+    fn changes_failed(&self, changes: &[Queued], all: bool, errno: Errno) {
+        let lost = {
+            let mut state = self.cx.coherence.ahead.lock();
+            let (lost, leased) = state.refused_from(changes, all, errno);
+            for ino in leased {
+                state.freeze();
+                self.cx.coherence.return_directory(ino);
+            }
+            lost
+        };
+        self.cx.metrics.ahead_lost.inc_by(lost.len() as u64);
+        for queued in lost {
+            let (ino, change) = paths::describe(&queued.change);
+            self.cx.log_of(ino, move |path| {
+                tracing::error!(path, change, %errno, "a change that was answered did not take effect");
+            });
+        }
+        self.cx.coherence.forget_all();
+        self.cx.coherence.ahead.wake();
+    }
+}

@@ -1,0 +1,203 @@
+//! What runs beside the calls.
+//!
+//! - this file: follows the session, and the volume's room; `adopt`: goes on in a new session
+//! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
+//! - `segments`: deletes dead segments, compacts sparse ones
+
+mod adopt;
+mod calls;
+mod recalls;
+mod segments;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::SegmentId;
+use meta_client::{Event, Session};
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use crate::context::Context;
+use crate::data::Data;
+use crate::fs::KERNEL_LIFETIME_MAX;
+use crate::kernel::Kernel;
+use crate::names::Names;
+use crate::outbox::Outbox;
+
+/// How often the volume's room is asked for.
+const ROOM_EVERY: Duration = Duration::from_secs(1);
+
+/// Pause between two attempts to begin a session anew.
+const RENEW_PAUSE: Duration = Duration::from_millis(500);
+
+/// See the module. It lives as long as its tasks.
+pub(crate) struct Upkeep {
+    cx: Arc<Context>,
+    outbox: Arc<Outbox>,
+    data: Arc<Data>,
+    names: Arc<Names>,
+    kernel: Arc<Kernel>,
+}
+
+impl Upkeep {
+    /// `unnamed`: segments that were stored and that no commit will name.
+    pub(crate) fn start(kernel: &Arc<Kernel>, unnamed: UnboundedReceiver<SegmentId>) {
+        let Kernel {
+            cx,
+            outbox,
+            data,
+            names,
+            ..
+        } = &**kernel;
+        let upkeep = Arc::new(Self {
+            cx: cx.clone(),
+            outbox: outbox.clone(),
+            data: data.clone(),
+            names: names.clone(),
+            kernel: kernel.clone(),
+        });
+        let (runtime, options) = (&cx.runtime, &cx.options);
+        runtime.spawn(upkeep.clone().run_events());
+        runtime.spawn(upkeep.clone().run_abandoned(unnamed));
+        runtime.spawn(upkeep.clone().run_calls());
+        // A mirror's mounts clean up its own bucket, from which nobody else deletes.
+        if options.delete_segments && (!options.read_only || data.store().second_bucket().is_some())
+        {
+            runtime.spawn(upkeep.clone().run_deletions());
+        }
+        if options.read_only {
+            return;
+        }
+        let files = data.clone();
+        runtime.spawn(outbox.clone().run_ahead(move |ino| files.orphaned(ino)));
+        runtime.spawn(data.clone().run_flusher());
+        runtime.spawn(upkeep.clone().run_recalls());
+        runtime.spawn(upkeep.clone().run_room());
+        if let Some(options) = options.compaction.clone() {
+            runtime.spawn(upkeep.run_compaction(options));
+        }
+    }
+
+    /// Keeps in mind how full the volume is, while something is held back. Tells the server of what stays open.
+    async fn run_room(self: Arc<Self>) {
+        let mut tick = tokio::time::interval(ROOM_EVERY);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut known, mut began) = (false, Instant::now());
+        loop {
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return,
+                _ = tick.tick() => {}
+            }
+            // A mount that is cut off loses its directories to others, who may remove what it reads.
+            match self
+                .outbox
+                .tell_opens(|state| state.untold_before(began))
+                .await
+            {
+                Ok(()) => began = Instant::now(),
+                Err(error) => tracing::debug!(%error, "what is open is not known yet"),
+            }
+            if !known || !self.data.dirty.lock().is_empty() {
+                known = self.look_for_room().await;
+            }
+        }
+    }
+
+    /// The kernel serves reads of open files from its pages for one more lease: a cluster that is slow for a moment goes on pushing
+    /// changes, and nothing was missed.
+    fn forget_if_cut_off(self: Arc<Self>) {
+        let runtime = self.cx.runtime.clone();
+        runtime.spawn(async move {
+            tokio::time::sleep(KERNEL_LIFETIME_MAX).await;
+            if !self.cx.trusted() {
+                self.cx.coherence.kernel_forgets_all();
+            }
+        });
+    }
+
+    /// Follows the session; begins a new one when it is gone.
+    async fn run_events(self: Arc<Self>) {
+        loop {
+            let session = self.cx.session();
+            let Some(mut events) = session.events() else {
+                tracing::error!(
+                    "somebody else took the session's events: a lost session will not be renewed"
+                );
+                return;
+            };
+            let why = loop {
+                let event = tokio::select! {
+                    () = self.cx.stop.cancelled() => return,
+                    event = events.recv() => event,
+                };
+                match event {
+                    Some(Event::Gone(why)) => break why,
+                    Some(Event::Disconnected) => {
+                        tracing::warn!("the metadata leader is away; operations wait")
+                    }
+                    Some(Event::Reattached) => {
+                        tracing::info!("attached to a metadata leader again")
+                    }
+                    Some(Event::LeaseLost) => {
+                        tracing::info!("the lease ran out; caches are not used");
+                        self.clone().forget_if_cut_off();
+                    }
+                    Some(Event::LeaseRegained | Event::Invalidate(_)) => {}
+                    None => break "its tasks ended".to_owned(),
+                }
+            };
+            if self.cx.stop.is_cancelled() {
+                return;
+            }
+            tracing::error!(%why, "the session is gone; beginning another one");
+            let mut last = session;
+            loop {
+                let Some(renewed) = self.renew(&last).await else {
+                    return;
+                };
+                match self.adopt(&renewed).await {
+                    Ok(()) => break,
+                    Err(why) => {
+                        tracing::error!(%why, "the new session is gone, too; beginning another one");
+                        last = renewed;
+                    }
+                }
+            }
+        }
+    }
+
+    async fn renew(&self, session: &Session) -> Option<Session> {
+        loop {
+            let renewed = tokio::select! {
+                () = self.cx.stop.cancelled() => return None,
+                renewed = session.renew() => renewed,
+            };
+            match renewed {
+                Ok(session) => return Some(session),
+                Err(error) => tracing::warn!(%error, "no new session yet"),
+            }
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return None,
+                () = tokio::time::sleep(RENEW_PAUSE) => {}
+            }
+        }
+    }
+
+    /// Asks how much the volume's limit leaves; false when there is no answer.
+    async fn look_for_room(&self) -> bool {
+        match self.names.stat_fs(0).await {
+            Ok(stat) => {
+                let room = match stat.capacity_bytes_max {
+                    0 => u64::MAX,
+                    limit => limit.saturating_sub(stat.used_bytes),
+                };
+                self.data.room.store(room, Ordering::Relaxed);
+                true
+            }
+            Err(error) => {
+                tracing::debug!(%error, "the volume's room is not known");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The cluster asks for everything that this mount holds back: the volume is about to change hands, or to be copied.
+
+use std::sync::Arc;
+
+use heliofs_proto::ids::Ino;
+
+use super::Upkeep;
+
+impl Upkeep {
+    /// Stores everything whenever it is asked for, until the mount ends.
+    pub(super) async fn run_calls(self: Arc<Self>) {
+        let stop = self.cx.stop.clone();
+        let mut calls = self.cx.coherence.calls.subscribe();
+        // One may have come already.
+        calls.mark_changed();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                changed = calls.changed() => if changed.is_err() {
+                    return;
+                }
+            }
+            let call = *calls.borrow_and_update();
+            if call != 0 {
+                let (files, why) = self.store_for_call().await;
+                self.cx.session().stored(call, files, why);
+            }
+        }
+    }
+
+    /// Stores all that programs were told is written. How much of it can't be stored, and why.
+    async fn store_for_call(self: &Arc<Self>) -> (u64, String) {
+        if let Err(errno) = self.outbox.settled_all(None).await {
+            return (1, format!("names: {errno}"));
+        }
+        let mut failed = self.data.flush_all().await;
+        let why = {
+            let dirty = self.data.dirty.lock();
+            // What was found to be lost is held back no more, and its programs are told.
+            failed.retain(|ino| dirty.contains_key(ino));
+            let first = failed.first().and_then(|ino| dirty.get(ino));
+            first.and_then(|inode| inode.lock().failure())
+        };
+        let Some(first) = failed.first() else {
+            return (0, String::new());
+        };
+        let path = self.cx.session().path_of(Ino(*first)).await.ok().flatten();
+        let path = path.unwrap_or_else(|| format!("inode {first}"));
+        let why = why.map_or_else(|| "not stored yet".to_owned(), |errno| errno.to_string());
+        (failed.len() as u64, format!("{path}: {why}"))
+    }
+}

@@ -1,0 +1,215 @@
+//! Deletes segments that nothing refers to, and compacts sparse ones.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use blockstore::Kind;
+use heliofs_proto::ids::SegmentId;
+use heliofs_proto::v1;
+use heliofs_proto::v1::maintain::Ask;
+use heliofs_proto::v1::maintained::Answer;
+use tokio::sync::mpsc::UnboundedReceiver;
+
+use super::Upkeep;
+use crate::compact::{CompactError, Compacted, Compactor, Sightings};
+use crate::options::CompactionOptions;
+
+/// Dead segments leased at once.
+const DELETIONS: u32 = 512;
+
+/// Pause between two questions for dead segments: after some were found, and the longest when none are.
+const DELETION_PAUSE_MIN: Duration = Duration::from_millis(500);
+const DELETION_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Abandoned segments deleted together.
+const ABANDONED: usize = 64;
+
+/// Abandoned segments that are kept in mind while the bucket does not delete them.
+const LEFT_MAX: usize = 4096;
+
+/// Sparse segments asked for at once.
+const SPARSE: u32 = 256;
+
+impl Upkeep {
+    /// Deletes segments that this mount has stored, or may have, and that no commit will name.
+    pub(super) async fn run_abandoned(self: Arc<Self>, mut unnamed: UnboundedReceiver<SegmentId>) {
+        // Those that the bucket did not delete when it was away.
+        let mut left: VecDeque<SegmentId> = VecDeque::new();
+        let mut again = tokio::time::interval(DELETION_PAUSE_MAX);
+        again.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            let mut ids = Vec::new();
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return,
+                _ = unnamed.recv_many(&mut ids, ABANDONED) => {}
+                _ = again.tick(), if !left.is_empty() => {
+                    ids.extend(left.drain(..left.len().min(ABANDONED)));
+                }
+            }
+            for (id, deleted) in self.data.store().delete(&ids).await {
+                match deleted {
+                    Ok(()) => self.cx.metrics.deleted_segments.inc(),
+                    Err(error) if error.kind() == Kind::Unavailable && left.len() < LEFT_MAX => {
+                        left.push_back(id);
+                    }
+                    // Left for gc.
+                    Err(error) => {
+                        tracing::warn!(segment = id.0, %error, "an abandoned segment could not be deleted");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Deletes segments that nothing references any more.
+    pub(super) async fn run_deletions(self: Arc<Self>) {
+        let mut done: Vec<SegmentId> = Vec::new();
+        let mut store = self.data.store();
+        let mut pause = DELETION_PAUSE_MIN;
+        loop {
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+            if !Arc::ptr_eq(&store, &self.data.store()) {
+                // What was deleted in one region's bucket may be in the other's.
+                done.clear();
+                store = self.data.store();
+            }
+            let uuid = store.bucket().uuid();
+            let session = self.cx.session();
+            let (taken, epoch) = match session.take_deletions(DELETIONS, &done, uuid).await {
+                Ok(taken) => taken,
+                Err(error) => {
+                    tracing::debug!(%error, "no dead segments to be had");
+                    pause = DELETION_PAUSE_MAX;
+                    continue;
+                }
+            };
+            done.clear();
+            if !Arc::ptr_eq(&store, &self.data.store()) {
+                // Nor is it known in which of them these are dead; they are leased again.
+                continue;
+            }
+            if taken.is_empty() {
+                pause = (pause * 2).min(DELETION_PAUSE_MAX);
+                continue;
+            }
+            if let Err(error) = store.check_epoch(epoch).await {
+                // Leased again later.
+                tracing::warn!(%error, "dead segments are left alone");
+                pause = DELETION_PAUSE_MAX;
+                continue;
+            }
+            pause = DELETION_PAUSE_MIN;
+            for (id, deleted) in store.delete(&taken).await {
+                match deleted {
+                    Ok(()) => {
+                        self.cx.metrics.deleted_segments.inc();
+                        done.push(id);
+                    }
+                    // It is leased again later.
+                    Err(error) => {
+                        tracing::warn!(segment = id.0, %error, "a dead segment could not be deleted")
+                    }
+                }
+            }
+        }
+    }
+
+    /// Copies what lives in sparse segments together, when it is this mount's turn.
+    pub(super) async fn run_compaction(self: Arc<Self>, options: CompactionOptions) {
+        let mut sightings = Sightings::new(options.pause);
+        let mut wait = options.pause;
+        loop {
+            tokio::select! {
+                () = self.cx.stop.cancelled() => return,
+                () = tokio::time::sleep(wait) => {}
+            }
+            if self.cx.session().welcome().mirror {
+                // Its objects are the source's, which compacts them.
+                continue;
+            }
+            let turn = self.compact_some(&options, &mut sightings);
+            let compacted = tokio::select! {
+                () = self.cx.stop.cancelled() => return,
+                compacted = turn => compacted,
+            };
+            wait = options.pause;
+            match compacted {
+                Ok(turn) => {
+                    let done = &turn.done;
+                    if done.written_segments > 0 {
+                        tracing::info!(
+                            segments = done.segments,
+                            moved_bytes = done.moved_bytes,
+                            written_bytes = done.written_bytes,
+                            "compacted sparse segments"
+                        );
+                    }
+                    // Each turn costs a pass over the extents: without a pause only as long as there is much to do.
+                    let only_met = done.segments == 0 && sightings.unsettled;
+                    let busy = done.moved_bytes > 0 || sightings.unsettled;
+                    if only_met || turn.urgent && busy {
+                        wait = sightings.settle;
+                    }
+                }
+                Err(error) => {
+                    // Left for the next turn, perhaps another mount's.
+                    tracing::debug!(%error, "compaction ended early");
+                    if !matches!(error, CompactError::Store(_)) {
+                        sightings.clear();
+                    }
+                }
+            }
+        }
+    }
+
+    async fn compact_some(
+        &self,
+        options: &CompactionOptions,
+        sightings: &mut Sightings,
+    ) -> Result<Turn, CompactError> {
+        let session = self.cx.session();
+        let ask = Ask::TakeSparse(v1::TakeSparse {
+            segments_max: SPARSE,
+            live_percent_max: options.live_percent_max,
+            except: sightings.tried(Instant::now()),
+        });
+        let Answer::Sparse(sparse) = session.maintain(ask).await? else {
+            return Err(CompactError::Answer);
+        };
+        let ids = sparse.segments.iter().map(|segment| segment.id);
+        let chosen = sightings.choose(Instant::now(), ids);
+        let mut turn = Turn {
+            urgent: u128::from(sparse.dead_bytes) * 100
+                > u128::from(sparse.live_bytes) * u128::from(options.urgent_dead_percent),
+            done: Compacted::default(),
+        };
+        if chosen.is_empty() {
+            return Ok(turn);
+        }
+        let store = self.data.store();
+        let compactor = Compactor {
+            session: &session,
+            store: &store,
+            ids: &self.data.segment_ids,
+            segment_bytes: self.cx.options.segment_bytes,
+            bytes_per_second: match turn.urgent {
+                true => options.urgent_bytes_per_second,
+                false => options.bytes_per_second,
+            },
+            leased: Some(&|| Arc::ptr_eq(&store, &self.data.store())),
+        };
+        turn.done = compactor.compact(&chosen).await?;
+        Ok(turn)
+    }
+}
+
+/// One turn at compacting.
+struct Turn {
+    done: Compacted,
+    /// There was much to do.
+    urgent: bool,
+}
