@@ -90,7 +90,7 @@ fuzz: ## A million rounds of decoding damaged segments and records
 bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
 	@benches/quick
 
-bench-alone: ## Making and removing 10,000 files where another mount has looked before; OTHER=PROGRAM: beside another build
+bench-alone: ## Making, appending to and removing 10,000 files where another mount has looked before; OTHER=PROGRAM: beside another build
 	@benches/alone
 
 bench-objects: ## Small PUTs, a large GET and a long listing, beside juicefs gateway

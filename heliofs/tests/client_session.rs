@@ -116,7 +116,10 @@ impl Nodes {
                 storage: "memory".into(),
                 ..Default::default()
             }),
-            settings: None,
+            settings: Some(v1::VolumeSettings {
+                core_level: meta_core::limits::CORE_LEVEL_MAX,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         let volume = cluster.create_volume(volume).await.unwrap();

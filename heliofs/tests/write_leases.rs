@@ -285,6 +285,23 @@ fn leases_outlive_the_leader() {
 }
 
 #[test]
+fn a_new_leader_waits_for_a_holder_that_comes_back_seconds_late() {
+    let mut two = Two::new("slow", 3, &["--flush-age", NEVER], &[]);
+    fs::write(two.a.join("file"), content(1, 20_000)).unwrap();
+    two.a.process.freeze();
+    let leader = two.cluster.leader();
+    two.cluster.kill_node(leader);
+    // The new leader answers what the silent mount does not hold.
+    fs::write(two.b.join("other"), "served").unwrap();
+    let path = two.b.join("file");
+    let read = std::thread::spawn(move || fs::read(path).unwrap());
+    // The fault: longer than a mount trusts its caches, shorter than others wait.
+    std::thread::sleep(Duration::from_secs(2));
+    two.a.process.signal(Signal::SIGCONT);
+    assert!(read.join().unwrap() == content(1, 20_000));
+}
+
+#[test]
 fn a_mount_that_lost_its_session_stores_what_nobody_has_changed_since() {
     let two = Two::new(
         "expired",

@@ -359,6 +359,26 @@ impl Hub {
         self.shared.streams.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// As [`Hub::status`], of a node that was just elected: the sessions of the records, of which nothing else is known yet.
+    pub fn awaited(&self) -> Vec<v1::SessionStatus> {
+        let records = &self.shared.records;
+        let of_volume = |record: v1::Volume| {
+            let volume = record.id;
+            // Damage is reported when the term begins.
+            let known = records.snapshot_view(|view| known_sessions(view, VolumeId(volume)));
+            let known = known
+                .into_iter()
+                .flatten()
+                .filter(move |_| record.mirror.is_none());
+            known.map(move |session| v1::SessionStatus {
+                session,
+                volume,
+                ..Default::default()
+            })
+        };
+        records.volumes().into_iter().flat_map(of_volume).collect()
+    }
+
     /// What `heliofs status` shows of sessions.
     pub fn status(&self) -> Vec<v1::SessionStatus> {
         let now = Instant::now();

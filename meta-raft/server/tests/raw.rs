@@ -45,7 +45,10 @@ impl Cluster {
                 storage: "memory".into(),
                 ..Default::default()
             }),
-            settings: None,
+            settings: Some(v1::VolumeSettings {
+                core_level: meta_core::limits::CORE_LEVEL_MAX,
+                ..Default::default()
+            }),
             ..Default::default()
         };
         admin.create_volume(create).await.unwrap();

@@ -134,8 +134,12 @@ impl AdminService {
 
     /// This node, with everything that it knows of others; `brief`: without sessions.
     pub(super) fn own_status(&self, brief: bool) -> v1::StatusResponse {
+        let raft = self.raft.status();
         let mut sessions = match brief {
             true => Vec::new(),
+            false if raft.role == "leader" && self.ctx.hub.reign().borrow().is_none() => {
+                self.ctx.hub.awaited()
+            }
             false => self.ctx.hub.status(),
         };
         let objects = self.ctx.state.objects().borrow().clone();
@@ -148,7 +152,7 @@ impl AdminService {
             build: env!("CARGO_PKG_VERSION").to_owned(),
             sessions,
             token: self.authority.own_name(),
-            ..self.raft.status()
+            ..raft
         }
     }
 
