@@ -155,6 +155,8 @@ fn every_kind_of_write_is_refused_by_the_kernel_and_by_the_server() {
         .sync_all()
         .unwrap();
     File::open(mount.join("file")).unwrap().sync_all().unwrap();
+    // From here on nothing takes a position.
+    mount.unmount();
     let mirror = mirror_of(
         &source,
         &source.url(),

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use support::cluster::HELIOFS;
-use support::mirror::{assert_mirror_equal, catch_up, mirror_of, mirror_status, wait_for_status};
+use support::mirror::{
+    assert_mirror_equal, catch_up, mirror_of, mirror_status, token, wait_for_status,
+};
 use support::{Clocked, Cluster, Load, Mount, Outage, Process, Relay, wait_for};
 
 #[test]
@@ -121,11 +123,8 @@ fn a_planned_promotion_loses_nothing_and_can_be_undone_the_same_way() {
 
 /// The old source has the records of the new one.
 fn assert_back(source: &Cluster, mirror: &Cluster) {
-    let token = mirror
-        .run(&["mirror", "token", &mirror.volume_url("moved")])
-        .success();
     wait_for_status(source, "moves", "mirroring back", |status| {
-        status["doing"] == "following" && status["applied"] == token.out.trim()
+        status["doing"] == "following" && status["applied"] == token(mirror, "moved")
     });
     source
         .run(&[

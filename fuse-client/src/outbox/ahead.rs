@@ -113,6 +113,8 @@ pub struct State {
     waiting: usize,
     /// Leases are being given back: meanwhile nothing is answered here.
     frozen: usize,
+    /// They are given back since they can't be relied on: others may have been let in.
+    suspended: bool,
     /// Inode numbers to be used.
     inos: VecDeque<Range<u64>>,
     /// The session that the leases and the numbers belong to.
@@ -172,6 +174,7 @@ impl Ahead {
         let any = !state.directories.is_empty();
         if any {
             state.freeze();
+            state.suspended = true;
         }
         any
     }
@@ -288,6 +291,7 @@ impl State {
     /// See [`State::freeze`]; then wake those who wait.
     pub fn thaw(&mut self) {
         self.frozen = self.frozen.saturating_sub(1);
+        self.suspended &= self.frozen > 0;
     }
 
     /// The directory is not leased any more. Nothing about it may be under way.
@@ -437,8 +441,7 @@ impl State {
             for ino in queued.all_inos() {
                 if self.pending.get(&ino) == Some(&queued.number) {
                     self.pending.remove(&ino);
-                    // While leases are given back the changes may be late, and others have made theirs.
-                    let node = self.nodes.get(&ino).filter(|_| self.frozen == 0);
+                    let node = self.nodes.get(&ino).filter(|_| !self.suspended);
                     known.extend(node.and_then(|node| node.attr));
                 }
             }
