@@ -8,7 +8,7 @@ pub mod write;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -42,6 +42,8 @@ pub(crate) struct Data {
     pub(crate) room: AtomicU64,
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
+    /// Data of some file was given up: see [`crate::inode::InodeTable::lost`].
+    pub(crate) has_lost: AtomicBool,
     /// With writeback, or when an earlier mount has left something there.
     pub(crate) staging: Option<Arc<Staging>>,
 }
@@ -67,6 +69,7 @@ impl Data {
             upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
             room: AtomicU64::new(0),
             dirty: Mutex::default(),
+            has_lost: AtomicBool::new(false),
             staging,
         })
     }

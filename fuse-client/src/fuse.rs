@@ -993,23 +993,7 @@ impl Filesystem for Adapter {
                     flock,
                     pid,
                 };
-                let file = fs.file(handle.0);
-                let lost = file.as_ref().is_err_and(|error| *error == Errno::IO);
-                if lock.kind != LockKind::Unlock {
-                    // Whoever has lost a lock is to learn that first.
-                    return match lost {
-                        true => Err(Errno::IO),
-                        false => fs.lock((handle.0, ino.0), lock, sleep, caller).await,
-                    };
-                }
-                // Who gets the lock next must see what was written under it.
-                let synced = match file {
-                    Ok(file) => fs.sync(&file).await,
-                    Err(error) if lost => Err(error),
-                    Err(_) => Ok(()),
-                };
-                fs.lock((handle.0, ino.0), lock, sleep, caller).await?;
-                synced
+                fs.lock((handle.0, ino.0), lock, sleep, caller).await
             },
             |_, done| reply::empty(reply, done),
         );

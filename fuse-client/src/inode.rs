@@ -40,28 +40,18 @@ pub struct Content {
     pub size: u64,
     /// Identifies the content.
     pub data_seq: u64,
-    /// Up to here nobody else has changed it since.
-    pub known_seq: u64,
+
     /// Where the bytes are.
     pub extents: ExtentMap,
 }
 
 impl Content {
-    /// That of `attr`, as of `at`; no extents are known.
-    pub fn of(attr: &v1::Attr, at: Position) -> Self {
+    /// That of `attr`; no extents are known.
+    pub fn of(attr: &v1::Attr) -> Self {
         Self {
             size: attr.size,
             data_seq: attr.data_seq,
-            known_seq: at.seq,
             extents: ExtentMap::default(),
-        }
-    }
-
-    /// For data that is written over it.
-    pub fn base(&self) -> Base {
-        Base {
-            data_seq: self.data_seq,
-            known_seq: self.known_seq,
         }
     }
 }
@@ -104,12 +94,10 @@ pub struct InodeState {
     pub batches: Batches,
     /// `None`: must be fetched.
     pub content: Option<Content>,
-    /// The content when it was last known, unless somebody else changed it since.
-    pub forgotten: Option<Base>,
-    /// The content that uncommitted data was written over; `None`: that is not known. See [`InodeState::condition`].
-    pub written_over: Option<Base>,
-    /// Uncommitted data was not stored when its write lease was returned, or its session lost: others may have written since.
-    pub is_overdue: bool,
+    /// What uncommitted data builds on: what this mount knew at its first write, and its own changes since.
+    pub base: Base,
+    /// Others were let in before it was stored: its hold, its lock or its session has ended.
+    pub is_late: bool,
     /// Answers about the content that are older than this are stale.
     pub content_floor: Position,
     /// This mount's last change of the content.
@@ -162,9 +150,8 @@ impl Inode {
                 pieces: Pieces::default(),
                 batches: Batches::default(),
                 content: None,
-                forgotten: None,
-                written_over: None,
-                is_overdue: false,
+                base: Base::default(),
+                is_late: false,
                 content_floor: Position::START,
                 changed_at: Position::START,
                 size_hint: 0,
@@ -183,7 +170,6 @@ impl Inode {
                 quota_room: u64::MAX,
                 records: VecDeque::new(),
                 committed_beside: false,
-
                 resuming: false,
                 staged_at: None,
             }),
@@ -361,7 +347,6 @@ impl InodeState {
             .is_some_and(|content| content.data_seq < attr.data_seq)
         {
             self.content = None;
-            self.forgotten = None;
             self.content_floor = at;
         }
     }
@@ -379,11 +364,9 @@ impl InodeState {
         }
         self.size_hint = attr.size;
         match &mut self.content {
-            Some(content) if content.data_seq == attr.data_seq => {
-                content.known_seq = content.known_seq.max(at.seq);
-            }
+            Some(content) if content.data_seq == attr.data_seq => {}
             Some(content) if content.data_seq > attr.data_seq => return false,
-            _ => self.content = Some(Content::of(attr, at)),
+            _ => self.content = Some(Content::of(attr)),
         }
         if let Some(content) = &mut self.content {
             content.extents.insert_page(range, extents);
@@ -402,22 +385,21 @@ impl InodeState {
     ) -> Option<u64> {
         self.changed_at = self.changed_at.max(at);
         // Also if another answer told of it earlier.
-        let now = Base::of(attr, at);
-        self.written_over = self.written_over.map(|base| base.max(now));
+        self.base = self.base.max(Base::of(attr, at));
         if at < self.content_floor {
             return None;
         }
         self.content_floor = at;
         self.size_hint = attr.size;
-        self.forgotten = self.forgotten.and(Some(now));
+
         let Some(content) = &mut self.content else {
-            self.content = current.then(|| Content::of(attr, at));
+            self.content = current.then(|| Content::of(attr));
             return None;
         };
         let before = content.data_seq;
         edit(content);
         content.size = attr.size;
-        (content.data_seq, content.known_seq) = (attr.data_seq, at.seq);
+        content.data_seq = attr.data_seq;
         Some(before)
     }
 
@@ -426,29 +408,24 @@ impl InodeState {
         self.content_floor = self.content_floor.max(at);
         // Even if it is newer: the server no longer remembers that we know.
         self.content = None;
-        self.forgotten = None;
     }
 
-    /// The content, as far as this mount knows.
-    pub fn known(&self) -> Option<Base> {
-        self.content.as_ref().map(Content::base).or(self.forgotten)
+    /// The first write since all was stored, by a mount that has `seen` this position. It may cover what others did before.
+    pub fn begin_writing(&mut self, seen: Position) {
+        self.dirty_since = Some(Instant::now());
+        self.is_late = false;
+        self.stored_closes = self.early_closes;
+        self.base = Base {
+            known_seq: seen.seq,
+            data_seq: self.content.as_ref().map_or(0, |content| content.data_seq),
+        };
     }
 
-    /// Whether a first write must learn before what it is written over. What was known before the stream broke counts only until it is
-    /// back (`trusted`): others may have been let in meanwhile.
-    pub fn must_learn(&self, trusted: bool) -> bool {
-        trusted && self.content.is_none() && self.forgotten.is_some() && self.pieces.is_empty()
-    }
-
-    /// What no other mount may have changed since for uncommitted data to be committed; `None`: whatever it is, since others write
-    /// to the file as well. `leased`: under its write lease, which others may have been let in past all the same, by a new leader
-    /// that has not heard of this mount in time.
+    /// What no other mount may have changed since for uncommitted data to be committed, if that is deferred: under a hold (`leased`),
+    /// closed, staged or late. `None`: whatever they have done, since they write to the file as well.
     pub fn condition(&self, leased: bool) -> Option<Base> {
-        // A file in a private directory is closed early also before its lease has come, and that may never come.
-        let is_checked = leased || self.is_overdue || self.is_held_back();
-        // What was staged may have waited for long, and leases can be lost meanwhile.
-        self.written_over
-            .filter(|_| is_checked || !self.records.is_empty())
+        let is_deferred = leased || self.is_held_back() || !self.records.is_empty();
+        (is_deferred || self.is_late).then_some(self.base)
     }
 
     /// Whether it was closed with data that is not stored yet.
@@ -458,20 +435,12 @@ impl InodeState {
 
     /// Others may write from here on, though not everything is stored.
     pub fn let_others_in(&mut self) {
-        if !self.pieces.is_empty() {
-            self.written_over = self.written_over.or(self.known());
-            self.is_overdue = true;
-        }
+        self.is_late |= !self.pieces.is_empty();
     }
 
     /// Everything that the server told may be outdated.
     pub fn forget(&mut self) {
-        if let Some(content) = self.content.take() {
-            self.forgotten = Some(content.base());
-            if !self.pieces.is_empty() {
-                self.written_over.get_or_insert(content.base());
-            }
-        }
+        self.content = None;
     }
 }
 
@@ -518,6 +487,14 @@ impl InodeTable {
     /// The inode, if it is open or dirty.
     pub fn get(&self, ino: u64) -> Option<Arc<Inode>> {
         self.shard(ino).lock().get(&ino).cloned()
+    }
+
+    /// Why data of the inode is lost, if any is.
+    pub fn lost(&self, ino: u64) -> Option<Errno> {
+        match self.shard(ino).lock().get(&ino) {
+            Some(inode) => inode.lock().lost(),
+            None => self.lost.lock().peek(&ino).copied(),
+        }
     }
 
     /// The inode with one more handle.

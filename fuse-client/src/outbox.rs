@@ -265,12 +265,12 @@ impl Outbox {
         }
         let session = self.cx.session();
         let told = untold.into_iter().map(async |ino| {
-            let told = session.open(Ino(ino), 0, false).await;
+            let told = session.tell_open(Ino(ino)).await;
             let mut ahead = self.cx.coherence.ahead.lock();
             match told {
-                Ok(_) if ahead.closed(ino) => {}
+                Ok(()) if ahead.closed(ino) => {}
                 // It was closed meanwhile.
-                Ok(_) => session.release(Ino(ino)),
+                Ok(()) => session.release(Ino(ino)),
                 // The next one is told of all that is open.
                 Err(ClientError::SessionGone(_)) => {}
                 Err(

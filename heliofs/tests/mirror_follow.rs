@@ -250,7 +250,6 @@ fn every_kind_of_write_is_refused_by_the_kernel_and_by_the_server() {
     let fresh = source.mount("quiet");
     assert_eq!(fs::read(fresh.join("dir/inner")).unwrap(), [b'x'; 50_000]);
     fresh.unmount();
-    mount.unmount();
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl Kernel {
             if !self.cx.coherence.budget.has_room(data.len() as u64) {
                 return None;
             }
-            if how.append && state.content.is_none() || state.must_learn(self.cx.trusted()) {
+            if how.append && state.content.is_none() {
                 return None;
             }
             let offset = if how.append { state.size() } else { how.offset };
@@ -136,10 +136,7 @@ impl Kernel {
                 state.writer = how.uid;
             }
             if first {
-                state.dirty_since = Some(Instant::now());
-                state.is_overdue = false;
-                state.stored_closes = state.early_closes;
-                state.written_over = state.known();
+                state.begin_writing(self.cx.session.load().seen());
             }
             if filled as u64 >= segment_bytes {
                 self.data.seal(inode, &mut state, true);
@@ -178,11 +175,7 @@ impl Kernel {
                     .drop_privileges(inode, how.kill_suidgid, caller)
                     .await?;
             }
-            let is_unknown = {
-                let state = inode.lock();
-                how.append && state.content.is_none() || state.must_learn(self.cx.trusted())
-            };
-            if is_unknown {
+            if how.append && inode.lock().content.is_none() {
                 self.data.fetch_extents(inode, 0).await?;
             }
             let budget = &self.cx.coherence.budget;

@@ -277,7 +277,7 @@ impl Kernel {
             state.saw(&entry.attr, entry.at, false);
             state.quota_room = quota_room.unwrap_or(u64::MAX);
             if state.content.is_none() && entry.at >= state.content_floor {
-                let mut content = Content::of(&entry.attr, entry.at);
+                let mut content = Content::of(&entry.attr);
                 content.extents.truncate(0);
                 state.content = Some(content);
             }

@@ -203,21 +203,17 @@ impl Kernel {
         wait: bool,
         caller: Caller,
     ) -> FsResult<()> {
+        if lock.kind == v1::LockKind::Unlock {
+            return self.unlock((handle, ino), lock).await;
+        }
+        // Whoever has lost a lock is to learn that first.
+        if let Err(Errno::IO) = self.file(handle) {
+            return Err(Errno::IO);
+        }
         self.outbox.settled(&[ino]).await?;
         // A write lock may become a read lock.
-        if lock.kind != v1::LockKind::Write && self.locks.are_held(handle, lock.owner, lock.flock) {
+        if lock.kind == v1::LockKind::Read && self.locks.are_held(handle, lock.owner, lock.flock) {
             self.data.store_closed().await;
-        }
-        if lock.kind == v1::LockKind::Unlock {
-            self.cx.coherence.unlocked(ino);
-            if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
-                self.locks.unlocked(handle, lock.owner, lock.flock);
-            }
-            return match self.cx.session().lock(lock.to_wire(ino, false)).await {
-                // Nothing was held: the session is new, or the lock never was.
-                Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => Ok(()),
-                answer => Ok(answer?),
-            };
         }
         match wait {
             true => self.wait_for_lock(ino, lock, caller).await?,
@@ -228,6 +224,29 @@ impl Kernel {
         // What the last holder wrote was announced before the grant.
         self.cx.coherence.kernel_knows(ino).await;
         Ok(())
+    }
+
+    /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
+    async fn unlock(self: &Arc<Self>, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
+        let synced = match self.file(handle) {
+            Ok(file) => self.sync(&file).await,
+            Err(Errno::IO) => Err(Errno::IO),
+            // The kernel unlocks what was closed, too.
+            Err(_) => Ok(()),
+        };
+        self.outbox.settled(&[ino]).await?;
+        if self.locks.are_held(handle, lock.owner, lock.flock) {
+            self.data.store_closed().await;
+        }
+        self.cx.coherence.unlocked(ino);
+        if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
+            self.locks.unlocked(handle, lock.owner, lock.flock);
+        }
+        match self.cx.session().lock(lock.to_wire(ino, false)).await {
+            // Nothing was held: the session is new, or the lock never was.
+            Ok(()) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => synced,
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn try_lock(&self, ino: u64, lock: LockRange) -> FsResult<()> {
@@ -291,6 +310,7 @@ impl Kernel {
     pub(super) async fn unlock_file(&self, (handle, ino): (u64, u64)) -> FsResult<()> {
         let mut released = Ok(());
         for (owner, flock) in self.locks.ends(handle) {
+            self.data.lock_ends();
             released = released.and(self.release_locks(ino, owner, flock).await);
         }
         self.locks.end(handle);

@@ -183,8 +183,7 @@ impl Names {
         }
         let (is_dirty, is_staged, may_be_overtaken) = {
             let state = inode.lock();
-            let may_be_overtaken =
-                state.is_overdue || state.is_held_back() || state.content.is_none();
+            let may_be_overtaken = state.is_late || state.is_held_back() || state.content.is_none();
             (
                 !state.pieces.is_empty(),
                 !state.records.is_empty(),

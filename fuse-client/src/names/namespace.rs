@@ -1,7 +1,7 @@
 //! Names: lookup, create, link, unlink, rename, symlinks.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -386,7 +386,7 @@ impl Names {
         (parent, name): (u64, &[u8]),
         (new_parent, new_name): (u64, &[u8]),
     ) -> FsResult<()> {
-        if self.data.dirty.lock().is_empty() {
+        if self.data.dirty.lock().is_empty() && !self.data.has_lost.load(Ordering::Relaxed) {
             return Ok(());
         }
         let cache = &self.cx.coherence.cache;
@@ -402,9 +402,16 @@ impl Names {
                 Looked::Absent => return Ok(()),
             },
         };
-        match self.cx.coherence.inodes.get(ino) {
-            Some(inode) => self.data.flush(&inode).await,
-            None => Ok(()),
+        let inodes = &self.cx.coherence.inodes;
+        match (inodes.get(ino), inodes.lost(ino)) {
+            (Some(inode), _) => self.data.flush(&inode).await,
+            // It can still be moved out of the way.
+            (None, Some(lost))
+                if let Looked::Found(_) = self.lookup(new_parent, new_name).await? =>
+            {
+                Err(lost)
+            }
+            (None, _) => Ok(()),
         }
     }
 

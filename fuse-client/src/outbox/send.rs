@@ -12,6 +12,7 @@ use meta_client::{ClientError, Session, Watcher};
 use super::ahead::Queued;
 use super::{BATCH, Outbox};
 use crate::context::paths;
+use crate::data::write::conflict::Base;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
 
@@ -209,16 +210,10 @@ impl Outbox {
                 {
                     content.data_seq = at.seq;
                 }
-                // Forgotten meanwhile.
-                let state = &mut *state;
-                for base in [&mut state.forgotten, &mut state.written_over]
-                    .into_iter()
-                    .flatten()
-                {
-                    if base.data_seq == 0 {
-                        base.data_seq = at.seq;
-                    }
-                }
+                state.base = state.base.max(Base {
+                    known_seq: at.seq,
+                    data_seq: at.seq,
+                });
             }
         }
     }

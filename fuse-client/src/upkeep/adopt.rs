@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
@@ -45,12 +46,8 @@ impl Upkeep {
             let (opens, base, dirty) = {
                 let mut state = inode.lock();
                 state.forget();
-                let base = state.condition(false).or(state.forgotten);
-                (
-                    state.handles + state.owed_releases,
-                    base.or(state.written_over).unwrap_or_default(),
-                    !state.pieces.is_empty(),
-                )
+                let opens = state.handles + state.owed_releases;
+                (opens, state.base, !state.pieces.is_empty())
             };
             let (mut now, mut gone) = (None, false);
             for _ in 0..opens {
@@ -65,6 +62,7 @@ impl Upkeep {
                 let mut state = inode.lock();
                 if !session.has(state.changed_at) {
                     state.trouble = Some(Trouble::Superseded(Errno::STALE));
+                    self.data.has_lost.store(true, Ordering::Relaxed);
                     set_back.push(inode.ino);
                 }
             }
@@ -99,11 +97,10 @@ impl Upkeep {
             state.pieces.unsend_all();
             state.retry = None;
             state.set_failure(None);
-            let base = now
+            state.base = now
                 .and_then(|(opened, at)| Some(Base::of(&opened.attr?, at)))
                 .unwrap_or(base);
-            (state.forgotten, state.written_over) = (Some(base), Some(base));
-            state.is_overdue = true;
+            state.is_late = true;
         }
         // Before anybody could commit it in the new session.
         for (inode, why) in &lost {

@@ -56,19 +56,16 @@ impl Upkeep {
             let _frozen = Frozen(&upkeep.outbox);
             let _before: Vec<_> = (0..frozen).map(|_| Frozen(&upkeep.outbox)).collect();
             let stop = upkeep.cx.stop.clone();
-            tokio::select! {
-                () = upkeep.outbox.settle_up_to(mark) => {}
-                () = stop.cancelled() => return,
+            let told = upkeep.outbox.tell_opens_surely(State::untold);
+            let settled = futures::future::join(upkeep.outbox.settle_up_to(mark), told);
+            if stop.run_until_cancelled(settled).await.is_none() {
+                return;
             }
             let directories: Vec<u64> = match recalled.iter().any(|recall| recall.ino == 0) {
                 true => upkeep.cx.coherence.ahead.lock().leased(),
                 false => recalled.iter().map(|recall| recall.ino).collect(),
             };
             upkeep.data.store_unleased(&directories).await;
-            tokio::select! {
-                () = upkeep.outbox.tell_opens_surely(State::untold) => {}
-                () = stop.cancelled() => return,
-            }
             {
                 let mut state = upkeep.cx.coherence.ahead.lock();
                 directories.iter().for_each(|ino| state.dropped(*ino));

@@ -9,19 +9,20 @@ use blockstore::layers::failing::{FailingStore, Rates};
 use blockstore::{Bucket, SegmentStore, StoreOptions};
 use fuse_client::fs::attr::AttrChange;
 use fuse_client::fs::data::WriteHow;
-use fuse_client::fs::file::OpenHow;
+use fuse_client::fs::file::{FileHandle, OpenHow};
 use fuse_client::fs::lock::LockRange;
 use fuse_client::fs::namespace::{Looked, NewNode};
 use fuse_client::fs::{Caller, Entry};
 use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
 use heliofs_proto::ids::Ino;
-use heliofs_proto::v1::{FileKind, LockKind};
+use heliofs_proto::v1::{self, FileKind, LockKind, command::Op};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
 use crate::cluster::{Cluster, NODES};
 use crate::network::Link;
 use crate::records::{NAME, VOLUME};
+use crate::variant::Variant;
 
 /// Who walks paths. The mount looks the thread up in /proc, and this one is there on every machine.
 const WALKER: Caller = Caller {
@@ -196,8 +197,18 @@ impl Mount {
     }
 
     pub(crate) async fn truncate(&self, ino: u64, size: u64) -> FsResult<()> {
+        let size = Some(size);
+        if Variant::Overtake.is_on() {
+            return self
+                .propose(Op::SetAttr(v1::SetAttr {
+                    ino,
+                    size,
+                    ..Default::default()
+                }))
+                .await;
+        }
         let change = AttrChange {
-            size: Some(size),
+            size,
             ..Default::default()
         };
         self.fs.set_attr(ino, change, ANYBODY).await.map(drop)
@@ -227,20 +238,31 @@ impl Mount {
     pub(crate) async fn rename(&self, parent: u64, from: &str, to: &str) -> FsResult<()> {
         let _walking = self.walking.lock().await;
         self.find(parent, from).await?;
-        match self.find(parent, to).await {
-            Ok(_) | Err(Errno::NOENT) => {
-                self.fs
-                    .rename(
-                        (parent, from.as_bytes()),
-                        (parent, to.as_bytes()),
-                        false,
-                        false,
-                        WALKER,
-                    )
-                    .await
-            }
-            Err(error) => Err(error),
+        if let Err(error) = self.find(parent, to).await
+            && error != Errno::NOENT
+        {
+            return Err(error);
         }
+        let (name, new_name) = ((parent, from.as_bytes()), (parent, to.as_bytes()));
+        match self.fs.rename(name, new_name, false, false, WALKER).await {
+            Err(_) if Variant::RenameRefused.is_on() => {
+                let rename = v1::Rename {
+                    parent,
+                    name: from.to_owned().into(),
+                    new_parent: parent,
+                    new_name: to.to_owned().into(),
+                    ..Default::default()
+                };
+                self.propose(Op::Rename(rename)).await
+            }
+            renamed => renamed,
+        }
+    }
+
+    /// Past the file system and its outbox.
+    async fn propose(&self, op: Op) -> FsResult<()> {
+        self.fs.session().mutate(ANYBODY.into(), op).await?;
+        Ok(())
     }
 }
 
@@ -253,9 +275,21 @@ fn how(write: bool) -> OpenHow {
 }
 
 impl File {
+    async fn handle(&self) -> FsResult<Arc<FileHandle>> {
+        match self.fs.file(self.handle) {
+            Err(Errno::IO) if Variant::SilentLoss.is_on() => self
+                .fs
+                .file(self.fs.open(self.ino, how(true), ANYBODY).await?.handle),
+            file => file,
+        }
+    }
+
     pub(crate) async fn read_all(&self) -> FsResult<Vec<u8>> {
-        let file = self.fs.file(self.handle)?;
-        Ok(self.fs.read(&file, 0, 1 << 20).await?.into())
+        Ok(self
+            .fs
+            .read(&*self.handle().await?, 0, 1 << 20)
+            .await?
+            .into())
     }
 
     pub(crate) async fn write_at(&self, offset: u64, data: Vec<u8>) -> FsResult<()> {
@@ -265,21 +299,36 @@ impl File {
             kill_suidgid: false,
             uid: None,
         };
+        let file = self.handle().await?;
         self.fs
-            .write(&*self.fs.file(self.handle)?, how, data.into(), ANYBODY)
+            .write(&file, how, data.into(), ANYBODY)
             .await
             .map(drop)
     }
 
     pub(crate) async fn sync(&self) -> FsResult<()> {
-        self.fs.sync(&*self.fs.file(self.handle)?).await
+        self.fs.sync(&*self.handle().await?).await
     }
 
-    /// flock(2), exclusive, until the file is dropped.
+    /// flock(2), exclusive, until the file is unlocked or dropped.
     pub(crate) async fn lock(&self) -> FsResult<()> {
+        self.flock(LockKind::Write).await
+    }
+
+    pub(crate) async fn unlock(&self) -> FsResult<()> {
+        if Variant::EarlyUnlock.is_on() {
+            let session = self.fs.session();
+            return Ok(session
+                .release_locks(Ino(self.ino), self.handle, true)
+                .await?);
+        }
+        self.flock(LockKind::Unlock).await
+    }
+
+    async fn flock(&self, kind: LockKind) -> FsResult<()> {
         let lock = LockRange {
             owner: self.handle,
-            kind: LockKind::Write,
+            kind,
             start: 0,
             end: u64::MAX,
             flock: true,

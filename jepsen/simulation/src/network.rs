@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::Cluster;
 use crate::machine::pause;
 use crate::node::Admin;
-use crate::variant;
+use crate::variant::frames::Forger;
 
 /// Frames that travel together.
 const TOGETHER_MAX: usize = 8;
@@ -28,6 +28,7 @@ pub(crate) struct Link {
     ways: [Way; 2],
     /// Ends the connections that there are.
     reset: Mutex<CancellationToken>,
+    forger: Arc<Mutex<Forger>>,
 }
 
 /// One direction.
@@ -48,6 +49,7 @@ impl Link {
             cluster,
             ways: [true; 2].map(way),
             reset: Mutex::default(),
+            forger: Arc::default(),
         })
     }
 
@@ -72,8 +74,9 @@ impl Wire for Link {
             .filter(|(node, _)| !node.died.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
         let (ways, reset) = (self.ways.clone(), self.reset.lock().clone());
+        let forger = Arc::clone(&self.forger);
         Ok(Box::new(move |sent| {
-            let (received, connected) = attach(leader, ways, sent);
+            let (received, connected) = attach(leader, ways, forger, sent);
             tokio::spawn(
                 reset.run_until_cancelled_owned(node.died.run_until_cancelled_owned(connected)),
             );
@@ -86,18 +89,21 @@ impl Wire for Link {
 fn attach(
     leader: Arc<Leader>,
     [there, back]: [Way; 2],
+    forger: Arc<Mutex<Forger>>,
     sent: Outgoing,
 ) -> (Received, impl Future<Output = ()>) {
     let (to_leader, inbound) = mpsc::unbounded_channel();
     let (to_mount, received) = mpsc::unbounded_channel();
+    let on_the_way = Arc::clone(&forger);
     let inbound = UnboundedReceiverStream::new(inbound)
-        .map(variant::sent)
+        .map(move |frame| on_the_way.lock().sent(frame))
         .map(Ok)
         .boxed();
     let answers = once(async move { leader.attach(Box::new(Admin::default()), inbound).await });
-    let forger = to_leader.downgrade();
+    let in_its_name = to_leader.downgrade();
     let answers = answers.try_flatten().map_ok(move |mut frame| {
-        if let Some((forged, to_leader)) = variant::answered(&mut frame).zip(forger.upgrade()) {
+        let forged = forger.lock().answered(&mut frame);
+        if let Some((forged, to_leader)) = forged.zip(in_its_name.upgrade()) {
             // The leader has hung up.
             to_leader.send(forged).ok();
         }

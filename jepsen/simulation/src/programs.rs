@@ -324,8 +324,14 @@ impl Program {
             let copies = if found < 5 { 1 } else { 600 };
             open.write_at(0, (found + 1).to_be_bytes().repeat(copies))
                 .await?;
-            open.sync().await?;
+            let unlocks: bool = rand::random();
+            if !unlocks {
+                open.sync().await?;
+            }
             drop(held);
+            if unlocks {
+                open.unlock().await?;
+            }
             open.close().await.map(|()| add(Some(found)))
         })
         .await

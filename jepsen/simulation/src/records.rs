@@ -51,7 +51,7 @@ impl Memory {
     /// Applies a command that a leader has logged.
     pub(crate) fn apply(&self, mut command: v1::Command) -> AppliedItem<'static> {
         let (mut state, time) = (self.0.write(), UnixNanos(clock::now()));
-        variant::logged(&mut command, &mut state);
+        let hidden = variant::log::logged(&mut command, &mut state);
         let applied = meta_core::apply(&state.records, Stamp { time }, &command);
         let applied = applied.expect("the log can be applied");
         tracing::info!(
@@ -68,7 +68,7 @@ impl Memory {
             };
         }
         state.dead.extend(applied.freed.iter().map(|dead| dead.0));
-        variant::applied(&applied.reply, &mut state);
+        variant::log::applied(&applied.reply, hidden, &mut state);
         state.changelog.push(command.clone());
         AppliedItem {
             volume: VOLUME,

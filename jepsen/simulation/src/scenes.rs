@@ -1,6 +1,9 @@
 //! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
 //! chooses delays and the options of mounts.
 
+mod locks;
+mod order;
+
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +13,7 @@ use heliofs_proto::v1::command::Op;
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;
-use crate::invariants::broken;
+use crate::invariants::{broken, open_files};
 use crate::machine::pause;
 use crate::mount::Mount;
 
@@ -35,6 +38,18 @@ pub(crate) enum Scene {
     SlowReturn,
     /// A mount answers changes of names, of which some reach the leader, and is cut off until its session is over.
     LostSession,
+    /// A mount opens a file in its private directory and is cut off. Another mount removes the file.
+    OpenAndSilent,
+    /// A mount closes a file and cuts it short.
+    CutAfterClose,
+    /// Two mounts hold a file each, and cut the other's short.
+    Crossed,
+    /// What a mount has written to a new file is refused. Then it renames that over another file.
+    RefusedSave,
+    /// A mount has a lock and is cut off until its session is over. Another mount takes the lock.
+    LostLock,
+    /// A lock is given up while the bucket refuses what was written under it. Another mount takes the lock.
+    UnstoredUnlock,
 }
 
 impl Scene {
@@ -50,6 +65,12 @@ impl Scene {
             Self::SlowReturn => slow_return(&cluster, &a, &b).await,
             Self::LostSession => lost_session(&a, &b).await,
             Self::AloneAgain => alone_again(&cluster, &a, &b).await,
+            Self::OpenAndSilent => open_and_silent(&a, &b).await,
+            Self::CutAfterClose => order::cut_after_close(&a, &b).await,
+            Self::Crossed => order::crossed(&a, &b).await,
+            Self::RefusedSave => order::refused_save(&a, &b).await,
+            Self::LostLock => locks::lost_lock(&a, &b).await,
+            Self::UnstoredUnlock => locks::unstored_unlock(&a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));
@@ -60,6 +81,18 @@ impl Scene {
 async fn mount(cluster: &Arc<Cluster>, host: &str) -> Mount {
     let mount = Mount::start(cluster, host.to_owned()).await;
     mount.expect("there is a leader in time")
+}
+
+/// Writes a file and closes it; returns its inode.
+async fn save(mount: &Mount, place: u64, name: &str, content: &[u8]) -> FsResult<u64> {
+    let open = mount.open(place, name, true).await?;
+    open.write_at(0, content.into()).await?;
+    let ino = open.ino;
+    open.close().await.map(|()| ino)
+}
+
+async fn content(mount: &Mount, place: u64, name: &str) -> FsResult<Vec<u8>> {
+    mount.open(place, name, false).await?.read_all().await
 }
 
 async fn repeated_create(a: &Mount, b: &Mount) -> FsResult<()> {
@@ -88,10 +121,7 @@ async fn early_close(a: &Mount, b: &Mount) -> FsResult<()> {
     pause(1_000..1_200).await;
     a.link.set(true, false);
     let first = async {
-        let open = a.open(place, "file", true).await?;
-        open.write_at(0, b"first".into()).await?;
-        let ino = open.ino;
-        open.close().await?;
+        let ino = save(a, place, "file", b"first").await?;
         is_closed.set(true);
         if rand::random() {
             // Refused if the other mount has come first.
@@ -111,7 +141,7 @@ async fn early_close(a: &Mount, b: &Mount) -> FsResult<()> {
     };
     let ((), came_later) = tokio::try_join!(first, later)?;
     let unstored = a.fs.flush_all().await;
-    let found = b.open(place, "file", false).await?.read_all().await?;
+    let found = content(b, place, "file").await?;
     if came_later && !found.starts_with(b"lat") {
         broken(
             "covering",
@@ -125,9 +155,7 @@ async fn quick_save(cluster: &Cluster, a: &Mount) -> FsResult<()> {
     let place = a.directory("own").await?;
     a.open(place, "file", true).await?.close().await?;
     pause(1_000..1_200).await;
-    let open = a.open(place, "new", true).await?;
-    open.write_at(0, b"saved".into()).await?;
-    open.close().await?;
+    save(a, place, "new", b"saved").await?;
     a.rename(place, "new", "file").await?;
     let state = cluster.memory.0.read();
     let commits = state
@@ -162,12 +190,14 @@ async fn removal_of_written(a: &Mount, b: &Mount) -> FsResult<()> {
     let (place, is_removed) = (a.directory("own").await?, Cell::new(false));
     a.open(place, "file", true).await?.close().await?;
     pause(1_000..1_200).await;
+    // Until its maker's next command a file counts as open there, and no other mount holds it.
+    if rand::random() {
+        a.directory("next").await?;
+    }
     a.link.set(false, false);
     let removed = async { a.unlink(place, "file").await.map(|()| is_removed.set(true)) };
     let written = async {
-        let open = b.open(place, "file", true).await?;
-        open.write_at(0, b"later".into()).await?;
-        open.close().await?;
+        save(b, place, "file", b"later").await?;
         a.link.set(true, true);
         Ok(is_removed.get())
     };
@@ -242,9 +272,7 @@ async fn slow_return(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<(
     let place = a.directory("own").await?;
     a.open(place, "removed", true).await?.close().await?;
     pause(1_000..1_200).await;
-    let open = a.open(place, "file", true).await?;
-    open.write_at(0, b"closed".into()).await?;
-    open.close().await?;
+    save(a, place, "file", b"closed").await?;
     a.unlink(place, "removed").await?;
     a.link.set(false, false);
     elect(cluster);
@@ -255,7 +283,7 @@ async fn slow_return(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<(
     };
     let seen = async {
         let names = b.list(place).await?;
-        Ok::<_, Errno>((names, b.open(place, "file", false).await?.read_all().await?))
+        Ok::<_, Errno>((names, content(b, place, "file").await?))
     };
     let ((), (names, found)) = tokio::try_join!(back, seen)?;
     if names.len() != 1 || found != b"closed" {
@@ -274,9 +302,7 @@ async fn lost_session(a: &Mount, b: &Mount) -> FsResult<()> {
     a.link.set(rand::random(), false);
     let changed = async {
         for name in ["a", "b", "c"] {
-            let open = a.open(place, name, true).await?;
-            open.write_at(0, name.into()).await?;
-            open.close().await?;
+            save(a, place, name, name.as_bytes()).await?;
             pause(0..5).await;
         }
         a.unlink(place, "a").await
@@ -297,6 +323,25 @@ async fn lost_session(a: &Mount, b: &Mount) -> FsResult<()> {
     let names = b.list(place).await?;
     if names != ["b", "c"].map(String::from).into() {
         broken("refusals", format!("the directory has {names:?}"));
+    }
+    Ok(())
+}
+
+async fn open_and_silent(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, written) = (a.directory("own").await?, vec![7; 5_000]);
+    save(a, place, "file", &written).await?;
+    a.fs.flush_all().await;
+    pause(1_000..1_200).await;
+    let (session, open) = (a.fs.session(), a.open(place, "file", false).await?);
+    a.link.set(false, rand::random());
+    b.unlink(place, "file").await?;
+    pause(3_000..10_000).await;
+    a.link.set(true, true);
+    pause(0..5_000).await;
+    let read = open.read_all().await;
+    open_files::check("a", &session, &read);
+    if read? != written {
+        broken("open files", "the file has another content");
     }
     Ok(())
 }

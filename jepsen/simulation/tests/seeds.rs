@@ -37,87 +37,115 @@ fn schedules_with_faults_break_no_promise() {
 
 #[test]
 fn each_rule_that_is_broken_on_purpose_is_noticed() {
-    for (variant, by) in [
-        ("no-check", "covering"),
-        ("sent-again", ""),
-        ("new-id", "refusals"),
-        ("no-holder", ""),
-        ("early-yield", ""),
-        ("trust-stays", ""),
-        ("quiet-change", ""),
-        ("hasty-leader", "open files"),
-        ("hasty-lock", "locks"),
+    for (variant, scene, by) in [
+        ("no-recall", None, ""),
+        ("no-check", None, "covering"),
+        ("loose-check", Some("early-close"), "covering"),
+        ("late-under-hold", Some("removal-of-written"), "covering"),
+        ("file-not-named", Some("removal-of-written"), "covering"),
+        ("by-session", Some("lost-session"), ""),
+        ("sent-again", Some("lost-session"), ""),
+        ("forgetful", Some("alone-again"), "refusals"),
+        ("early-yield", None, ""),
+        ("early-hold", None, ""),
+        ("late-waits", Some("crossed"), "liveness"),
+        ("trust-stays", Some("repeated-create"), "histories"),
+        ("quiet-change", None, ""),
+        ("hasty-leader", None, "open files"),
+        ("hasty-lock", None, "locks"),
+        ("old-report", None, ""),
+        ("passed-is-closed", Some("open-and-silent"), "open files"),
+        ("overtake", Some("cut-after-close"), "histories"),
+        ("rename-refused", Some("refused-save"), "histories"),
+        ("early-unlock", None, "counter"),
+        ("silent-loss", Some("lost-lock"), "locks"),
     ] {
-        let (is_valid, said) = simulate(&["--seeds", "10000", "--jobs", "1", "--variant", variant]);
+        let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
+        let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
+        let (is_valid, said) = simulate(&[&broken[..], &scene].concat());
         assert!(
             !is_valid && said.starts_with("seed ") && said.contains(by),
             "{variant}: {said}"
         );
         let seed = said.split([' ', ':']).nth(1).unwrap();
         assert!(
-            simulate(&["--seed", seed]).0,
+            simulate(&[&["--seed", seed], &scene[..]].concat()).0,
             "{seed} fails without {variant}, too"
         );
     }
 }
 
+fn holds(scene: &str, seeds: u32) {
+    let (is_valid, said) = simulate(&["--scene", scene, "--seeds", &seeds.to_string()]);
+    assert!(is_valid, "{said}");
+}
+
 #[test]
 fn a_file_that_was_made_a_while_ago_is_not_taken_for_empty() {
-    let (is_valid, said) = simulate(&["--scene", "repeated-create", "--seeds", "20"]);
-    assert!(is_valid, "{said}");
+    holds("repeated-create", 20);
 }
 
 #[test]
 fn a_file_that_was_closed_without_its_lease_covers_no_later_write() {
-    let (is_valid, said) = simulate(&["--scene", "early-close", "--seeds", "20"]);
-    assert!(is_valid, "{said}");
+    holds("early-close", 20);
 }
 
 #[test]
 fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
-    let (is_valid, said) = simulate(&["--scene", "quick-save", "--seeds", "20"]);
-    assert!(is_valid, "{said}");
+    holds("quick-save", 20);
 }
 
 #[test]
 fn a_late_removal_takes_effect_where_others_have_only_looked() {
-    let (is_valid, said) = simulate(&["--scene", "late-removal", "--seeds", "20"]);
-    assert!(is_valid, "{said}");
+    holds("late-removal", 20);
 }
 
 #[test]
 fn a_late_removal_leaves_what_others_have_written_since() {
-    let scene = ["--scene", "removal-of-written", "--seeds", "50"];
-    let (is_valid, said) = simulate(&scene);
-    assert!(is_valid, "{said}");
-    let (is_valid, said) = simulate(&[&scene[..], &["--variant", "no-check"]].concat());
-    assert!(
-        !is_valid && said.contains("a later write is removed"),
-        "{said}"
-    );
+    holds("removal-of-written", 50);
 }
 
 #[test]
 fn a_mount_that_is_alone_again_answers_ahead_and_loses_nothing_to_who_comes_back() {
-    let (is_valid, said) = simulate(&["--scene", "alone-again", "--seeds", "300"]);
-    assert!(is_valid, "{said}");
+    holds("alone-again", 300);
 }
 
 #[test]
 fn a_new_leader_lets_nobody_past_a_holder_that_is_some_seconds_late() {
-    let (is_valid, said) = simulate(&["--scene", "slow-return", "--seeds", "50"]);
-    assert!(is_valid, "{said}");
+    holds("slow-return", 50);
 }
 
 #[test]
 fn names_that_were_answered_take_effect_once_after_their_session_has_ended() {
-    let scene = ["--scene", "lost-session", "--seeds", "50"];
-    let (is_valid, said) = simulate(&scene);
-    assert!(is_valid, "{said}");
-    for variant in ["forgetful", "new-id"] {
-        assert!(
-            !simulate(&[&scene[..], &["--variant", variant]].concat()).0,
-            "{variant}"
-        );
-    }
+    holds("lost-session", 50);
+}
+
+#[test]
+fn an_open_file_outlives_its_name_while_its_mount_is_passed_over() {
+    holds("open-and-silent", 50);
+}
+
+#[test]
+fn a_truncation_follows_the_writes_before_it() {
+    holds("cut-after-close", 50);
+}
+
+#[test]
+fn two_holders_that_change_each_others_files_do_not_wait_for_ever() {
+    holds("crossed", 50);
+}
+
+#[test]
+fn a_file_whose_data_is_refused_replaces_no_other() {
+    holds("refused-save", 50);
+}
+
+#[test]
+fn a_program_that_has_lost_its_lock_is_told_and_writes_nothing() {
+    holds("lost-lock", 50);
+}
+
+#[test]
+fn what_could_not_be_stored_under_a_lock_covers_nothing_of_the_next() {
+    holds("unstored-unlock", 50);
 }

@@ -2,7 +2,7 @@
 //!
 //! Opens and locks are the leader's memory; a new leader learns them as sessions come back. Until every session of the
 //! replicated records came back, or one session time-out has passed, it reaps nothing, expires nobody and grants no new
-//! lock.
+//! lock. Orphans also rest while a session is silent whose holds were passed over: it need not have told of opens under them.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ const ORPHANS_REST: Duration = Duration::from_secs(2);
 /// One volume's grace period.
 pub struct Grace {
     awaited: HashSet<u64>,
+    passed_over: HashSet<u64>,
     began: Instant,
     /// When the last session came back, or ended.
     settled: Instant,
@@ -25,6 +26,7 @@ impl Grace {
     pub fn new(known: impl IntoIterator<Item = u64>, began: Instant, timeout: Duration) -> Self {
         Self {
             awaited: known.into_iter().collect(),
+            passed_over: HashSet::new(),
             began,
             settled: began,
             timeout,
@@ -37,7 +39,21 @@ impl Grace {
         if was_awaited {
             self.settled = now;
         }
-        was_awaited
+        self.hear(session, now) || was_awaited
+    }
+
+    /// Others are let in past a session's holds.
+    pub fn pass_over(&mut self, session: u64) {
+        self.passed_over.insert(session);
+    }
+
+    /// A session has said something. `true`: for the first time since it was passed over; what it has open comes next.
+    pub fn hear(&mut self, session: u64, now: Instant) -> bool {
+        let was_silent = self.passed_over.remove(&session);
+        if was_silent {
+            self.settled = now;
+        }
+        was_silent
     }
 
     /// Whether the session is in the records and did not come back yet.
@@ -52,7 +68,9 @@ impl Grace {
 
     /// Orphans that nobody holds may be reaped.
     pub fn may_reap(&self, now: Instant) -> bool {
-        self.is_over(now) && now >= self.settled + ORPHANS_REST.min(self.timeout)
+        self.is_over(now)
+            && self.passed_over.is_empty()
+            && now >= self.settled + ORPHANS_REST.min(self.timeout)
     }
 
     /// Until when a session that did not come back may trust what an earlier leader told it; `None`: no longer, or none such is

@@ -174,7 +174,7 @@ fn open(
     was_held: bool,
 ) -> Result<v1::Opened, QueryError> {
     let (attr, version) = query::get_version(view, volume, Ino(ask.ino))?;
-    if attr.nlink == 0 && !was_held {
+    if attr.nlink == 0 && !was_held && !ask.was_open {
         // Nobody kept it: it may be reaped at any moment.
         return Err(FsError::Stale.into());
     }

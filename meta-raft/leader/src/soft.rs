@@ -420,6 +420,7 @@ impl Soft {
 
     /// A frame came.
     pub fn heard(&mut self, session: u64, now: Instant) {
+        self.resting |= self.grace.hear(session, now);
         if let Some(known) = self.sessions.get_mut(&session) {
             known.heard = now;
         }

@@ -129,6 +129,7 @@ fn questions(directory: u64, file: u64) -> Vec<Body> {
             ino: file,
             extents_max: 10,
             write: true,
+            was_open: false,
         }),
         Body::ReadDir(v1::ReadDir {
             ino: directory,

@@ -97,7 +97,7 @@ async fn an_unlinked_file_lives_until_its_last_release() {
         .read(Body::Open(v1::Open {
             ino,
             extents_max: 8,
-            write: false,
+            ..Default::default()
         }))
         .await;
     assert!(
@@ -120,7 +120,7 @@ async fn an_unlinked_file_lives_until_its_last_release() {
         .read(Body::Open(v1::Open {
             ino,
             extents_max: 0,
-            write: false,
+            ..Default::default()
         }))
         .await;
     assert_eq!(again.error(), FsError::None);
@@ -133,7 +133,7 @@ async fn an_unlinked_file_lives_until_its_last_release() {
         .read(Body::Open(v1::Open {
             ino,
             extents_max: 0,
-            write: false,
+            ..Default::default()
         }))
         .await;
     assert_eq!(late.error(), FsError::Stale);
@@ -336,6 +336,7 @@ fn open_to_write(ino: u64) -> Body {
         ino,
         extents_max: 0,
         write: true,
+        was_open: false,
     })
 }
 
@@ -435,7 +436,7 @@ async fn a_command_that_others_leases_are_in_the_way_of_is_not_applied_later() {
     let extents = Body::Open(v1::Open {
         ino: free,
         extents_max: 9,
-        write: false,
+        ..Default::default()
     });
     let opened = writer.read(extents).await.body;
     let Some(response::Body::Opened(opened)) = opened else {
@@ -577,7 +578,7 @@ async fn hostile_requests_are_refused_one_by_one() {
         .read(Body::Open(v1::Open {
             ino: 0xdead,
             extents_max: 9,
-            write: false,
+            ..Default::default()
         }))
         .await;
     assert_eq!(stale.error(), FsError::Stale);

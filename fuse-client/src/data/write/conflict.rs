@@ -1,5 +1,7 @@
 //! What becomes of uncommitted data when its file is found changed, or gone.
 
+use std::sync::atomic::Ordering;
+
 use heliofs_proto::ids::{Ino, MountId, Position};
 use heliofs_proto::v1;
 
@@ -9,13 +11,13 @@ use crate::data::Data;
 use crate::errno::Errno;
 use crate::inode::{Inode, Trouble};
 
-/// A file's content, as a mount knew it when it wrote over it. The default: as it was made, by this mount.
+/// A file's content, as a mount knew it when it wrote over it. The later one is the greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Base {
-    /// What identified it.
-    pub data_seq: u64,
-    /// Up to here all was known that other mounts had done to it.
+    /// What other mounts did to it up to here came before the write.
     pub known_seq: u64,
+    /// What identified it; 0: not known. Below core level 11 the cluster goes by this alone.
+    pub data_seq: u64,
 }
 
 impl Base {
@@ -32,7 +34,7 @@ impl Base {
         let is_own = |version: v1::Version| version.last_by_others(mount) <= self.known_seq;
         opened
             .attr
-            .is_some_and(|attr| attr.data_seq == self.data_seq)
+            .is_some_and(|attr| attr.data_seq == self.data_seq || attr.data_seq <= self.known_seq)
             || opened.version.is_some_and(is_own)
     }
 }
@@ -69,6 +71,16 @@ impl Data {
         }
         self.give_over(inode, Overtaken::Changed);
         Refused::Failed(Errno::STALE)
+    }
+
+    /// A lock is about to end. What could not be stored, of whichever file, is not to cover what is written under the next one.
+    pub(crate) fn lock_ends(&self) {
+        for inode in self.dirty.lock().values() {
+            let mut state = inode.lock();
+            if state.failure().is_some() {
+                state.let_others_in();
+            }
+        }
     }
 
     /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. What is staged of a
@@ -116,22 +128,20 @@ impl Data {
                 }
                 // A record that is being written now was for what isn't the content any more.
                 state.content = None;
-                state.forgotten = None;
             }
         }
 
         state.pieces.clear();
         state.batches.clear();
 
-        state.written_over = None;
-        state.is_overdue = false;
-
+        state.is_late = false;
         let lost = match why {
             Overtaken::Refused(errno) => Some(errno),
             // Whoever has the file open learns it from every call.
             Overtaken::Unlocked if state.owed_releases == 0 => None,
             _ => Some(Errno::STALE),
         };
+        self.has_lost.store(true, Ordering::Relaxed);
         state.trouble = lost.map(match staged {
             0 => Trouble::Lost,
             _ => Trouble::Superseded,

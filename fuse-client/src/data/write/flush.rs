@@ -142,7 +142,7 @@ struct Flushed<'a> {
     /// Staged records over which something was written that is committed now.
     hidden: Vec<Arc<StagedRecord>>,
     /// It was written before others were let in; what comes later was not.
-    overdue: bool,
+    is_late: bool,
     /// [`crate::inode::InodeState::early_closes`] when it was sealed.
     closes: u64,
 }
@@ -154,7 +154,7 @@ impl<'a> Flushed<'a> {
             last,
             outcome: Ok(()),
             hidden: Vec::new(),
-            overdue: false,
+            is_late: false,
             closes: 0,
         }
     }
@@ -221,7 +221,7 @@ impl Data {
                 places.push(place);
                 under_way.push(Flushed {
                     hidden: state.pieces.take_hidden(),
-                    overdue: state.is_overdue,
+                    is_late: state.is_late,
                     closes: state.early_closes,
                     ..Flushed::new(inode, state.batches.last())
                 });
@@ -248,12 +248,7 @@ impl Data {
                         let mut state = flushed.inode.lock();
                         state.set_failure(None);
                         state.stored_closes = state.stored_closes.max(flushed.closes);
-                        if flushed.overdue {
-                            state.is_overdue = false;
-                            if state.records.is_empty() {
-                                state.written_over = None;
-                            }
-                        }
+                        state.is_late &= !flushed.is_late;
                         outcomes[place] = Some(Ok(()));
                     }
                     Err(Refused::Failed(error)) => {

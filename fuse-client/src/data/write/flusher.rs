@@ -289,6 +289,7 @@ impl Data {
         if let Err(error) = self.outbox.settled_all(None).await {
             tracing::warn!(%error, "changes that were answered are not known to have taken effect");
         }
+        self.lock_ends();
         // With --writeback they are promised the local disk, and wait for no bucket.
         if self.staging.as_ref().is_some() {
             return;

@@ -169,7 +169,7 @@ impl Data {
                 state.learn(&attr, at, 0..page.complete_to, &page.extents);
             }
             // Somebody may write to it before this is stored, if it has no lease: not over that.
-            state.written_over = Some(Base::of(&attr, at));
+            state.base = Base::of(&attr, at);
             for (header, record) in accepted {
                 let mut offset = 0;
                 for (place, length) in header.ranges {

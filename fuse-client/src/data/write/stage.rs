@@ -15,7 +15,7 @@ use super::staging::record::Header;
 use super::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
 use crate::data::Data;
 use crate::errno::FsResult;
-use crate::inode::{Content, Inode, InodeState};
+use crate::inode::{Inode, InodeState};
 
 /// Attempts to stage a file while it is written to.
 const PASSES_MAX: usize = 4;
@@ -138,7 +138,7 @@ impl Data {
                     Next::Learn => break,
                     Next::Again => {}
                     Next::Write(record, header, parts) => {
-                        let base = header.base();
+                        let base_seq = header.base_seq;
                         let written = self.write_record(staging, &record, header, parts).await;
                         let mut state = inode.lock();
                         if let Err(why) = written {
@@ -153,9 +153,8 @@ impl Data {
                             state.pieces.hide(pass.hidden);
                             return Ok(false);
                         }
-                        let moved = state
-                            .known()
-                            .is_none_or(|now| now.data_seq != base.data_seq);
+                        let content = state.content.as_ref();
+                        let moved = content.is_none_or(|now| now.data_seq != base_seq);
                         if moved && whose == Stage::Private {
                             // Something was committed meanwhile: after a crash the record might come to lie over that.
                             state.pieces.unassign(&record);
@@ -169,9 +168,7 @@ impl Data {
                             state.pieces.hide(pass.hidden);
                             return Ok(false);
                         }
-                        if state.records.is_empty() {
-                            state.written_over = state.written_over.max(Some(base));
-                        }
+
                         state.records.push_back(record);
                     }
                 }
@@ -218,22 +215,20 @@ impl Data {
             state.pieces.hide(std::mem::take(&mut pass.hidden));
             return Ok(Next::Refused);
         }
-        let base = match whose {
-            // Not what was known before the stream broke: others may have been let in meanwhile.
-            Stage::Private => state.content.as_ref().map(Content::base),
+        let base = match (whose, &state.content) {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
-            Stage::All => state.condition(false).or_else(|| state.known()),
+            (Stage::All, _) => state.base,
+            (Stage::Private, None) => return Ok(Next::Learn),
+            (Stage::Private, Some(content)) if content.data_seq > state.base.known_seq => {
+                // Others may have changed the file since this was written. The commit finds out whose data stays.
+                state.pieces.hide(std::mem::take(&mut pass.hidden));
+                return Ok(Next::Refused);
+            }
+            (Stage::Private, Some(content)) => Base {
+                data_seq: content.data_seq,
+                ..state.base
+            },
         };
-        let Some(base) = base else {
-            return Ok(Next::Learn);
-        };
-        let is_other = |over: Base| over.data_seq != base.data_seq;
-        if whose == Stage::Private && state.written_over.is_some_and(is_other) {
-            // Others have changed the file since this was written, or earlier records were staged: those are not for what it is now.
-            // The commit, which depends on their base, finds out whose data stays.
-            state.pieces.hide(std::mem::take(&mut pass.hidden));
-            return Ok(Next::Refused);
-        }
         if !pass.begun {
             // What is written from here on is not waited for.
             state.pieces.freeze_open();

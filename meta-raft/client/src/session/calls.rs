@@ -163,13 +163,33 @@ impl Session {
         extents_max: u32,
         write: bool,
     ) -> Result<(v1::Opened, Position), ClientError> {
-        let began = Instant::now();
+        let open = v1::Open {
+            ino: ino.0,
+            extents_max,
+            write,
+            was_open: false,
+        };
+        self.open_as(open).await
+    }
+
+    /// As [`Session::open`], of a file that was opened under a hold of its directory.
+    pub async fn tell_open(&self, ino: Ino) -> Result<(), ClientError> {
+        let open = v1::Open {
+            ino: ino.0,
+            was_open: true,
+            ..v1::Open::default()
+        };
+        self.open_as(open).await.map(drop)
+    }
+
+    async fn open_as(&self, open: v1::Open) -> Result<(v1::Opened, Position), ClientError> {
+        let (ino, began) = (Ino(open.ino), Instant::now());
         loop {
             let guard = OpenGuard {
                 session: self,
                 ino: Some(ino),
             };
-            let (ticket, answer) = self.shared().submit_open(ino.0, (extents_max, write))?;
+            let (ticket, answer) = self.shared().submit_open(open)?;
             let opened = match ticket {
                 Ticket::Open => {
                     let response = settle(self.shared().wait(answer).await?)?;

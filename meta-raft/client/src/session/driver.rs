@@ -120,12 +120,11 @@ impl Shared {
     /// Counts an open, and queues what its caller needs.
     pub(super) fn submit_open(
         &self,
-        ino: u64,
-        how: (u32, bool),
+        open: v1::Open,
     ) -> Result<(Ticket, AnswerReceiver), ClientError> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
-        let ticket = state.submit_open(ino, how, caller, Instant::now())?;
+        let ticket = state.submit_open(open, caller, Instant::now())?;
         wake(state);
         Ok((ticket, answer))
     }

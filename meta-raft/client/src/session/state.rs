@@ -300,20 +300,15 @@ impl State {
     /// Counts an open and queues what its caller needs. [`State::release`] takes the count back, also after a failure.
     pub(super) fn submit_open(
         &mut self,
-        ino: u64,
-        (extents_max, write): (u32, bool),
+        open: v1::Open,
         caller: oneshot::Sender<Outcome>,
         now: Instant,
     ) -> Result<Ticket, ClientError> {
+        let (ino, extents_max) = (open.ino, open.extents_max);
         let ticket = self.opens.add(ino);
         match ticket {
             Ticket::Open => {
-                let body = Body::Open(v1::Open {
-                    ino,
-                    extents_max,
-                    write,
-                });
-                let id = self.submit(body, Some(caller), now)?;
+                let id = self.submit(Body::Open(open), Some(caller), now)?;
                 self.opens.opening(ino, id);
             }
             Ticket::Read => {
@@ -392,8 +387,7 @@ impl State {
             Need::Register => {
                 let body = Body::Open(v1::Open {
                     ino,
-                    extents_max: 0,
-                    write: false,
+                    ..v1::Open::default()
                 });
                 // Fails only when the session is over, and the registration with it.
                 if let Ok(id) = self.submit(body, None, now) {

@@ -221,9 +221,11 @@ fn covers_unseen<V: View>(txn: &Txn<V>, file: &v1::FileCommit, inode: &InodeReco
     let known = file
         .known_seq
         .filter(|_| txn.core_level >= CORE_LEVEL_MOUNTS);
+    let is_unseen =
+        |known| inode.data_seq > known && inode.content_version().is_unseen(txn.author(), known);
     txn.core_level >= CORE_LEVEL_CONDITIONS
         && file.base_seq.is_some_and(|base| base != inode.data_seq)
-        && known.is_none_or(|known| inode.content_version().is_unseen(txn.author(), known))
+        && known.is_none_or(is_unseen)
 }
 
 fn commit_file<V: View>(

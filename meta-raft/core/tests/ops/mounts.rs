@@ -190,3 +190,33 @@ fn old_records_go_once_their_sessions_have_ended() {
         [false, true, true, true, false]
     );
 }
+
+#[test]
+fn a_commit_that_knows_only_a_position_is_not_refused_for_a_time_that_was_set_since() {
+    let volume = &mut volume(CORE_LEVEL_MOUNTS);
+    let (mut late, mut other) = (Mount::begin(volume, 7), Mount::begin(volume, 8));
+    let ino = late.reserve(volume);
+    late.send(volume, makes(ino, 1));
+    let mut told = other.send(volume, write(ino, None));
+    told.attr = Some(v1::Attr::default());
+    let mtime = Some(v1::SetTime {
+        to: Some(v1::set_time::To::Now(true)),
+    });
+    other.send(
+        volume,
+        Op::SetAttr(v1::SetAttr {
+            ino,
+            mtime,
+            ..Default::default()
+        }),
+    );
+    assert_eq!(
+        late.send(volume, write(ino, Some(&told))).error(),
+        FsError::None
+    );
+    other.send(volume, write(ino, None));
+    assert_eq!(
+        late.send(volume, write(ino, Some(&told))).error(),
+        FsError::Changed
+    );
+}

@@ -194,6 +194,7 @@ impl Soft {
             return self.recalls.end_session(session);
         }
         self.recalls.pass_over(session, self.seen.seq);
+        self.grace.pass_over(session);
         let number = self.begin_call(0);
         self.send_recall(Grant {
             ino: ALL_HOLDS,

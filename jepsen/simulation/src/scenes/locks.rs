@@ -1,0 +1,80 @@
+//! No write takes effect under a later lock than its own.
+
+use fuse_client::FsResult;
+
+use super::content;
+use crate::invariants::broken;
+use crate::machine::pause;
+use crate::mount::{File, Mount};
+
+/// Too long to lie in the metadata.
+const LENGTH: usize = 5_000;
+
+/// One file, as both mounts have it open: neither holds it.
+async fn both(a: &Mount, b: &Mount) -> FsResult<(u64, File, File)> {
+    let place = b.directory("shared").await?;
+    let (at_a, at_b) = (
+        a.open(place, "file", true).await?,
+        b.open(place, "file", true).await?,
+    );
+    // With this the first mount no longer knows the content.
+    if rand::random() {
+        at_b.write_at(0, vec![0; LENGTH]).await?;
+        at_b.sync().await?;
+    }
+    Ok((place, at_a, at_b))
+}
+
+async fn write_under_lock(open: &File) -> FsResult<()> {
+    open.lock().await?;
+    open.write_at(0, vec![b'b'; LENGTH]).await?;
+    open.sync().await
+}
+
+async fn check(a: &Mount, b: &Mount, place: u64) -> FsResult<()> {
+    let unstored = a.fs.flush_all().await;
+    if content(b, place, "file").await? != [b'b'; LENGTH] {
+        broken(
+            "locks",
+            format!("a write lands under the next lock; not stored: {unstored:?}"),
+        );
+    }
+    Ok(())
+}
+
+pub(super) async fn lost_lock(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, at_a, at_b) = both(a, b).await?;
+    at_a.lock().await?;
+    if rand::random() {
+        at_a.write_at(0, vec![b'a'; LENGTH]).await?;
+    }
+    a.link.set(false, false);
+    write_under_lock(&at_b).await?;
+    a.link.set(true, true);
+    pause(0..5_000).await;
+    let written = at_a.write_at(0, vec![b'a'; LENGTH]).await;
+    if written.and(at_a.sync().await).is_ok() {
+        broken("locks", "a program goes on without its lock");
+    }
+    check(a, b, place).await
+}
+
+pub(super) async fn unstored_unlock(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, at_a, at_b) = both(a, b).await?;
+    at_a.lock().await?;
+    at_a.write_at(0, vec![b'a'; LENGTH]).await?;
+    a.bucket.deny_puts(u64::MAX);
+    let given_up = match rand::random() {
+        true => at_a.unlock().await,
+        false => at_a.close().await,
+    };
+    if given_up.is_ok() {
+        broken(
+            "locks",
+            "the program is not told that its write is not stored",
+        );
+    }
+    write_under_lock(&at_b).await?;
+    a.bucket.deny_puts(0);
+    check(a, b, place).await
+}

@@ -1,0 +1,51 @@
+//! A mount's changes of one file keep their order, and keep no other file waiting.
+
+use fuse_client::FsResult;
+
+use super::{content, save};
+use crate::invariants::broken;
+use crate::machine::pause;
+use crate::mount::Mount;
+
+pub(super) async fn cut_after_close(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = b.directory("shared").await?;
+    let ino = save(a, place, "file", b"longer").await?;
+    a.truncate(ino, 3).await?;
+    let found = content(b, place, "file").await?;
+    if found != b"lon" {
+        broken("histories", format!("the file has {found:?}"));
+    }
+    Ok(())
+}
+
+pub(super) async fn crossed(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = b.directory("shared").await?;
+    let (x, y) = (
+        a.open(place, "x", true).await?,
+        b.open(place, "y", true).await?,
+    );
+    for open in [&x, &y] {
+        open.write_at(0, b"longer".into()).await?;
+    }
+    tokio::try_join!(a.truncate(y.ino, 3), b.truncate(x.ino, 3)).map(drop)
+}
+
+pub(super) async fn refused_save(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = b.directory("shared").await?;
+    save(b, place, "file", b"old").await?;
+    let ino = save(a, place, "new", b"saved").await?;
+    a.link.set(false, false);
+    b.truncate(ino, 1).await?;
+    a.link.set(true, true);
+    // The refusal comes with the rename, or before it.
+    pause(0..4_000).await;
+    let renamed = a.rename(place, "new", "file").await;
+    let found = content(b, place, "file").await?;
+    if found != renamed.map_or(&b"old"[..], |()| b"s") {
+        broken(
+            "histories",
+            format!("the file has {found:?} after {renamed:?}"),
+        );
+    }
+    Ok(())
+}
