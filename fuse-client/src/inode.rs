@@ -78,6 +78,15 @@ pub enum Trouble {
     Superseded(Errno),
 }
 
+impl Trouble {
+    fn lost(self) -> Option<Errno> {
+        match self {
+            Self::Lost(errno) | Self::Superseded(errno) => Some(errno),
+            Self::Failed(_) => None,
+        }
+    }
+}
+
 /// An upload's result: the segment and its frames, in the order of the batch, each with its [`Frame::lead`].
 ///
 /// [`Frame::lead`]: crate::data::write::pieces::Frame::lead
@@ -258,10 +267,7 @@ impl InodeState {
 
     /// Why data is lost, if any is.
     pub fn lost(&self) -> Option<Errno> {
-        match self.trouble? {
-            Trouble::Lost(errno) | Trouble::Superseded(errno) => Some(errno),
-            Trouble::Failed(_) => None,
-        }
+        self.trouble?.lost()
     }
 
     /// A flush has failed, or (`None`) nothing keeps the next one from succeeding. What is lost stays so.
@@ -414,6 +420,7 @@ impl InodeState {
     pub fn begin_writing(&mut self, seen: Position) {
         self.dirty_since = Some(Instant::now());
         self.is_late = false;
+        self.retry = None;
         self.stored_closes = self.early_closes;
         self.base = Base {
             known_seq: seen.seq,
@@ -449,8 +456,8 @@ impl InodeState {
 pub struct InodeTable {
     shards: Vec<Mutex<HashMap<u64, Arc<Inode>>>>,
     budget: Arc<Budget>,
-    /// [`Trouble::Lost`] of inodes that have left the table: whoever opens the file later is told as well.
-    lost: Mutex<LruCache<u64, Errno>>,
+    /// Of inodes that have left the table: whoever opens or renames the file later is told as well.
+    lost: Mutex<LruCache<u64, Trouble>>,
 }
 
 /// Files whose data was lost that are remembered after their last close.
@@ -466,8 +473,8 @@ impl InodeTable {
             return;
         }
         shard.remove(&inode.ino);
-        if let Some(Trouble::Lost(error)) = trouble {
-            self.lost.lock().put(inode.ino, error);
+        if let Some(trouble) = trouble.filter(|it| it.lost().is_some()) {
+            self.lost.lock().put(inode.ino, trouble);
         }
     }
 
@@ -493,7 +500,7 @@ impl InodeTable {
     pub fn lost(&self, ino: u64) -> Option<Errno> {
         match self.shard(ino).lock().get(&ino) {
             Some(inode) => inode.lock().lost(),
-            None => self.lost.lock().peek(&ino).copied(),
+            None => self.lost.lock().peek(&ino)?.lost(),
         }
     }
 
@@ -502,7 +509,8 @@ impl InodeTable {
         let mut shard = self.shard(ino).lock();
         let inode = shard.entry(ino).or_insert_with(|| {
             let inode = Inode::new(ino, self.budget.clone());
-            inode.lock().trouble = self.lost.lock().pop(&ino).map(Trouble::Lost);
+            let trouble = self.lost.lock().pop(&ino);
+            inode.lock().trouble = trouble.filter(|it| matches!(it, Trouble::Lost(_)));
             Arc::new(inode)
         });
         inode.lock().handles += 1;

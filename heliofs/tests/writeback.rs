@@ -1,5 +1,7 @@
 //! Mounts with `--writeback`: what fsync confirmed is on local disk, and gets into the bucket whatever happens to the mount.
 
+mod refused;
+
 use crate::support;
 
 use std::fs::{self, File};
@@ -35,7 +37,11 @@ struct Writeback {
 
 impl Writeback {
     fn new(volume: &'static str, format: &[&str]) -> Self {
-        let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);
+        Self::on_nodes(volume, format, &["--session-timeout", "3s"])
+    }
+
+    fn on_nodes(volume: &'static str, format: &[&str], node_flags: &[&str]) -> Self {
+        let cluster = Cluster::with_dirs(1, |_, _| None, node_flags);
         cluster.format_file(volume, &[&["--trash-days", "0"], format].concat());
         Self {
             cluster,

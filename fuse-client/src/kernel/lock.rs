@@ -79,9 +79,11 @@ impl FileLocks {
             .is_some_and(|held| held.owners.contains(&(owner, flock)))
     }
 
-    /// Whether anybody has locked something of the open file.
-    fn has_any(&self, handle: u64) -> bool {
-        self.held.lock().contains_key(&handle)
+    /// Whether locks may end when `process` closes this open file: those of the open file, or its own by any descriptor.
+    fn may_end(&self, (handle, ino): (u64, u64), process: u64) -> bool {
+        let is_its_own = |held: &Held| held.ino == ino && held.owners.contains(&(process, false));
+        let held = self.held.lock();
+        held.contains_key(&handle) || held.values().any(is_its_own)
     }
 
     /// `owner` has unlocked all of the file. The kernel may give his number to the next one who opens a file before it tells of the last
@@ -298,7 +300,7 @@ impl Kernel {
         process: u64,
     ) -> FsResult<()> {
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
-        if self.locks.has_any(handle) {
+        if self.locks.may_end((handle, ino), process) {
             self.data.store_closed().await;
         }
         let released = self.release_locks(ino, process, false).await;

@@ -58,16 +58,27 @@ impl Data {
     /// A commit that depends on the file's content was refused, since that is another one. The caller holds `changing`.
     pub(super) async fn overtaken(&self, inode: &Inode) -> Refused {
         let leased = self.cx.session().owes_write_lease(Ino(inode.ino));
-        let depends = {
+        let condition = {
             let mut state = inode.lock();
             // Those that a reader still had when the lease was returned: they say nothing of what is uncommitted now.
             self.remove_loose_records(&mut state);
-            state.condition(leased).is_some()
+            state.condition(leased)
         };
-        if !depends {
+        let Some(base) = condition else {
             // The lease was returned while the commit was under way, with all that was written under it.
             self.sync_removed().await;
             return Refused::Again;
+        };
+        // Below core level 11 the cluster must be told which content it is.
+        if base.data_seq == 0 {
+            match self.cx.session().get_attr(Ino(inode.ino)).await {
+                Ok((attr, at)) if attr.data_seq <= base.known_seq => {
+                    inode.lock().base = Base::of(&attr, at);
+                    return Refused::Again;
+                }
+                Ok(_) => {}
+                Err(error) => return self.refused(inode, &[], &error),
+            }
         }
         self.give_over(inode, Overtaken::Changed);
         Refused::Failed(Errno::STALE)
@@ -77,7 +88,7 @@ impl Data {
     pub(crate) fn lock_ends(&self) {
         for inode in self.dirty.lock().values() {
             let mut state = inode.lock();
-            if state.failure().is_some() {
+            if state.failure().is_some() || state.retry.is_some() {
                 state.let_others_in();
             }
         }

@@ -5,6 +5,7 @@
 //! segments ([`super::pack`]) and commits.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
@@ -247,12 +248,15 @@ impl Data {
                     Ok(()) => {
                         let mut state = flushed.inode.lock();
                         state.set_failure(None);
+                        state.retry = None;
                         state.stored_closes = state.stored_closes.max(flushed.closes);
                         state.is_late &= !flushed.is_late;
                         outcomes[place] = Some(Ok(()));
                     }
                     Err(Refused::Failed(error)) => {
                         self.cx.metrics.flush_failures.inc();
+                        let at_once = (Instant::now(), Duration::ZERO);
+                        flushed.inode.lock().retry.get_or_insert(at_once);
                         outcomes[place] = Some(Err(error));
                     }
                     Err(Refused::Fenced) => fenced = true,

@@ -209,9 +209,9 @@ impl Data {
         for (inode, flushed) in inodes.iter().zip(flushed) {
             let mut state = inode.lock();
             let Err(error) = flushed else { continue };
-            let pause = state
-                .retry
-                .map_or(RETRY_MIN, |(_, pause)| (pause * 2).min(RETRY_MAX));
+            let pause = state.retry.map_or(RETRY_MIN, |(_, pause)| {
+                (pause * 2).clamp(RETRY_MIN, RETRY_MAX)
+            });
             state.retry = Some((Instant::now() + pause, pause));
             self.cx.log_of(inode.ino, move |path| {
                 tracing::warn!(path, %error, ?pause, "a file could not be stored yet; trying again after the pause");

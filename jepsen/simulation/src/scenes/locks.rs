@@ -17,8 +17,8 @@ async fn both(a: &Mount, b: &Mount) -> FsResult<(u64, File, File)> {
         a.open(place, "file", true).await?,
         b.open(place, "file", true).await?,
     );
-    // With this the first mount no longer knows the content.
-    if rand::random() {
+    // The first mount is told of the first of these, and no longer knows the content.
+    for _ in 0..rand::random_range(0..3) {
         at_b.write_at(0, vec![0; LENGTH]).await?;
         at_b.sync().await?;
     }
@@ -31,12 +31,12 @@ async fn write_under_lock(open: &File) -> FsResult<()> {
     open.sync().await
 }
 
-async fn check(a: &Mount, b: &Mount, place: u64) -> FsResult<()> {
+async fn check(a: &Mount, b: &Mount, place: u64, last: u8) -> FsResult<()> {
     let unstored = a.fs.flush_all().await;
-    if content(b, place, "file").await? != [b'b'; LENGTH] {
+    if content(b, place, "file").await? != [last; LENGTH] {
         broken(
             "locks",
-            format!("a write lands under the next lock; not stored: {unstored:?}"),
+            format!("the last write under the lock is not found; not stored: {unstored:?}"),
         );
     }
     Ok(())
@@ -56,7 +56,7 @@ pub(super) async fn lost_lock(a: &Mount, b: &Mount) -> FsResult<()> {
     if written.and(at_a.sync().await).is_ok() {
         broken("locks", "a program goes on without its lock");
     }
-    check(a, b, place).await
+    check(a, b, place, b'b').await
 }
 
 pub(super) async fn unstored_unlock(a: &Mount, b: &Mount) -> FsResult<()> {
@@ -74,7 +74,10 @@ pub(super) async fn unstored_unlock(a: &Mount, b: &Mount) -> FsResult<()> {
             "the program is not told that its write is not stored",
         );
     }
-    write_under_lock(&at_b).await?;
+    let last = if rand::random() { b'a' } else { b'b' };
+    if last == b'b' {
+        write_under_lock(&at_b).await?;
+    }
     a.bucket.deny_puts(0);
-    check(a, b, place).await
+    check(a, b, place, last).await
 }

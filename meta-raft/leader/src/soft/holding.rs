@@ -190,7 +190,7 @@ impl Soft {
     /// refuses it over anything else.
     pub fn pass_over(&mut self, session: u64) {
         self.forget_earlier(session);
-        if !self.has_holders() {
+        if !self.has_holders() || !self.knows(session) {
             return self.recalls.end_session(session);
         }
         self.recalls.pass_over(session, self.seen.seq);

@@ -71,7 +71,7 @@ impl Soft {
         let (verdict, granted) = self.locks.request(ticket, lock);
         self.granted(granted);
         match verdict {
-            Verdict::Granted => Some(lock_granted(ticket)),
+            Verdict::Granted => Some(self.lock_granted(ticket)),
             Verdict::Waits => {
                 self.waits(ticket.session, 1);
                 None
@@ -88,7 +88,7 @@ impl Soft {
         let conflict = self.locks.test(ticket.session, lock);
         v1::Response {
             body: Some(v1::response::Body::Lock(v1::LockReply { conflict })),
-            ..lock_granted(ticket)
+            ..self.lock_granted(ticket)
         }
     }
 
@@ -107,16 +107,18 @@ impl Soft {
     pub(super) fn granted(&mut self, tickets: Vec<Ticket>) {
         for ticket in tickets {
             self.waits(ticket.session, -1);
-            self.respond(ticket.session, lock_granted(ticket));
+            self.respond(ticket.session, self.lock_granted(ticket));
         }
     }
-}
 
-fn lock_granted(ticket: Ticket) -> v1::Response {
-    v1::Response {
-        id: ticket.request,
-        body: Some(v1::response::Body::Lock(v1::LockReply { conflict: None })),
-        ..Default::default()
+    /// With a position: what is written under the lock builds on all that was written under those before.
+    fn lock_granted(&self, ticket: Ticket) -> v1::Response {
+        v1::Response {
+            id: ticket.request,
+            position: (!self.mirror).then(|| self.seen.into()),
+            body: Some(v1::response::Body::Lock(v1::LockReply { conflict: None })),
+            ..Default::default()
+        }
     }
 }
 
