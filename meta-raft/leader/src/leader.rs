@@ -68,7 +68,9 @@ impl Leader {
             mount_point: facts.mount_point,
         });
         loop {
-            match self.node.propose(volume.id, end.clone()).await {
+            // What it has returned comes first: behind its end nothing of it takes a position.
+            let yields = self.log_yields(volume, false);
+            match futures::join!(yields, self.node.propose(volume.id, end.clone())).1 {
                 // It ended at once, but some of its cached replies are left.
                 Ok(reply) if reply.error() == FsError::None && !reply.done => {}
                 Ok(reply) if reply.error() == FsError::None => return,
