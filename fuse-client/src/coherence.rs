@@ -222,19 +222,6 @@ impl Coherence {
         self.recalls.lock().take()
     }
 
-    /// A directory's lease is not to be used any more; [`Ahead`] is frozen for that already.
-    pub(crate) fn return_directory(&self, ino: u64) {
-        // Without a receiver the mount is going, and the lease goes with the session.
-        let _: Result<(), _> = self.recalled.send(Recalled { ino, grant: 0 });
-    }
-
-    /// As [`Coherence::return_directory`], of all directories.
-    pub(crate) fn return_all_directories(&self) {
-        if self.ahead.suspend() {
-            self.return_directory(0);
-        }
-    }
-
     /// The kernel is about to be told `ino`'s attributes, and that `name` in a parent names it. Under the gate.
     pub fn kernel_told(&self, ino: u64, name: Option<(u64, &[u8])>) {
         self.told.lock().push(ino, name, Instant::now());
@@ -369,7 +356,7 @@ impl Coherence {
     fn forget(&self) {
         // In this order: a directory that is being asked for is leased by now, or finds the cache in another generation.
         self.cache.forget_all();
-        self.return_all_directories();
+        self.ahead.suspend();
         for inode in self.inodes.all() {
             inode.lock().forget();
         }
@@ -500,10 +487,7 @@ impl Watcher for Coherence {
             self.nameless.remember(attr);
         }
         self.cache.invalidate(invalidation);
-        if let Some(directory) = self.ahead.outdated(ino) {
-            // From here on the server does not tell what becomes of it.
-            self.return_directory(directory);
-        }
+        self.ahead.outdated(ino);
         if invalidation.content
             && let Some(inode) = self.inodes.get(ino)
         {

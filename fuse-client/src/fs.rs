@@ -354,7 +354,7 @@ impl Fs {
         self.kernel.file(handle)
     }
 
-    /// Opens a file. Always asks the server, so that the last close or fsync anywhere is seen.
+    /// Opens a file. Asks the server unless its directory is held, so that the last close or fsync anywhere is seen.
     pub async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
         self.kernel.open(ino, how, caller).await
     }

@@ -11,7 +11,6 @@ mod send;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures::future::try_join_all;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
@@ -36,17 +35,6 @@ pub(crate) struct Outbox {
     newest: tokio::sync::watch::Sender<Session>,
 }
 
-/// Nothing is answered ahead while this lives.
-pub(crate) struct Frozen<'a>(pub(crate) &'a Outbox);
-
-impl Drop for Frozen<'_> {
-    fn drop(&mut self) {
-        let ahead = &self.0.cx.coherence.ahead;
-        ahead.lock().thaw();
-        ahead.wake();
-    }
-}
-
 /// Somebody waits for changes to be settled while this lives.
 struct Waiting<'a>(&'a Outbox);
 
@@ -64,27 +52,23 @@ impl Outbox {
         })
     }
 
-    /// Tries an operation on what is known ahead, as often as it has to wait; `None`: it goes the usual way.
+    /// Tries an operation on what is known ahead, as often as it has to wait. The answer comes with the position that it reflects;
+    /// `None`: it goes the usual way.
     pub(crate) async fn ahead<T>(
         &self,
         mut plan: impl FnMut(&mut State) -> Plan<T>,
-    ) -> FsResult<Option<T>> {
+    ) -> FsResult<Option<(T, Position)>> {
         let ahead = &self.cx.coherence.ahead;
         let give_up = tokio::time::Instant::now() + WAIT_MAX;
         loop {
-            let (planned, queued, answered) = {
+            let (planned, queued, answered, at) = {
                 let mut state = ahead.lock();
                 let mark = state.mark();
                 let planned = match state.is_idle() || !self.cx.trusted() {
                     true => Plan::Usual,
                     false => plan(&mut state),
                 };
-                let answered = state.mark() - mark;
-                let queued = match answered {
-                    0 => 0,
-                    _ => state.queued(),
-                };
-                (planned, queued, answered)
+                (planned, state.queued(), state.mark() - mark, state.at())
             };
             if answered > 0 {
                 self.cx.metrics.ahead_changes.inc_by(answered);
@@ -92,10 +76,10 @@ impl Outbox {
             let mut moved = match planned {
                 Plan::Answered(answer) => {
                     // Who sends knows of those in between.
-                    if queued == 1 || queued == BATCH {
+                    if answered > 0 && (queued == 1 || queued == BATCH) {
                         ahead.work.notify_one();
                     }
-                    return Ok(Some(answer));
+                    return Ok(Some((answer, at)));
                 }
                 Plan::Usual => return Ok(None),
                 Plan::Wait => ahead.watch(),
@@ -112,7 +96,6 @@ impl Outbox {
     /// Waits until the changes up to `mark` have an outcome.
     pub(crate) async fn settle_up_to(&self, mark: u64) {
         let ahead = &self.cx.coherence.ahead;
-        let mut moved = ahead.watch();
         {
             let mut state = ahead.lock();
             if state.has_settled(mark) {
@@ -122,11 +105,9 @@ impl Outbox {
         }
         let _waiting = Waiting(self);
         ahead.work.notify_one();
-        while !ahead.lock().has_settled(mark) {
-            if moved.changed().await.is_err() {
-                return;
-            }
-        }
+        ahead
+            .until(|state| state.has_settled(mark).then_some(()))
+            .await;
     }
 
     async fn settle_soon(&self, mark: u64) -> FsResult<()> {
@@ -157,7 +138,7 @@ impl Outbox {
     pub(crate) async fn make_way(&self, op: &Op) -> FsResult<Proposing<'_>> {
         let (mut directories, inos) = named(op);
         let proposing = Proposing::new(self, directories.clone());
-        let (leased, mark) = {
+        let mark = {
             let state = self.cx.coherence.ahead.lock();
             if state.is_idle() {
                 return Ok(proposing);
@@ -172,15 +153,12 @@ impl Outbox {
                 directories.extend(self.moved_directories(op));
             }
             // Changes of names take effect in the order in which they are answered, wherever they are. Data has its own order.
-            let mark = match op {
+            match op {
                 Op::Commit(_) => state.mark_of(&inos),
                 _ => state.mark(),
-            };
-            (state.in_the_way(&directories), mark)
+            }
         };
-        if !leased.is_empty() {
-            self.give_back(&leased).await?;
-        }
+        self.give_back(&directories).await?;
         self.settle_soon(mark).await?;
         let mut state = self.cx.coherence.ahead.lock();
         // Perhaps a moment ago: nothing may be there that was made after what is missing.
@@ -218,83 +196,31 @@ impl Outbox {
             &reply.replaced,
         ];
         let inos: Vec<u64> = attrs.into_iter().flatten().map(|attr| attr.ino).collect();
-        let leased = {
-            let state = self.cx.coherence.ahead.lock();
-            if state.is_idle() {
-                return;
-            }
-            state.in_the_way(&inos)
-        };
-        if !leased.is_empty()
-            && let Err(error) = self.give_back(&leased).await
-        {
+        if let Err(error) = self.give_back(&inos).await {
             tracing::warn!(%error, "a changed directory could not be given back");
         }
     }
 
-    /// Gives leases of directories back.
+    /// Waits until those of these directories that are leased are given back (`Upkeep::run_returns`).
     async fn give_back(&self, directories: &[u64]) -> FsResult<()> {
         let ahead = &self.cx.coherence.ahead;
-        let mark = {
-            let mut state = ahead.lock();
-            state.freeze();
-            state.mark()
-        };
-        let frozen = Frozen(self);
-        self.settle_soon(mark).await?;
-        self.tell_opens(State::untold).await?;
         {
             let mut state = ahead.lock();
-            directories.iter().for_each(|ino| state.dropped(*ino));
-        }
-        let session = self.cx.session();
-        for ino in directories {
-            session.return_directory(Ino(*ino));
-        }
-        drop(frozen);
-        Ok(())
-    }
-
-    /// Tells the server of files that are open here, before somebody may remove them.
-    ///
-    /// Errors: no leader heard of all of them within an operation's time.
-    pub(crate) async fn tell_opens(&self, which: impl Fn(&State) -> Vec<u64>) -> FsResult<()> {
-        let untold = which(&self.cx.coherence.ahead.lock());
-        if untold.is_empty() {
-            return Ok(());
-        }
-        let session = self.cx.session();
-        let told = untold.into_iter().map(async |ino| {
-            let told = session.tell_open(Ino(ino)).await;
-            let mut ahead = self.cx.coherence.ahead.lock();
-            match told {
-                Ok(()) if ahead.closed(ino) => {}
-                // It was closed meanwhile.
-                Ok(()) => session.release(Ino(ino)),
-                // The next one is told of all that is open.
-                Err(ClientError::SessionGone(_)) => {}
-                Err(
-                    error @ (ClientError::Unavailable { .. }
-                    | ClientError::Unknown { .. }
-                    | ClientError::Refused(_)),
-                ) => {
-                    return Err(error.into());
-                }
-                Err(error) => {
-                    self.cx.log_of(ino, move |path| {
-                        tracing::warn!(path, %error, "an open file is gone");
-                    });
-                    ahead.refused(ino);
-                }
+            let leased = state.in_the_way(directories);
+            if leased.is_empty() {
+                return Ok(());
             }
-            Ok(())
-        });
-        try_join_all(told).await.map(drop)
+            state.give_back(leased);
+        }
+        ahead.wake();
+        let given = ahead.until(|state| state.in_the_way(directories).is_empty().then_some(()));
+        let given = tokio::time::timeout(WAIT_MAX, given);
+        given.await.map_err(|_| Errno::IO)
     }
 
-    /// As [`Self::tell_opens`], for as long as it takes.
-    pub(crate) async fn tell_opens_surely(&self, which: impl Fn(&State) -> Vec<u64>) {
-        while let Err(error) = self.tell_opens(&which).await {
+    /// Tells the server of files that were opened under a hold of their directory, for as long as it takes.
+    pub(crate) async fn tell_opens(&self, which: impl Fn(Ino, Instant) -> bool) {
+        while let Err(error) = self.cx.session().tell_opens(&which).await {
             tracing::warn!(%error, "the cluster does not know yet which files are open");
         }
     }

@@ -72,6 +72,11 @@ impl Upkeep {
         runtime.spawn(outbox.clone().run_ahead(move |ino| files.orphaned(ino)));
         runtime.spawn(data.clone().run_flusher());
         runtime.spawn(upkeep.clone().run_recalls());
+        runtime.spawn(
+            cx.stop
+                .clone()
+                .run_until_cancelled_owned(upkeep.clone().run_returns()),
+        );
         runtime.spawn(upkeep.clone().run_room());
         if let Some(options) = options.compaction.clone() {
             runtime.spawn(upkeep.run_compaction(options));
@@ -89,11 +94,7 @@ impl Upkeep {
                 _ = tick.tick() => {}
             }
             // A mount that is cut off loses its directories to others, who may remove what it reads.
-            match self
-                .outbox
-                .tell_opens(|state| state.untold_before(began))
-                .await
-            {
+            match self.cx.session().tell_opens(|_, since| since < began).await {
                 Ok(()) => began = Instant::now(),
                 Err(error) => tracing::debug!(%error, "what is open is not known yet"),
             }

@@ -1,6 +1,7 @@
 //! Changes that a mount answers ahead of the cluster: seen by everybody who looks, in the order in which they were made, and there
 //! after any crash once they were synced.
 
+mod files;
 mod late;
 
 use crate::support;
@@ -737,7 +738,7 @@ fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_lead
     cluster.assert_replicas_equal("again");
 }
 
-/// A mount opens what only it can know without asking, for reading. The cluster learns of it before the file loses its name, and
+/// A mount opens what only it can know without asking. The cluster learns of it before the file loses its name, and
 /// after a while.
 #[test]
 fn what_is_open_lives_on_whoever_removes_it() {

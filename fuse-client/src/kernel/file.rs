@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
 
 use blockstore::{ReadAhead, ReadAheadOptions};
 use heliofs_proto::ids::Ino;
@@ -70,6 +69,12 @@ impl Kernel {
         caller: Caller,
     ) -> FsResult<Opened> {
         let again = self.sent_back.take(caller.pid);
+        if how.write
+            && let Some((attr, _)) = self.cx.coherence.cache.attr(ino)
+            && attr.nlink == 1
+        {
+            self.outbox.hold_if_busy(&[attr.parent]).await;
+        }
         self.open_by(ino, how, caller, again).await
     }
 
@@ -88,10 +93,7 @@ impl Kernel {
             let session = self.cx.session();
             let adoption = self.adoption.read().await;
             let inode = self.cx.coherence.inodes.acquire(ino);
-            match self
-                .open_at_server(&inode, how, caller, again.as_ref())
-                .await
-            {
+            match self.open_inode(&inode, how, caller, again.as_ref()).await {
                 Ok(keep_pages) => {
                     return Ok(Opened {
                         handle: self.new_handle(inode),
@@ -113,30 +115,66 @@ impl Kernel {
         }
     }
 
-    /// Opens a file that nobody else can know of, for reading: what the server would answer is known here. It is told of the open
-    /// before the file can lose its name (`Outbox::tell_opens`).
-    fn open_unseen(&self, inode: &Inode) -> Option<bool> {
-        if !self.cx.trusted() {
-            return None;
-        }
-        let cache = &self.cx.coherence.cache;
-        let attr = {
-            let mut ahead = self.cx.coherence.ahead.lock();
-            if ahead.session() != Some(self.cx.session().id()) {
+    /// Opens a file in a held directory: nobody else can know of it, and what the server would answer is known here.
+    fn open_covered(&self, inode: &Inode, write: bool) -> Option<(v1::Attr, Paid<'_>)> {
+        let (cache, session) = (&self.cx.coherence.cache, self.cx.session());
+        let generation = cache.generation();
+        let (attr, at) = {
+            let ahead = self.cx.coherence.ahead.lock();
+            if !session.lease_valid() || ahead.session() != Some(session.id()) {
                 return None;
             }
-            let attr = match ahead.unseen(inode.ino)? {
-                Some(attr) => attr,
-                None => cache.attr(inode.ino)?.0,
+            let known = match ahead.unseen(inode.ino)? {
+                Some(attr) => (attr, ahead.at()),
+                None => cache.attr(inode.ino)?,
             };
-            ahead.opened(inode.ino, Instant::now());
-            attr
+            // Under the lock: whoever returns the directory finds it.
+            session.open_covered(Ino(inode.ino), write);
+            known
         };
         self.cx.metrics.cache_hits.inc();
-        Some(cache.keep_pages(inode.ino, attr.data_seq))
+        let mut state = inode.lock();
+        state.saw(&attr, at, false);
+        if at >= state.content_floor && generation == cache.generation() {
+            state.content.get_or_insert_with(|| Content::of(&attr));
+        }
+        Some((attr, Paid(&self.cx, Some(inode.ino))))
     }
 
     async fn open_at_server(
+        &self,
+        inode: &Inode,
+        write: bool,
+        caller: Caller,
+        again: Option<&Again>,
+    ) -> FsResult<(v1::Attr, Paid<'_>)> {
+        let ino = inode.ino;
+        self.outbox.settled(&[ino]).await?;
+        let generation = self.cx.coherence.cache.generation();
+        let session = self.cx.session();
+        let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, write).await?;
+        let paid = Paid(&self.cx, Some(ino));
+        let attr = opened.attr.ok_or(Errno::IO)?;
+        self.cx.saw(generation, &attr, at);
+        if again.is_none() && self.has_outdated_path(&attr, caller.pid) {
+            return Err(Errno::STALE);
+        }
+        if write && attr.flags & v1::AttrFlag::Snapshot as u32 != 0 {
+            return Err(Errno::ROFS);
+        }
+        if let Some(room) = opened.quota_room.or_else(|| again?.quota_room()) {
+            inode.lock().quota_room = room;
+        }
+        if let Some(page) = &opened.extents {
+            self.data.store().note_elsewhere(&page.elsewhere);
+            let mut state = inode.lock();
+            state.learn(&attr, at, 0..page.complete_to, &page.extents);
+        }
+        Ok((attr, paid))
+    }
+
+    /// Returns whether the kernel's pages are still good.
+    async fn open_inode(
         self: &Arc<Self>,
         inode: &Arc<Inode>,
         how: OpenHow,
@@ -155,40 +193,10 @@ impl Kernel {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
         }
-        if !how.write
-            && !how.truncate
-            && let Some(keep_pages) = self.open_unseen(inode)
-        {
-            return Ok(keep_pages);
-        }
-        self.outbox.settled(&[ino]).await?;
-        let cache = &self.cx.coherence.cache;
-        let generation = cache.generation();
-        let session = self.cx.session();
-        let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, how.write).await?;
-        let opened = Paid {
-            cx: &self.cx,
-            ino,
-            answer: opened,
-            kept: false,
+        let (attr, opened) = match self.open_covered(inode, how.write) {
+            Some(opened) => opened,
+            None => self.open_at_server(inode, how.write, caller, again).await?,
         };
-        let attr = opened.answer.attr.ok_or(Errno::IO)?;
-        self.cx.saw(generation, &attr, at);
-        if again.is_none() && self.has_outdated_path(&attr, caller.pid) {
-            return Err(Errno::STALE);
-        }
-        if how.write && attr.flags & v1::AttrFlag::Snapshot as u32 != 0 {
-            return Err(Errno::ROFS);
-        }
-        let quota_room = opened.answer.quota_room;
-        if let Some(room) = quota_room.or_else(|| again?.quota_room()) {
-            inode.lock().quota_room = room;
-        }
-        if let Some(page) = &opened.answer.extents {
-            self.data.store().note_elsewhere(&page.elsewhere);
-            let mut state = inode.lock();
-            state.learn(&attr, at, 0..page.complete_to, &page.extents);
-        }
         let mut data_seq = attr.data_seq;
         if how.truncate {
             let change = AttrChange {
@@ -212,7 +220,7 @@ impl Kernel {
             }
         }
         opened.keep();
-        Ok(cache.keep_pages(ino, data_seq))
+        Ok(self.cx.coherence.cache.keep_pages(ino, data_seq))
     }
 
     pub(crate) async fn create(
@@ -312,13 +320,7 @@ impl Kernel {
         !fails
             && self.cx.options.defer_close
             && self.data.has_ample_room(quota_room)
-            && (self.cx.session.load().holds_write_lease(Ino(inode.ino))
-                || self.is_unseen(inode.ino))
-    }
-
-    /// Whether nobody else can see the file without asking for the directory that it was made in.
-    fn is_unseen(&self, ino: u64) -> bool {
-        self.cx.trusted() && self.cx.coherence.ahead.lock().is_being_made(ino)
+            && self.cx.session.load().holds_write_lease(Ino(inode.ino))
     }
 
     pub(crate) async fn release(self: &Arc<Self>, handle: u64) -> FsResult<()> {
@@ -370,31 +372,25 @@ impl Kernel {
 
     /// Takes a handle back, here and at the server.
     fn take_back(&self, inode: &Inode) {
-        let told = !self.cx.coherence.ahead.lock().closed(inode.ino);
-        if self.cx.coherence.inodes.release(inode, told) {
+        if self.cx.coherence.inodes.release(inode, true) {
             self.cx.session().release(Ino(inode.ino));
         }
     }
 }
 
-/// Takes an open at the server back unless it is kept.
-struct Paid<'a> {
-    cx: &'a Context,
-    ino: u64,
-    answer: v1::Opened,
-    kept: bool,
-}
+/// Takes the open of an inode back unless it is kept.
+struct Paid<'a>(&'a Context, Option<u64>);
 
 impl Paid<'_> {
     fn keep(mut self) {
-        self.kept = true;
+        self.1 = None;
     }
 }
 
 impl Drop for Paid<'_> {
     fn drop(&mut self) {
-        if !self.kept {
-            self.cx.session().release(Ino(self.ino));
+        if let Some(ino) = self.1 {
+            self.0.session().release(Ino(ino));
         }
     }
 }

@@ -81,15 +81,7 @@ impl AttrChange {
 impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
         let generation = self.cx.coherence.cache.generation();
-        let known = self
-            .outbox
-            .ahead(|ahead| match ahead.attr(ino) {
-                Plan::Answered(attr) => Plan::Answered((attr, ahead.at())),
-                Plan::Wait => Plan::Wait,
-                Plan::Usual => Plan::Usual,
-            })
-            .await?;
-        if let Some((attr, at)) = known {
+        if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
             return Ok(Entry {
                 attr: self.cx.show(attr),
                 at,
@@ -262,13 +254,13 @@ impl Names {
                     None => None,
                 };
                 match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
-                    Plan::Answered(changed) => Plan::Answered((changed, ahead.at(), changing)),
+                    Plan::Answered(changed) => Plan::Answered((changed, changing)),
                     Plan::Wait => Plan::Wait,
                     Plan::Usual => Plan::Usual,
                 }
             })
             .await?;
-        let Some((changed, at, _changing)) = changed else {
+        let Some(((changed, _changing), at)) = changed else {
             return Ok(None);
         };
         let attr = changed?;

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind};
@@ -50,15 +50,6 @@ pub(super) fn check_name(name: &[u8]) -> FsResult<()> {
     Ok(())
 }
 
-/// An answer with the position that it reflects.
-fn with_position<T>(plan: Plan<T>, at: Position) -> Plan<(T, Position)> {
-    match plan {
-        Plan::Answered(answer) => Plan::Answered((answer, at)),
-        Plan::Wait => Plan::Wait,
-        Plan::Usual => Plan::Usual,
-    }
-}
-
 impl Names {
     pub(crate) async fn lookup(self: &Arc<Self>, parent: u64, name: &[u8]) -> FsResult<Looked> {
         check_name(name)?;
@@ -66,7 +57,7 @@ impl Names {
         let generation = cache.generation();
         let known = self
             .outbox
-            .ahead(|ahead| with_position(ahead.lookup(parent, name), ahead.at()))
+            .ahead(|ahead| ahead.lookup(parent, name))
             .await?;
         match known {
             Some((None, _)) => return Ok(Looked::Absent),
@@ -198,7 +189,7 @@ impl Names {
                     // Under the lock, so that it is known when the answer comes.
                     self.cx.session().expect_open(Ino(attr.ino));
                 }
-                with_position(made, ahead.at())
+                made
             })
             .await?;
         if let Some((made, at)) = made {
@@ -275,7 +266,7 @@ impl Names {
                 ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
             })
             .await?;
-        if let Some(gone) = gone {
+        if let Some((gone, _)) = gone {
             return gone.map(drop);
         }
         let op = Op::Unlink(v1::Unlink {
@@ -339,7 +330,7 @@ impl Names {
                     .await?
             }
         };
-        if let Some(moved) = moved {
+        if let Some((moved, _)) = moved {
             return moved.map(|_| told());
         }
         let op = Op::Rename(v1::Rename {

@@ -9,13 +9,14 @@
 //! An inode in here has exactly one name, in a leased directory (or is a leased directory). Its attributes are known here
 //! ([`Node::attr`]) until something is proposed about it in the usual way; from then on they are asked for in the usual way.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Range;
 use std::time::Instant;
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Position, SessionId};
 use heliofs_proto::v1::{self, FileKind, change::Op};
+use meta_client::Recalled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
@@ -25,7 +26,6 @@ use crate::names::namespace::NewNode;
 
 mod changes;
 pub(crate) mod holding;
-mod opens;
 #[cfg(test)]
 mod tests;
 
@@ -111,8 +111,8 @@ pub struct State {
     pending: HashMap<u64, u64>,
     /// How many wait for changes to be settled: then they are not held back to be gathered.
     waiting: usize,
-    /// Leases are being given back: meanwhile nothing is answered here.
-    frozen: usize,
+    /// Directories that are being given back, each with the recall to be answered (grant 0: none). Meanwhile nothing is answered here.
+    returning: BTreeSet<Recalled>,
     /// They are given back since they can't be relied on: others may have been let in.
     suspended: bool,
     /// Inode numbers to be used.
@@ -124,8 +124,6 @@ pub struct State {
     /// Everything that this mount was told reflects this position or an earlier one.
     at: Position,
     failures: HashMap<u64, Failure>,
-    /// Files that are open here and that the server was not told of.
-    untold: HashMap<u64, opens::Untold>,
     /// Which directories are worth asking for.
     pub(crate) wishes: holding::Wishes,
 }
@@ -167,34 +165,38 @@ impl Ahead {
             .send_modify(|moved| *moved = moved.wrapping_add(1));
     }
 
-    /// From here on nothing is answered here; whoever calls gives the leases back and then calls [`State::thaw`]. `false`: there
-    /// are none.
-    pub fn suspend(&self) -> bool {
-        let mut state = self.lock();
-        let any = !state.directories.is_empty();
-        if any {
-            state.freeze();
-            state.suspended = true;
+    /// Waits until `look` finds something.
+    pub async fn until<T>(&self, mut look: impl FnMut(&mut State) -> Option<T>) -> T {
+        let mut moved = self.watch();
+        loop {
+            if let Some(found) = look(&mut self.lock()) {
+                return found;
+            }
+            moved.changed().await.expect("its sender is at hand");
         }
-        any
     }
 
-    /// The leased directory to be given back when somebody else's change of `ino` becomes known; frozen for that.
-    pub fn outdated(&self, ino: u64) -> Option<u64> {
+    /// Gives all directories back, since they can't be relied on.
+    pub fn suspend(&self) {
         let mut state = self.lock();
-        let directory = match state.directories.contains_key(&ino) {
-            true => ino,
+        let leased = state.leased();
+        state.suspended |= !leased.is_empty();
+        state.give_back(leased);
+        self.wake();
+    }
+
+    /// Somebody else's change of `ino` has become known, and from here on the server does not tell what becomes of it: gives the
+    /// directory back that it is known with.
+    pub fn outdated(&self, ino: u64) {
+        let mut state = self.lock();
+        let directory = match state.nodes.get(&ino) {
+            _ if state.is_leased(ino) => ino,
             // Attributes that are asked for in the usual way change in the usual way, too.
-            false => {
-                state
-                    .nodes
-                    .get(&ino)
-                    .filter(|node| node.attr.is_some())?
-                    .parent
-            }
+            Some(node) if node.attr.is_some() => node.parent,
+            _ => return,
         };
-        state.freeze();
-        Some(directory)
+        state.give_back([directory]);
+        self.wake();
     }
 }
 
@@ -233,11 +235,6 @@ impl State {
     /// Whether changes about the inode are under way.
     pub fn is_pending(&self, ino: u64) -> bool {
         self.pending.contains_key(&ino)
-    }
-
-    /// As [`State::is_pending`], unless others may have known the inode before its directory was leased.
-    pub fn is_being_made(&self, ino: u64) -> bool {
-        self.is_pending(ino) && self.nodes.get(&ino).is_none_or(|node| node.known_seq == 0)
     }
 
     /// The position that answers of now reflect.
@@ -283,15 +280,31 @@ impl State {
         }
     }
 
-    /// From here on nothing is answered here, until as many [`State::thaw`].
-    pub fn freeze(&mut self) {
-        self.frozen += 1;
+    /// These directories are to be given back; then wake who does that.
+    pub fn give_back(&mut self, directories: impl IntoIterator<Item = u64>) {
+        let unasked = |ino| Recalled { ino, grant: 0 };
+        self.returning.extend(directories.into_iter().map(unasked));
     }
 
-    /// See [`State::freeze`]; then wake those who wait.
-    pub fn thaw(&mut self) {
-        self.frozen = self.frozen.saturating_sub(1);
-        self.suspended &= self.frozen > 0;
+    /// As [`State::give_back`], of one that is recalled.
+    pub fn recalled(&mut self, recall: Recalled) {
+        self.returning.insert(recall);
+    }
+
+    /// What is to be given back.
+    pub fn returning(&self) -> &BTreeSet<Recalled> {
+        &self.returning
+    }
+
+    fn is_frozen(&self) -> bool {
+        !self.returning.is_empty()
+    }
+
+    /// One of [`State::returning`] is given back.
+    pub fn returned(&mut self, recall: Recalled) {
+        self.dropped(recall.ino);
+        self.returning.remove(&recall);
+        self.suspended &= self.is_frozen();
     }
 
     /// The directory is not leased any more. Nothing about it may be under way.
@@ -319,13 +332,6 @@ impl State {
     /// Leased directories.
     pub fn leased(&self) -> Vec<u64> {
         self.directories.keys().copied().collect()
-    }
-
-    /// What is named in a leased directory.
-    pub fn inos_in(&self, ino: u64) -> Vec<u64> {
-        let directory = self.directories.get(&ino);
-        let names = directory.into_iter().flat_map(|known| known.names.values());
-        names.map(|entry| entry.ino).collect()
     }
 
     /// Directories to be given back, since there are too many, or too much in them.
@@ -534,7 +540,7 @@ impl State {
     /// The inode's attributes, if they are known here, as of [`State::at`].
     pub fn attr(&self, ino: u64) -> Plan<v1::Attr> {
         match self.nodes.get(&ino) {
-            Some(_) if self.frozen > 0 => Plan::Wait,
+            Some(_) if self.is_frozen() => Plan::Wait,
             Some(Node {
                 attr: Some(attr), ..
             }) => Plan::Answered(*attr),
@@ -547,12 +553,21 @@ impl State {
         self.nodes.get(&ino)?.attr
     }
 
+    /// Whether only this mount can know the file, and the server has it; with its attributes, unless they are asked for in the usual
+    /// way.
+    pub fn unseen(&self, ino: u64) -> Option<Option<v1::Attr>> {
+        let node = self.nodes.get(&ino)?;
+        let is_made = |attr: v1::Attr| attr.kind() == FileKind::File && attr.data_seq != 0;
+        let is_covered = !self.is_frozen() && self.is_leased(node.parent);
+        (is_covered && node.attr.is_none_or(is_made)).then_some(node.attr)
+    }
+
     /// What a leased directory's name stands for; the attributes are `None` when they are asked for in the usual way.
     pub fn lookup(&mut self, parent: u64, name: &[u8]) -> Plan<Option<(u64, Option<v1::Attr>)>> {
         let Some(directory) = self.directories.get(&parent) else {
             return Plan::Usual;
         };
-        if self.frozen > 0 {
+        if self.is_frozen() {
             return Plan::Wait;
         }
         let found = directory.names.get(name).map(|entry| entry.ino);
@@ -625,6 +640,15 @@ impl Queued {
         };
         let parents = parents.into_iter().filter(|ino| *ino != 0);
         parents.chain(self.inos.iter().copied())
+    }
+
+    /// What loses its name.
+    pub(crate) fn unnamed(&self) -> Option<u64> {
+        match &self.change.op {
+            Some(Op::Unlink(_)) => self.inos.first().copied(),
+            Some(Op::Rename(_)) => self.inos.get(1).copied(),
+            _ => None,
+        }
     }
 
     /// The directories whose names it changes.

@@ -50,7 +50,7 @@ impl Drop for Proposing<'_> {
 }
 
 impl Outbox {
-    /// Before names in these directories are changed.
+    /// Before names in these directories are changed, or their files opened for writing.
     pub(crate) async fn hold_if_busy(&self, directories: &[u64]) {
         let (ahead, now) = (&self.cx.coherence.ahead, Instant::now());
         if ahead.lock().wishes.change_begins(now) < self.cx.options.burst_changes {

@@ -65,7 +65,7 @@ impl Outbox {
             Err(error) => {
                 tracing::warn!(%error, "no inode numbers could be reserved: changes wait for the cluster");
                 self.cx.coherence.ahead.lock().forget_inos();
-                self.cx.coherence.return_all_directories();
+                self.cx.coherence.ahead.suspend();
             }
         }
         self.cx.coherence.ahead.wake();
@@ -112,8 +112,9 @@ impl Outbox {
         if changes.is_empty() {
             return;
         }
-        self.tell_opens_surely(|state| state.untold_of(&changes))
-            .await;
+        // An open file outlives its name only if the server knows of it.
+        let loses_name = |ino: Ino| changes.iter().any(|it| it.unnamed() == Some(ino.0));
+        self.tell_opens(|ino, _| loses_name(ino)).await;
         let generation = self.cx.coherence.cache.generation();
         let (session, reply) = match self.send_surely(&changes).await {
             Ok(answered) => answered,
@@ -131,17 +132,13 @@ impl Outbox {
             if refused.is_empty() {
                 state.settle_before_queue();
             }
-            for ino in made {
-                // Without a lease of its own it is this mount's only as long as the directory that names it is.
-                if !session.holds_directory(Ino(ino)) {
-                    state.freeze();
-                    self.cx.coherence.return_directory(ino);
-                }
-            }
-            for ino in state.surplus() {
-                state.freeze();
-                self.cx.coherence.return_directory(ino);
-            }
+            // Without a lease of its own it is this mount's only as long as the directory that names it is.
+            state.give_back(
+                made.into_iter()
+                    .filter(|ino| !session.holds_directory(Ino(*ino))),
+            );
+            let surplus = state.surplus();
+            state.give_back(surplus);
             known
         };
         let cache = &self.cx.coherence.cache;
@@ -169,7 +166,7 @@ impl Outbox {
         if !refused.is_empty() {
             self.changes_failed(refused, false, reply.refused().into());
         } else if !reply.deferrable {
-            self.cx.coherence.return_all_directories();
+            self.cx.coherence.ahead.suspend();
         }
         self.cx.coherence.ahead.wake();
         reply.orphans.into_iter().for_each(orphaned);
@@ -223,10 +220,7 @@ impl Outbox {
         let lost = {
             let mut state = self.cx.coherence.ahead.lock();
             let (lost, leased) = state.refused_from(changes, all, errno);
-            for ino in leased {
-                state.freeze();
-                self.cx.coherence.return_directory(ino);
-            }
+            state.give_back(leased);
             lost
         };
         self.cx.metrics.ahead_lost.inc_by(lost.len() as u64);

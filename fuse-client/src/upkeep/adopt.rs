@@ -30,7 +30,6 @@ impl Upkeep {
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
         self.data.segment_ids.discard().await;
-        self.cx.coherence.ahead.lock().all_told();
         let superseded = session.seen().epoch > self.cx.session().seen().epoch;
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {

@@ -1,17 +1,18 @@
-//! Others want what this mount holds: what it has answered is stored, then the holds are returned.
+//! Others want what this mount holds, or it has no more use for it: what it has answered is stored, then the holds are returned.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::future::{join, join_all};
 use heliofs_proto::ids::Ino;
-use meta_client::{Recalled, Session};
+use meta_client::Recalled;
+use tokio::task::JoinHandle;
 
 use super::Upkeep;
 use crate::data::write::flusher::{RECALL_WAIT, RETRY_MIN, groups};
-use crate::errno::Errno;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState, Trouble};
-use crate::outbox::Frozen;
-use crate::outbox::ahead::State;
 
 /// Recalls answered together.
 const RECALLS_MAX: usize = 256;
@@ -39,242 +40,158 @@ impl InodeState {
 }
 
 impl Upkeep {
-    /// Leases of directories that are wanted back, or (without a grant's number) are not to be used any more, for which
-    /// everything is frozen already. Inode 0: all of them.
-    fn return_directories(self: &Arc<Self>, recalled: Vec<Recalled>) {
-        if recalled.is_empty() {
-            return;
-        }
-        let frozen = recalled.iter().filter(|recall| recall.grant == 0).count();
-        let mark = {
-            let mut state = self.cx.coherence.ahead.lock();
-            state.freeze();
-            state.mark()
-        };
-        let upkeep = self.clone();
-        self.cx.runtime.spawn(async move {
-            let _frozen = Frozen(&upkeep.outbox);
-            let _before: Vec<_> = (0..frozen).map(|_| Frozen(&upkeep.outbox)).collect();
-            let stop = upkeep.cx.stop.clone();
-            let told = upkeep.outbox.tell_opens_surely(State::untold);
-            let settled = futures::future::join(upkeep.outbox.settle_up_to(mark), told);
-            if stop.run_until_cancelled(settled).await.is_none() {
-                return;
-            }
-            let directories: Vec<u64> = match recalled.iter().any(|recall| recall.ino == 0) {
-                true => upkeep.cx.coherence.ahead.lock().leased(),
-                false => recalled.iter().map(|recall| recall.ino).collect(),
-            };
-            upkeep.data.store_unleased(&directories).await;
-            {
-                let mut state = upkeep.cx.coherence.ahead.lock();
-                directories.iter().for_each(|ino| state.dropped(*ino));
-            }
-            let session = upkeep.outbox.newest();
-            for ino in directories {
-                session.return_directory(Ino(ino));
-            }
-            for recall in recalled.iter().filter(|recall| recall.grant != 0) {
-                session.return_lease(*recall);
-            }
-        });
-    }
-
-    /// Others want to see what this mount has written under write leases: commits it, and returns the leases.
+    /// Hands what the leader recalls to [`Self::run_returns`] or [`Self::return_files`].
     pub(super) async fn run_recalls(self: Arc<Self>) {
-        let stop = self.cx.stop.clone();
+        let (ahead, stop) = (&self.cx.coherence.ahead, &self.cx.stop);
         let Some(mut recalls) = self.cx.coherence.recalls() else {
             tracing::error!("somebody else took the recalls: leases are not returned");
             return;
         };
         loop {
             let mut recalled = Vec::new();
-            tokio::select! {
-                () = stop.cancelled() => return,
-                count = recalls.recv_many(&mut recalled, RECALLS_MAX) => if count == 0 {
-                    return;
-                }
+            let next = recalls.recv_many(&mut recalled, RECALLS_MAX);
+            if let None | Some(0) = stop.run_until_cancelled(next).await {
+                return;
             }
-            recalled.sort_unstable();
-            // Those without a number are of this mount's own making, and each of them counts.
-            recalled.dedup_by(|again, recall| again == recall && recall.grant != 0);
-            let directory = {
-                let state = self.cx.coherence.ahead.lock();
-                let session = self.outbox.newest();
-                move |recall: &Recalled| {
-                    recall.grant == 0
-                        || state.is_leased(recall.ino)
-                        || session.owes_directory(Ino(recall.ino))
-                }
-            };
-            let (directories, files) = recalled.into_iter().partition(directory);
-            self.return_directories(directories);
-            self.answer_recalls(files);
+            let (session, mut state) = (self.outbox.newest(), ahead.lock());
+            let (directories, files): (Vec<_>, _) = recalled
+                .into_iter()
+                .partition(|it| state.is_leased(it.ino) || session.owes_directory(Ino(it.ino)));
+            directories.into_iter().for_each(|it| state.recalled(it));
+            ahead.wake();
+            let returned = self.clone().return_files(files);
+            self.cx
+                .runtime
+                .spawn(stop.clone().run_until_cancelled_owned(returned));
         }
     }
 
-    fn answer_recalls(self: &Arc<Self>, recalled: Vec<Recalled>) {
-        let session = self.outbox.newest();
-        // A file may have been closed and opened again in between, so that two grants of it are wanted back.
-        let mut dirty: Vec<(Arc<Inode>, u64, Vec<Recalled>)> = Vec::new();
-        for recall in recalled {
-            if let Some((inode, _, recalls)) = dirty.last_mut()
-                && inode.ino == recall.ino
-            {
-                recalls.push(recall);
-                continue;
-            }
-            let held = self.cx.coherence.inodes.get(recall.ino).and_then(|inode| {
-                let mut state = inode.lock();
-                // What can't be stored now is known as such here; who waits sees what was stored before.
-                let holds = !state.pieces.is_empty()
-                    && (state.failure().is_none() || state.waits_to_be_writable());
-                let bytes = state.pieces.bytes();
-                let holds = holds || state.resuming;
-                if !holds {
-                    state.let_others_in();
-                }
-                drop(state);
-                holds.then_some((inode, bytes))
+    /// Returns directories, whoever wants that; never ends. Nothing is answered ahead meanwhile, so that all that was gets stored.
+    pub(super) async fn run_returns(self: Arc<Self>) {
+        let (ahead, outbox) = (&self.cx.coherence.ahead, &self.outbox);
+        loop {
+            let wanted = ahead.until(|state| {
+                let wanted = state.returning();
+                (!wanted.is_empty()).then(|| (wanted.clone(), state.mark()))
             });
-            match held {
-                Some((inode, bytes)) => dirty.push((inode, bytes, vec![recall])),
-                None => session.return_lease(recall),
-            }
-        }
-        dirty.sort_by_key(|(inode, ..)| inode.lock().needs_the_bucket());
-        let sized = dirty
-            .iter()
-            .map(|(inode, bytes, _)| (inode.clone(), *bytes));
-        let groups = groups(sized.collect(), self.cx.options.segment_bytes);
-        let mut recalls = dirty.into_iter().map(|(_, _, recalls)| recalls);
-        for inodes in groups {
-            let recalls: Vec<_> = recalls.by_ref().take(inodes.len()).collect();
-            let (upkeep, session) = (self.clone(), session.clone());
-            self.cx.runtime.spawn(async move {
-                upkeep.give_up(&session, inodes, recalls).await;
-            });
-        }
-    }
-
-    /// Stores files that somebody waits for, and returns their leases; gives up waiting, not storing, when the bucket takes nothing.
-    async fn give_up(
-        self: &Arc<Self>,
-        session: &Session,
-        inodes: Vec<Arc<Inode>>,
-        recalls: Vec<Vec<Recalled>>,
-    ) {
-        let give_back = |session: &Session, recalls: Vec<Recalled>| {
-            for recall in recalls {
+            let (wanted, mark) = wanted.await;
+            join(outbox.settle_up_to(mark), outbox.tell_opens(|_, _| true)).await;
+            // Most files have holds of their own by now, and keep nobody from the directory.
+            let covered = self.cx.session().recall_covered();
+            self.clone().return_files(covered).await;
+            let (session, mut state) = (outbox.newest(), ahead.lock());
+            for recall in wanted {
+                state.returned(recall);
+                session.return_directory(Ino(recall.ino));
                 session.return_lease(recall);
             }
-        };
-        let (upkeep, wanted) = (self.clone(), inodes.clone());
-        let flush = self
-            .cx
-            .runtime
-            .spawn(async move { upkeep.data.flush_many(&wanted).await });
-        let flushed = match self.data.while_data_moves(RECALL_WAIT, flush).await {
-            Some(Ok(flushed)) => flushed
-                .into_iter()
-                .map(|flushed| flushed.map_err(|error| error.to_string()))
-                .collect(),
-            Some(Err(error)) => vec![Err(error.to_string()); inodes.len()],
-            None => vec![Err("the bucket takes nothing".to_owned()); inodes.len()],
-        };
-        for ((inode, recalls), flushed) in inodes.into_iter().zip(recalls).zip(flushed) {
-            let Err(why) = flushed else {
-                give_back(session, recalls);
-                continue;
-            };
-            let mut state = inode.lock();
-            if state.is_worth_waiting() {
-                drop(state);
-                let (upkeep, session) = (self.clone(), session.clone());
-                self.cx.runtime.spawn(async move {
-                    upkeep.drain(&inode).await;
-                    {
-                        let mut state = inode.lock();
-                        if state.failure().is_some() || state.is_worth_waiting() {
-                            state.let_others_in();
-                        }
-                    }
-                    give_back(&session, recalls);
-                });
-                continue;
-            }
-            if !state.pieces.is_empty() {
-                self.cx.log_of(inode.ino, move |path| {
-                    tracing::warn!(
-                        path,
-                        why,
-                        "a write lease is returned without its data: others see what was stored before"
-                    );
-                });
-                // As after a close that failed: here every later sync and open tries again, and says so if it fails.
-                state.trouble.get_or_insert(Trouble::Failed(Errno::IO));
-            }
-            state.let_others_in();
-            drop(state);
-            give_back(session, recalls);
+            ahead.wake();
         }
     }
 
-    /// Stores a file of which sync has confirmed more than the bucket has, for as long as the bucket takes anything of this
-    /// mount, or one whose volume can't be changed now: meanwhile the lease is kept, and whoever wants to see the file waits. What
-    /// is left then stays here, and is stored if nobody has changed the file by then.
-    pub(crate) async fn drain(self: &Arc<Self>, inode: &Arc<Inode>) {
-        let staged_longest = self
-            .data
-            .staging
-            .as_ref()
-            .map_or(DRAIN_WAIT, |staging| staging.recall_wait());
-        let (stop, mut taken, mut since) = (
-            self.cx.stop.clone(),
-            self.data.taken_bytes(),
-            Instant::now(),
-        );
-        loop {
-            let (upkeep, wanted) = (self.clone(), inode.clone());
-            let mut flush = self
-                .cx
-                .runtime
-                .spawn(async move { upkeep.data.flush(&wanted).await });
-            let mut failed = false;
-            loop {
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    _ = &mut flush, if !failed => failed = true,
-                    () = tokio::time::sleep(RETRY_MIN) => {}
-                }
-                if !inode.lock().is_worth_waiting() {
-                    return;
-                }
-                // What is uploaded gets nobody further while nothing can be committed.
-                let read_only = inode.lock().waits_to_be_writable();
-                let now = self.data.taken_bytes();
-                if now > taken && !read_only {
-                    (taken, since) = (now, Instant::now());
-                }
-                let longest = match read_only {
-                    true => DRAIN_WAIT,
-                    false => staged_longest,
-                };
-                if since.elapsed() >= longest {
-                    let bytes = inode.lock().pieces.bytes();
-                    self.cx.log_of(inode.ino, move |path| {
-                        tracing::warn!(path, bytes, "a write lease is returned although its data could not be stored: others see what was stored before");
-                    });
-                    return;
-                }
-                if failed {
-                    break;
-                }
-            }
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(RETRY_MIN) => {}
+    /// Stores files and returns their holds, each as soon as it can; gives up waiting, not storing, when the bucket takes nothing.
+    async fn return_files(self: Arc<Self>, recalled: Vec<Recalled>) {
+        // A file may have been closed and opened again in between, so that two grants of it are wanted back.
+        let mut recalls: BTreeMap<u64, Vec<Recalled>> = BTreeMap::new();
+        for recall in recalled {
+            recalls.entry(recall.ino).or_default().push(recall);
+        }
+        let session = self.outbox.newest();
+        let give_back = |ino| {
+            recalls[&ino]
+                .iter()
+                .for_each(|it| session.return_lease(*it))
+        };
+        let mut dirty = Vec::new();
+        for ino in recalls.keys() {
+            match self.to_be_stored(*ino) {
+                Some(sized) => dirty.push(sized),
+                None => give_back(*ino),
             }
         }
+        let store = async |inodes: Vec<Arc<Inode>>| {
+            let flush = self.flush_apart(inodes.clone());
+            let flushed = self.data.while_data_moves(RECALL_WAIT, flush).await;
+            let flushed = flushed.and_then(Result::ok);
+            let flushed = flushed.unwrap_or_else(|| vec![Err(Errno::IO); inodes.len()]);
+            join_all(
+                inodes
+                    .into_iter()
+                    .zip(flushed)
+                    .map(async |(inode, flushed)| {
+                        if let Err(error) = flushed {
+                            self.give_up(&inode, error).await;
+                        }
+                        give_back(inode.ino);
+                    }),
+            )
+            .await;
+        };
+        let groups = groups(dirty, self.cx.options.segment_bytes);
+        join_all(groups.into_iter().map(store)).await;
+    }
+
+    /// A recalled file and its bytes, if these can be stored. Otherwise that is known here, and who waits sees what was stored before.
+    fn to_be_stored(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
+        let inode = self.cx.coherence.inodes.get(ino)?;
+        let mut state = inode.lock();
+        let has_failed = state.failure().is_some() && !state.waits_to_be_writable();
+        if (state.pieces.is_empty() || has_failed) && !state.resuming {
+            state.let_others_in();
+            return None;
+        }
+        Some((inode.clone(), state.pieces.bytes()))
+    }
+
+    /// It goes on when nobody waits any more: broken off, a commit would have no answer here.
+    fn flush_apart(&self, inodes: Vec<Arc<Inode>>) -> JoinHandle<Vec<FsResult<()>>> {
+        let data = self.data.clone();
+        let flush = async move { data.flush_many(&inodes).await };
+        self.cx.runtime.spawn(flush)
+    }
+
+    /// A recalled file is not stored. Tries on while that is worth it; what is left then is late.
+    async fn give_up(&self, inode: &Arc<Inode>, error: Errno) {
+        let is_worth_waiting = inode.lock().is_worth_waiting();
+        if is_worth_waiting && self.drain(inode).await {
+            return;
+        }
+        let mut state = inode.lock();
+        if state.pieces.is_empty() {
+            return;
+        }
+        self.cx.log_of(inode.ino, move |path| {
+            tracing::warn!(path, %error, "a write lease is returned without its data: others see what was stored before");
+        });
+        if !is_worth_waiting {
+            // As after a close that failed: here every later sync and open tries again, and says so if it fails.
+            state.trouble.get_or_insert(Trouble::Failed(Errno::IO));
+        }
+        state.let_others_in();
+    }
+
+    /// Stores a file of which sync has confirmed more than the bucket has, for as long as the bucket takes anything of this mount, or
+    /// one whose volume can't be changed now. Whether it has.
+    async fn drain(&self, inode: &Arc<Inode>) -> bool {
+        let stored = async {
+            while inode.lock().is_worth_waiting() {
+                if let Ok([Ok(())]) = self.flush_apart(vec![inode.clone()]).await.as_deref() {
+                    return true;
+                }
+                tokio::time::sleep(RETRY_MIN).await;
+            }
+            false
+        };
+        // What is uploaded gets nobody further while nothing can be committed.
+        let is_read_only = inode.lock().waits_to_be_writable();
+        let stored = match self.data.staging.as_ref().filter(|_| !is_read_only) {
+            Some(staging) => {
+                self.data
+                    .while_data_moves(staging.recall_wait(), stored)
+                    .await
+            }
+            None => tokio::time::timeout(DRAIN_WAIT, stored).await.ok(),
+        };
+        stored == Some(true)
     }
 }

@@ -1,6 +1,7 @@
 //! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
 //! chooses delays and the options of mounts.
 
+mod covered;
 mod locks;
 mod order;
 
@@ -40,6 +41,10 @@ pub(crate) enum Scene {
     LostSession,
     /// A mount opens a file in its private directory and is cut off. Another mount removes the file.
     OpenAndSilent,
+    /// A mount writes to an old file of its private directory. Another mount looks, by name or by number; the leader may have changed.
+    Reopened,
+    /// The same, but the first mount is cut off, and the other one writes, too.
+    ReopenedAndSilent,
     /// A mount closes a file and cuts it short.
     CutAfterClose,
     /// Two mounts hold a file each, and cut the other's short.
@@ -66,6 +71,8 @@ impl Scene {
             Self::LostSession => lost_session(&a, &b).await,
             Self::AloneAgain => alone_again(&cluster, &a, &b).await,
             Self::OpenAndSilent => open_and_silent(&a, &b).await,
+            Self::Reopened => covered::reopened(&cluster, &a, &b).await,
+            Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::Crossed => order::crossed(&a, &b).await,
             Self::RefusedSave => order::refused_save(&a, &b).await,

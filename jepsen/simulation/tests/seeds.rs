@@ -52,7 +52,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("trust-stays", Some("repeated-create"), "histories"),
         ("quiet-change", None, ""),
         ("hasty-leader", None, "open files"),
-        ("hasty-lock", None, "locks"),
+        ("hasty-lock", None, "lock"),
         ("old-report", None, ""),
         ("passed-is-closed", Some("open-and-silent"), "open files"),
         ("overtake", Some("cut-after-close"), "histories"),
@@ -123,6 +123,16 @@ fn names_that_were_answered_take_effect_once_after_their_session_has_ended() {
 #[test]
 fn an_open_file_outlives_its_name_while_its_mount_is_passed_over() {
     holds("open-and-silent", 50);
+}
+
+#[test]
+fn what_is_written_under_the_hold_of_a_directory_is_seen_by_whoever_looks() {
+    holds("reopened", 200);
+}
+
+#[test]
+fn what_is_written_under_the_hold_of_a_directory_and_comes_late_covers_nothing() {
+    holds("reopened-and-silent", 100);
 }
 
 #[test]

@@ -404,6 +404,11 @@ impl Session {
         self.shared().return_directory(ino.0);
     }
 
+    /// Directories are about to be returned: the files that are held only with them are to be before, as if they were recalled.
+    pub fn recall_covered(&self) -> Vec<Recalled> {
+        self.shared().state.lock().holds.recall_covered()
+    }
+
     /// The inodes that somebody here has locked; of a session that is gone, had locked then. Nobody may go on as if he still had.
     pub fn locked(&self) -> Vec<Ino> {
         let locked = self.shared().state.lock().locked();

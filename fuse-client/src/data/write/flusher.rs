@@ -1,7 +1,6 @@
 //! What flushes without being asked by a program here: old data, data of closed files whose flush failed, and the oldest when memory runs short.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -29,9 +28,6 @@ const DIRTY_FILES_MAX: usize = 8192;
 /// Longest that somebody waits for a lease to be returned while the bucket takes nothing of this mount; well below the time that
 /// operations wait for an answer.
 pub(crate) const RECALL_WAIT: Duration = Duration::from_secs(10);
-
-/// Dirty files of a directory that is given back are stored within this time.
-const STORE_MAX: Duration = Duration::from_secs(10);
 
 /// First and longest pause between two attempts to store a file's data.
 pub(crate) const RETRY_MIN: Duration = Duration::from_secs(1);
@@ -330,53 +326,6 @@ impl Data {
             })
             .buffer_unordered(PARALLEL);
         failed.concat().await
-    }
-
-    /// Stores files that are closed and not committed, and of which this mount does not have the write lease: until now nobody
-    /// could see them.
-    pub(crate) async fn store_unleased(self: &Arc<Self>, directories: &[u64]) {
-        if self.dirty.lock().is_empty() {
-            return;
-        }
-        let session = self.cx.session();
-        let inos: BTreeSet<u64> = {
-            let state = self.cx.coherence.ahead.lock();
-            directories
-                .iter()
-                .flat_map(|ino| state.inos_in(*ino))
-                .collect()
-        };
-        let mut dirty: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
-        dirty.retain(|inode| match inos.contains(&inode.ino) {
-            true => !session.holds_write_lease(Ino(inode.ino)),
-            // After a refusal it is not known any more what lies where.
-            false => inode.lock().is_held_back() && !session.owes_write_lease(Ino(inode.ino)),
-        });
-        dirty.sort_unstable_by_key(|inode| inode.ino);
-        if dirty.is_empty() {
-            return;
-        }
-        // By itself: broken off, a commit would have no answer here, and be taken for that of others later.
-        let (data, inodes) = (Arc::clone(self), dirty.clone());
-        let flush = self
-            .cx
-            .runtime
-            .spawn(async move { data.flush_many(&inodes).await });
-        match tokio::time::timeout(STORE_MAX, flush).await {
-            Ok(Ok(outcomes)) => {
-                for (inode, outcome) in dirty.iter().zip(outcomes) {
-                    if let Err(error) = outcome {
-                        self.cx.log_of(inode.ino, move |path| {
-                            tracing::warn!(path, %error, "a file that others may see now is not stored yet");
-                        });
-                    }
-                }
-            }
-            Ok(Err(error)) => {
-                tracing::error!(%error, "storing what others may see now was broken off");
-            }
-            Err(_) => tracing::warn!("files that others may see now are not stored yet"),
-        }
     }
 }
 

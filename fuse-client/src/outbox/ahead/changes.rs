@@ -20,7 +20,7 @@ impl State {
         if !self.is_leased(directory) {
             return Err(Plan::Usual);
         }
-        if self.frozen > 0 || self.queue.len() >= QUEUE_MAX {
+        if self.is_frozen() || self.queue.len() >= QUEUE_MAX {
             return Err(Plan::Wait);
         }
         Ok(())
@@ -342,7 +342,7 @@ impl State {
         if change.size.is_some() || change.mode.is_some() && symlink {
             return Plan::Usual;
         }
-        if self.frozen > 0 || self.queue.len() >= QUEUE_MAX {
+        if self.is_frozen() || self.queue.len() >= QUEUE_MAX {
             return Plan::Wait;
         }
         let time = self.stamp(now, &[ino]);

@@ -120,7 +120,7 @@ impl State {
         let ino = attr.ino;
         let is_quiet = self.wishes.asked.get(&ino) == Some(&true) && !self.is_pending(ino);
         // While leases are being given back, they may be those of an earlier session.
-        if !is_quiet || self.frozen > 0 || self.is_leased(ino) {
+        if !is_quiet || self.is_frozen() || self.is_leased(ino) {
             return false;
         }
         self.wishes.walks = true;

@@ -244,15 +244,14 @@ fn nothing_is_answered_while_a_lease_is_given_back() {
     let mut state = leased();
     create(&mut state, 10, "a", FileKind::File);
     let sub = create(&mut state, 10, "sub", FileKind::Directory).ino;
-    state.freeze();
+    state.give_back([10]);
     assert!(matches!(state.lookup(10, b"a"), Plan::Wait));
     assert!(matches!(state.attr(100), Plan::Wait));
     let waits = state.create((sub, &name("b")), &node(FileKind::File), true, BY);
     assert!(matches!(waits, Plan::Wait));
     let sent = state.take(64);
     state.took_effect(&sent, at(5));
-    state.dropped(10);
-    state.thaw();
+    state.returned(*state.returning().first().unwrap());
     assert!(matches!(state.lookup(10, b"a"), Plan::Usual));
     assert!(matches!(state.attr(100), Plan::Usual));
     // The one below is leased for itself.

@@ -3,8 +3,10 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position, SegmentId};
+use heliofs_proto::limits::IN_FLIGHT_MAX;
 use heliofs_proto::v1;
 use heliofs_proto::v1::request::Body;
 use heliofs_proto::v1::response::Body as Answer;
@@ -169,21 +171,7 @@ impl Session {
             write,
             was_open: false,
         };
-        self.open_as(open).await
-    }
-
-    /// As [`Session::open`], of a file that was opened under a hold of its directory.
-    pub async fn tell_open(&self, ino: Ino) -> Result<(), ClientError> {
-        let open = v1::Open {
-            ino: ino.0,
-            was_open: true,
-            ..v1::Open::default()
-        };
-        self.open_as(open).await.map(drop)
-    }
-
-    async fn open_as(&self, open: v1::Open) -> Result<(v1::Opened, Position), ClientError> {
-        let (ino, began) = (Ino(open.ino), Instant::now());
+        let began = Instant::now();
         loop {
             let guard = OpenGuard {
                 session: self,
@@ -229,6 +217,41 @@ impl Session {
         }
     }
 
+    /// Opens a file that the hold of its directory covers, without a word to the server; with `write` the file counts as held. Paid back
+    /// with one [`Session::release`]. Call [`Session::tell_opens`] before the file loses its name, and before the directory is returned.
+    pub fn open_covered(&self, ino: Ino, write: bool) {
+        let mut state = self.shared().state.lock();
+        state.opens.add_untold(ino.0, Instant::now());
+        if write && self.shared().options.takes_leases {
+            state.holds.cover(ino.0);
+        }
+    }
+
+    /// Tells the server of such opens, chosen by inode and time, and asks for holds of their own for those that write.
+    ///
+    /// Errors: no leader has heard of all of them within an operation's time.
+    pub async fn tell_opens(
+        &self,
+        which: impl Fn(Ino, Instant) -> bool,
+    ) -> Result<(), ClientError> {
+        let mut untold = self.shared().state.lock().opens.untold().clone();
+        untold.retain(|ino, since| which(Ino(*ino), *since));
+        let tell = |ino| async move {
+            match self.open(Ino(ino), 0, false).await {
+                Ok(_) => self.release(Ino(ino)),
+                // The next one is told of all that is open.
+                Err(ClientError::SessionGone(_)) => {}
+                Err(ClientError::Verdict(error)) => {
+                    tracing::warn!(ino, ?error, "an open file is gone");
+                }
+                Err(error) => return Err(error),
+            }
+            Ok(())
+        };
+        let told = stream::iter(untold.into_keys()).map(tell);
+        told.buffer_unordered(IN_FLIGHT_MAX).try_collect().await
+    }
+
     /// Creates a regular file (or returns the one that is there, without `exclusive`) and opens it, in one round trip: each
     /// success is paid back with one [`Session::release`]. A file created by [`Session::mutate`] is not open.
     ///
@@ -265,9 +288,13 @@ impl Session {
         mutated(self.shared().wait(answer).await?)
     }
 
-    /// A file that a batch to come makes is open from now on. Paid back with one [`Session::release`].
+    /// A file that a batch to come makes is open from now on, and held with its directory. Paid back with one [`Session::release`].
     pub fn expect_open(&self, ino: Ino) {
-        self.shared().expect_open(ino.0);
+        let mut state = self.shared().state.lock();
+        state.opens.expect(ino.0);
+        if self.shared().options.takes_leases {
+            state.holds.cover(ino.0);
+        }
     }
 
     /// Takes back one open. Does not wait, can't fail.

@@ -182,10 +182,6 @@ impl Shared {
         Ok(receiver)
     }
 
-    pub(super) fn expect_open(&self, ino: u64) {
-        self.state.lock().expect_open(ino);
-    }
-
     pub(super) fn submit_lock(&self, lock: v1::Lock) -> Result<(u64, AnswerReceiver), ClientError> {
         self.submit(Body::Lock(lock))
     }

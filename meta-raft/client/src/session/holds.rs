@@ -6,6 +6,9 @@ use heliofs_proto::ids::{ALL_DIRECTORIES, ALL_HOLDS};
 
 use super::Recalled;
 
+/// Stands for a grant while the hold of a directory covers a file that is written: no record names it, and it ends before that one.
+pub(super) const COVERED: u64 = 0;
+
 /// One that was granted and not returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hold {
@@ -13,6 +16,15 @@ pub(super) struct Hold {
     pub(super) is_directory: bool,
     /// It is to be returned; until then the server makes others wait.
     pub(super) is_recalled: bool,
+}
+
+impl Hold {
+    /// See [`COVERED`]; nobody wants it back.
+    pub(super) const COVERED: Self = Self {
+        grant: COVERED,
+        is_directory: false,
+        is_recalled: false,
+    };
 }
 
 impl Recalled {
@@ -47,6 +59,17 @@ impl Holds {
         self.held.insert(ino, hold);
     }
 
+    /// A file in a held directory is opened for writing.
+    pub(super) fn cover(&mut self, ino: u64) {
+        self.held.entry(ino).or_insert(Hold::COVERED);
+    }
+
+    /// Directories are about to be returned. Returns the files that are to be before them.
+    pub(super) fn recall_covered(&mut self) -> Vec<Recalled> {
+        let covered = self.held.iter_mut().filter(|(_, it)| it.grant == COVERED);
+        covered.map(mark_recalled).collect()
+    }
+
     /// A recall has come. Returns what is to be returned one by one, whether it is held or not.
     pub(super) fn recall(&mut self, recall: Recalled) -> Vec<Recalled> {
         if recall.is_of_all() {
@@ -64,20 +87,15 @@ impl Holds {
             .held
             .iter_mut()
             .filter(|(ino, hold)| !hold.is_recalled && is_wanted(**ino, **hold));
-        let recall = |(ino, hold): (&u64, &mut Hold)| {
-            hold.is_recalled = true;
-            Recalled {
-                ino: *ino,
-                grant: hold.grant,
-            }
-        };
-        wanted.map(recall).collect()
+        wanted.map(mark_recalled).collect()
     }
 
     /// A new stream begins, whose leader repeats its recalls. Returns what is to be returned since it was `passed_over`.
     pub(super) fn attached(&mut self, passed_over: u64) -> Vec<Recalled> {
         self.calls.clear();
-        self.recall_if(|_, hold| hold.grant <= passed_over)
+        let is_over = |hold: &Hold| hold.grant != COVERED && hold.grant <= passed_over;
+        let is_any_over = self.held.values().any(is_over);
+        self.recall_if(|_, hold| is_any_over && hold.grant <= passed_over)
     }
 
     /// Ends the hold of an inode, if it is not of a later grant than `last`. Returns what the server is to be told.
@@ -93,6 +111,14 @@ impl Holds {
             true => Vec::new(),
             false => std::mem::take(&mut self.calls),
         }
+    }
+}
+
+fn mark_recalled((ino, hold): (&u64, &mut Hold)) -> Recalled {
+    hold.is_recalled = true;
+    Recalled {
+        ino: *ino,
+        grant: hold.grant,
     }
 }
 
@@ -146,5 +172,15 @@ mod tests {
         let mut holds = holds();
         assert_eq!(holds.attached(7), [recall(7, 7)]);
         assert!(!holds.get(8).unwrap().is_recalled);
+    }
+
+    #[test]
+    fn a_covered_file_is_passed_over_with_its_directory_and_ends_before_it() {
+        let mut holds = holds();
+        holds.cover(5);
+        holds.cover(7);
+        assert_eq!(holds.attached(6), []);
+        assert!(holds.attached(9).contains(&recall(5, COVERED)));
+        assert_eq!(holds.recall_covered(), [recall(5, COVERED)]);
     }
 }

@@ -1,6 +1,7 @@
 //! The inodes that a session has open. The server knows of each at most once, however often it is open here.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use tokio::sync::oneshot;
 
@@ -9,7 +10,6 @@ use super::state::Outcome;
 #[derive(Default)]
 struct OpenInode {
     count: u32,
-
     /// The server confirmed the registration.
     registered: bool,
     /// The last number that it gave the registration; 0: the stream's hello named it.
@@ -27,7 +27,7 @@ struct Opening {
 /// What one more open becomes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Ticket {
-    /// `Open`: the first of this inode, which registers it ([`Opens::opening`]).
+    /// `Open`: the first of this inode that the server hears of, which registers it ([`Opens::opening`]).
     Open,
     /// `GetExtents`: the inode is registered already.
     Read,
@@ -50,6 +50,8 @@ pub(super) enum Need {
     Register,
     /// Tell the server that it is no longer open, by the registration of this number.
     Release(u64),
+    /// It is no longer open, and the server never knew.
+    Forget,
     /// Nothing.
     Nothing,
 }
@@ -58,6 +60,8 @@ pub(super) enum Need {
 #[derive(Default)]
 pub(super) struct Opens {
     inodes: HashMap<u64, OpenInode>,
+    /// Those that were opened without a word to the server, and since when.
+    untold: HashMap<u64, Instant>,
 }
 
 impl Opens {
@@ -68,10 +72,26 @@ impl Opens {
             return Ticket::Wait;
         }
         open.count += 1;
-        match open.registered {
+        match open.registered && !self.untold.contains_key(&ino) {
             true => Ticket::Read,
             false => Ticket::Open,
         }
+    }
+
+    /// One more open, of which the server hears with the next [`Ticket::Open`].
+    pub(super) fn add_untold(&mut self, ino: u64, now: Instant) {
+        self.inodes.entry(ino).or_default().count += 1;
+        self.untold.entry(ino).or_insert(now);
+    }
+
+    /// What the server has yet to hear of, and since when.
+    pub(super) fn untold(&self) -> &HashMap<u64, Instant> {
+        &self.untold
+    }
+
+    /// The server has answered the request that registers the inode, in whichever way.
+    pub(super) fn told(&mut self, ino: u64) {
+        self.untold.remove(&ino);
     }
 
     /// Request `id` asks to register the inode.
@@ -102,6 +122,12 @@ impl Opens {
             Some(open) if open.is_opening(id) => {
                 open.opening = None;
                 open.registered = ok;
+                open.number = open.number.max(number);
+                Need::Nothing
+            }
+            // It was closed, and opened again without a request: the release is to come.
+            Some(open) if open.opening.is_none() && self.untold.contains_key(&ino) => {
+                open.registered |= ok;
                 open.number = open.number.max(number);
                 Need::Nothing
             }
@@ -152,12 +178,15 @@ impl Opens {
         };
         open.count -= 1;
         if open.count == 0 {
-            let number = open.number;
+            let (number, registered) = (open.number, open.registered);
             self.inodes.remove(&ino);
+            if self.untold.remove(&ino).is_some() && !registered && number == 0 {
+                return Need::Forget;
+            }
             // If another registration is on its way, the server keeps that, and its answer finds no count and asks for another
             // release.
             Need::Release(number)
-        } else if open.registered || open.opening.is_some() {
+        } else if open.registered || open.opening.is_some() || self.untold.contains_key(&ino) {
             Need::Nothing
         } else {
             // The open that was to register the inode failed, and with it what a create had registered meanwhile.
@@ -185,7 +214,7 @@ impl Opens {
 
     /// The session is over.
     pub(super) fn clear(&mut self) {
-        self.inodes.clear();
+        *self = Self::default();
     }
 }
 
@@ -208,6 +237,25 @@ mod tests {
         );
         assert_eq!(opens.registered(), [7]);
         assert_eq!(opens.release(7), Need::Release(0));
+    }
+
+    #[test]
+    fn an_untold_open_is_released_only_if_the_server_has_heard_of_it() {
+        let (mut opens, now) = (Opens::default(), Instant::now());
+        opens.add_untold(7, now);
+        opens.add_untold(7, now);
+        assert_eq!(
+            [7, 7].map(|it| opens.release(it)),
+            [Need::Nothing, Need::Forget]
+        );
+
+        // An earlier open is answered when it is closed, and the file open again.
+        opens.add(7);
+        opens.opening(7, 1);
+        opens.release(7);
+        opens.add_untold(7, now);
+        assert_eq!(opens.opened(7, 1, true, 3), Need::Nothing);
+        assert_eq!(opens.release(7), Need::Release(3));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use heliofs_proto::v1::request::Body;
 use prost::Message;
 use tokio::sync::{oneshot, watch};
 
-use super::holds::{Hold, Holds};
+use super::holds::{COVERED, Hold, Holds};
 use super::locks::HeldLocks;
 use super::opens::{Need, Opens, Ticket};
 use super::pulse::Pulse;
@@ -134,7 +134,7 @@ pub(super) struct State {
     /// Changes of the same file's content: it must not come after them.
     parked: Vec<u64>,
     window: Window,
-    opens: Opens,
+    pub(super) opens: Opens,
     pub(super) holds: Holds,
     locks: HeldLocks,
     pulse: Pulse,
@@ -292,15 +292,10 @@ impl State {
         Ok(())
     }
 
-    /// Counts an open of a file that a batch to come makes.
-    pub(super) fn expect_open(&mut self, ino: u64) {
-        self.opens.expect(ino);
-    }
-
     /// Counts an open and queues what its caller needs. [`State::release`] takes the count back, also after a failure.
     pub(super) fn submit_open(
         &mut self,
-        open: v1::Open,
+        mut open: v1::Open,
         caller: oneshot::Sender<Outcome>,
         now: Instant,
     ) -> Result<Ticket, ClientError> {
@@ -308,6 +303,8 @@ impl State {
         let ticket = self.opens.add(ino);
         match ticket {
             Ticket::Open => {
+                open.was_open = self.opens.untold().contains_key(&ino);
+                open.write |= self.holds.get(ino) == Some(Hold::COVERED);
                 let id = self.submit(Body::Open(open), Some(caller), now)?;
                 self.opens.opening(ino, id);
             }
@@ -365,21 +362,30 @@ impl State {
     /// Returns the hold of an inode, wanted back or not. Nothing happens if there is none.
     pub(super) fn return_hold(&mut self, ino: u64) {
         if let Some(returned) = self.holds.end(ino, u64::MAX) {
-            self.push(Out::ReturnLease(returned));
-            self.answer_calls();
+            self.returned(returned);
         }
     }
 
     /// Answers a recall. The server repeats it if this is lost with the stream.
     pub(super) fn return_lease(&mut self, recall: Recalled) {
-        self.holds.end(recall.ino, recall.grant);
-        self.push(Out::ReturnLease(recall));
+        // Unless the file was opened since.
+        if self.holds.get(recall.ino) != Some(Hold::COVERED) {
+            self.holds.end(recall.ino, recall.grant);
+        }
+        self.returned(recall);
+    }
+
+    fn returned(&mut self, hold: Recalled) {
+        if hold.grant != COVERED {
+            self.push(Out::ReturnLease(hold));
+        }
         self.answer_calls();
     }
 
     fn meet(&mut self, need: Need, ino: u64, now: Instant) {
         match need {
             Need::Nothing => {}
+            Need::Forget => self.return_hold(ino),
             Need::Release(number) => {
                 self.return_hold(ino);
                 self.push(Out::Release(ino, number));
@@ -774,12 +780,14 @@ impl State {
                 }
             }
             Body::Open(open) => {
+                let is_opening = self.opens.is_opening(open.ino, id);
+                if is_opening {
+                    self.opens.told(open.ino);
+                }
                 // An open that was released since has no use for it, nor has the next one.
                 match response.write_lease {
                     0 => {}
-                    grant if self.opens.is_opening(open.ino, id) => {
-                        self.granted(&pending, open.ino, grant, false)
-                    }
+                    grant if is_opening => self.granted(&pending, open.ino, grant, false),
                     grant => self.push(Out::ReturnLease(Recalled {
                         ino: open.ino,
                         grant,
