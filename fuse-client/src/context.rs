@@ -77,6 +77,12 @@ impl Context {
         Session::clone(&self.session.load())
     }
 
+    /// Runs `task` in the background, until it ends or the mount does.
+    pub(crate) fn spawn_until_stop(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime
+            .spawn(self.stop.clone().run_until_cancelled_owned(task));
+    }
+
     /// Cached answers may be used.
     pub(crate) fn trusted(&self) -> bool {
         self.session.load().lease_valid()

@@ -137,15 +137,17 @@ impl Outbox {
     /// waits until all that was answered before has taken effect (data: what was answered about its files).
     pub(crate) async fn make_way(&self, op: &Op) -> FsResult<Proposing<'_>> {
         let (mut directories, inos) = named(op);
+        if let Op::Link(op) = op {
+            // It is to have more than one name, and then the directory of the first covers it no longer.
+            let cached = self.cx.coherence.cache.attr(op.ino);
+            let held = self.cx.coherence.ahead.lock().parent_of(op.ino);
+            directories.extend(held.or(cached.map(|(attr, _)| attr.parent)));
+        }
         let proposing = Proposing::new(self, directories.clone());
         let mark = {
             let state = self.cx.coherence.ahead.lock();
             if state.is_idle() {
                 return Ok(proposing);
-            }
-            if let Op::Link(op) = op {
-                // It is to have more than one name.
-                directories.extend(state.parent_of(op.ino));
             }
             let removes =
                 matches!(op, Op::Rename(_)) || matches!(op, Op::Unlink(op) if op.directory);

@@ -71,12 +71,8 @@ impl Upkeep {
         let files = data.clone();
         runtime.spawn(outbox.clone().run_ahead(move |ino| files.orphaned(ino)));
         runtime.spawn(data.clone().run_flusher());
-        runtime.spawn(upkeep.clone().run_recalls());
-        runtime.spawn(
-            cx.stop
-                .clone()
-                .run_until_cancelled_owned(upkeep.clone().run_returns()),
-        );
+        cx.spawn_until_stop(upkeep.clone().run_recalls());
+        cx.spawn_until_stop(upkeep.clone().run_returns());
         runtime.spawn(upkeep.clone().run_room());
         if let Some(options) = options.compaction.clone() {
             runtime.spawn(upkeep.run_compaction(options));

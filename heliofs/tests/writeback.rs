@@ -214,6 +214,25 @@ fn what_fsync_confirmed_in_a_large_copy_survives_sigkill() {
     }
 }
 
+/// The cluster has not heard that the file is open.
+#[test]
+fn what_fsync_confirmed_of_an_old_file_in_a_private_directory_survives_sigkill() {
+    let set = Writeback::new("reopened", &[]);
+    let mut mount = set.mount(HELD);
+    fs::create_dir(mount.join("d")).unwrap();
+    drop(write_synced(&mount.join("d/file"), b"old"));
+    let down = set.bucket_down();
+    let mut options = File::options();
+    let mut file = options.append(true).open(mount.join("d/file")).unwrap();
+    file.write_all(&content(1, 50_000)).unwrap();
+    file.sync_all().unwrap();
+    mount.process.kill();
+    drop((file, mount, down));
+    flush_and_unmount(set.mount(HELD));
+    let expected = [b"old".to_vec(), content(1, 50_000)].concat();
+    assert!(fs::read(set.other().join("d/file")).unwrap() == expected);
+}
+
 fn flush_and_unmount(mut mount: Mount) {
     let mut command = Command::new(HELIOFS);
     command.arg("umount").arg("--flush").arg(&mount.path);

@@ -126,7 +126,7 @@ impl Kernel {
             }
             let known = match ahead.unseen(inode.ino)? {
                 Some(attr) => (attr, ahead.at()),
-                None => cache.attr(inode.ino)?,
+                None => cache.attr(inode.ino).filter(|(attr, _)| attr.nlink == 1)?,
             };
             // Under the lock: whoever returns the directory finds it.
             session.open_covered(Ino(inode.ino), write);

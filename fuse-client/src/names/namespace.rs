@@ -420,6 +420,14 @@ impl Names {
             parent,
             name: name.clone(),
         });
+        // Who comes by the new name waits for no directory: what was closed early has a hold of its own by then, or is stored.
+        let _proposing = self.outbox.make_way(&op).await?;
+        if let Some(inode) = self.cx.coherence.inodes.get(ino)
+            && inode.lock().is_held_back()
+            && !self.cx.session().holds_write_lease(Ino(ino))
+        {
+            self.data.flush(&inode).await?;
+        }
         let changed = self.outbox.mutate(caller, op).await?;
         self.named(&changed, parent, &name, ino);
         changed.entry(&self.cx)

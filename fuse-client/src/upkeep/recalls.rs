@@ -42,15 +42,14 @@ impl InodeState {
 impl Upkeep {
     /// Hands what the leader recalls to [`Self::run_returns`] or [`Self::return_files`].
     pub(super) async fn run_recalls(self: Arc<Self>) {
-        let (ahead, stop) = (&self.cx.coherence.ahead, &self.cx.stop);
+        let ahead = &self.cx.coherence.ahead;
         let Some(mut recalls) = self.cx.coherence.recalls() else {
             tracing::error!("somebody else took the recalls: leases are not returned");
             return;
         };
         loop {
             let mut recalled = Vec::new();
-            let next = recalls.recv_many(&mut recalled, RECALLS_MAX);
-            if let None | Some(0) = stop.run_until_cancelled(next).await {
+            if recalls.recv_many(&mut recalled, RECALLS_MAX).await == 0 {
                 return;
             }
             let (session, mut state) = (self.outbox.newest(), ahead.lock());
@@ -59,10 +58,7 @@ impl Upkeep {
                 .partition(|it| state.is_leased(it.ino) || session.owes_directory(Ino(it.ino)));
             directories.into_iter().for_each(|it| state.recalled(it));
             ahead.wake();
-            let returned = self.clone().return_files(files);
-            self.cx
-                .runtime
-                .spawn(stop.clone().run_until_cancelled_owned(returned));
+            self.cx.spawn_until_stop(self.clone().return_files(files));
         }
     }
 
@@ -76,16 +72,32 @@ impl Upkeep {
             });
             let (wanted, mark) = wanted.await;
             join(outbox.settle_up_to(mark), outbox.tell_opens(|_, _| true)).await;
-            // Most files have holds of their own by now, and keep nobody from the directory.
+            let directories: Vec<u64> = wanted.iter().map(|it| it.ino).collect();
+            // Most files have holds of their own by now. The others keep other mounts from the directories, and nobody here.
             let covered = self.cx.session().recall_covered();
-            self.clone().return_files(covered).await;
-            let (session, mut state) = (outbox.newest(), ahead.lock());
-            for recall in wanted {
-                state.returned(recall);
-                session.return_directory(Ino(recall.ino));
-                session.return_lease(recall);
+            {
+                let mut state = ahead.lock();
+                state.wishes.proposing(&directories);
+                wanted.iter().for_each(|recall| state.returned(*recall));
             }
             ahead.wake();
+            let upkeep = self.clone();
+            self.cx.spawn_until_stop(async move {
+                upkeep.clone().return_files(covered).await;
+                let session = upkeep.outbox.newest();
+                for recall in wanted {
+                    session.return_directory(Ino(recall.ino));
+                    session.return_lease(recall);
+                }
+                // Not before: the next grant would go back with them.
+                upkeep
+                    .cx
+                    .coherence
+                    .ahead
+                    .lock()
+                    .wishes
+                    .proposed(&directories);
+            });
         }
     }
 

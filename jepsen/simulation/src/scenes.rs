@@ -45,6 +45,8 @@ pub(crate) enum Scene {
     Reopened,
     /// The same, but the first mount is cut off, and the other one writes, too.
     ReopenedAndSilent,
+    /// The same, but the bucket is down for some seconds, and the other mount waits for the file. The first one works on.
+    ReopenedWithoutBucket,
     /// A mount closes a file and cuts it short.
     CutAfterClose,
     /// Two mounts hold a file each, and cut the other's short.
@@ -73,6 +75,7 @@ impl Scene {
             Self::OpenAndSilent => open_and_silent(&a, &b).await,
             Self::Reopened => covered::reopened(&cluster, &a, &b).await,
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
+            Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::Crossed => order::crossed(&a, &b).await,
             Self::RefusedSave => order::refused_save(&a, &b).await,

@@ -136,6 +136,11 @@ fn what_is_written_under_the_hold_of_a_directory_and_comes_late_covers_nothing()
 }
 
 #[test]
+fn a_file_that_waits_for_the_bucket_holds_up_no_other_directory_and_no_name_overtakes_it() {
+    holds("reopened-without-bucket", 100);
+}
+
+#[test]
 fn a_truncation_follows_the_writes_before_it() {
     holds("cut-after-close", 50);
 }

@@ -91,7 +91,7 @@ impl Wishes {
         self.asked.remove(&ino);
     }
 
-    /// A command that names these directories goes the usual way: a listing may lack what it does.
+    /// A command that names these directories goes the usual way, so that a listing may lack what it does; or they are on their way back.
     pub(crate) fn proposing(&mut self, directories: &[u64]) {
         for ino in directories {
             *self.proposed.entry(*ino).or_default() += 1;

@@ -2,10 +2,14 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
 use fuse_client::FsResult;
+use fuse_client::fs::Caller;
+use fuse_client::fs::file::OpenHow;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
+use tokio::time::timeout;
 
 use super::{content, elect, save};
 use crate::cluster::Cluster;
@@ -81,4 +85,37 @@ pub(super) async fn reopened_and_silent(a: &Mount, b: &Mount) -> FsResult<()> {
         _ => {}
     }
     Ok(())
+}
+
+pub(super) async fn reopened_without_bucket(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, ino) = old_file(a).await?;
+    let (other, root) = (a.directory("other").await?, Ino::ROOT.0);
+    let open = a.open(place, "file", true).await?;
+    if !a.fs.session().holds_write_lease(Ino(ino)) {
+        return Ok(());
+    }
+    a.bucket.set_down(true);
+    open.write_at(0, vec![7; 5_000]).await?;
+    open.close().await?;
+    // By its number, so that the first mount is not alone with it when it hears of that.
+    let wanted = b.fs.open(ino, OpenHow::default(), Caller::default());
+    let mended = async {
+        pause(4_000..5_000).await;
+        a.bucket.set_down(false);
+        Ok(())
+    };
+    let worked = async {
+        pause(300..400).await;
+        let made = timeout(Duration::from_secs(2), a.open(other, "new", true)).await;
+        if made.is_err() {
+            broken("liveness", "another directory waits for the bucket");
+        }
+        a.fs.link(ino, root, b"linked", Caller::default()).await?;
+        let found = b.fs.get_attr(b.find(root, "linked").await?).await?;
+        if found.attr.size != 5_000 {
+            broken("histories", format!("its other name has {found:?}"));
+        }
+        Ok(())
+    };
+    tokio::try_join!(wanted, mended, worked).map(drop)
 }

@@ -781,7 +781,9 @@ impl State {
             }
             Body::Open(open) => {
                 let is_opening = self.opens.is_opening(open.ino, id);
-                if is_opening {
+                // If it was opened for writing meanwhile, a hold is yet to be asked for.
+                let is_covered = self.holds.get(open.ino) == Some(Hold::COVERED);
+                if is_opening && (open.write || !is_covered || !ok) {
                     self.opens.told(open.ino);
                 }
                 // An open that was released since has no use for it, nor has the next one.
