@@ -51,7 +51,8 @@ impl Upkeep {
             let (mut now, mut gone) = (None, false);
             for _ in 0..opens {
                 match self.open_again(session, inode.ino).await? {
-                    Some(opened) => now = Some(opened),
+                    // Only the answer to the first tells the file's version.
+                    Some(opened) => now = now.or(Some(opened)),
                     None => gone = true,
                 }
             }

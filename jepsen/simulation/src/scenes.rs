@@ -39,6 +39,8 @@ pub(crate) enum Scene {
     SlowReturn,
     /// A mount answers changes of names, of which some reach the leader, and is cut off until its session is over.
     LostSession,
+    /// A mount has a file open twice. The answer to its commit is lost, and then its session.
+    LostAnswer,
     /// A mount opens a file in its private directory and is cut off. Another mount removes the file.
     OpenAndSilent,
     /// A mount writes to an old file of its private directory. Another mount looks, by name or by number; the leader may have changed.
@@ -71,6 +73,7 @@ impl Scene {
             Self::RemovalOfWritten => removal_of_written(&a, &b).await,
             Self::SlowReturn => slow_return(&cluster, &a, &b).await,
             Self::LostSession => lost_session(&a, &b).await,
+            Self::LostAnswer => lost_answer(&a, &b).await,
             Self::AloneAgain => alone_again(&cluster, &a, &b).await,
             Self::OpenAndSilent => open_and_silent(&a, &b).await,
             Self::Reopened => covered::reopened(&cluster, &a, &b).await,
@@ -333,6 +336,27 @@ async fn lost_session(a: &Mount, b: &Mount) -> FsResult<()> {
     let names = b.list(place).await?;
     if names != ["b", "c"].map(String::from).into() {
         broken("refusals", format!("the directory has {names:?}"));
+    }
+    Ok(())
+}
+
+async fn lost_answer(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, session) = (b.directory("shared").await?, a.fs.session());
+    let (open, _again) = (
+        a.open(place, "file", true).await?,
+        a.open(place, "file", false).await?,
+    );
+    open.write_at(0, b"first".into()).await?;
+    a.link.set(true, false);
+    pause(1_500..2_000).await;
+    a.link.set(false, false);
+    open.write_at(5, b" and more".into()).await?;
+    pause(35_000..36_000).await;
+    a.link.set(true, true);
+    session.ended().await;
+    let (synced, found) = (open.sync().await, content(b, place, "file").await?);
+    if found != b"first and more" {
+        broken("refusals", format!("{synced:?} has left {found:?}"));
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ fn schedules_with_faults_break_no_promise() {
 fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, scene, by) in [
         ("no-recall", None, ""),
-        ("no-check", None, "covering"),
+        ("no-check", Some("reopened-and-silent"), "covering"),
         ("loose-check", Some("early-close"), "covering"),
         ("late-under-hold", Some("removal-of-written"), "covering"),
         ("file-not-named", Some("removal-of-written"), "covering"),
@@ -118,6 +118,11 @@ fn a_new_leader_lets_nobody_past_a_holder_that_is_some_seconds_late() {
 #[test]
 fn names_that_were_answered_take_effect_once_after_their_session_has_ended() {
     holds("lost-session", 50);
+}
+
+#[test]
+fn a_mount_s_own_commit_is_no_conflict_after_its_session_has_ended() {
+    holds("lost-answer", 50);
 }
 
 #[test]
