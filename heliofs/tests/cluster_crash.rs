@@ -458,7 +458,7 @@ fn a_dead_mount_is_cleared_away_and_its_synced_data_is_there() {
         cluster.directory.join("again.log").to_str().unwrap(),
     ]);
     again.success();
-    acknowledged.verify(&mount.path);
+    acknowledged.verify_synced(&mount.path);
     cluster
         .run(&["umount", mount.path.to_str().unwrap()])
         .success();

@@ -95,6 +95,12 @@ fn a_planned_promotion_takes_writers_along() {
     there.unmount();
 }
 
+/// In one step: a mount may be writing there.
+fn lose_bucket(source: &Cluster) {
+    let objects = source.directory.join("bucket").join(SOURCE);
+    fs::rename(objects, source.directory.join("lost")).unwrap();
+}
+
 #[test]
 fn writers_go_along_to_a_region_with_a_bucket_of_its_own() {
     let (mut source, mirror) = mirrored(Cluster::url);
@@ -115,7 +121,7 @@ fn writers_go_along_to_a_region_with_a_bucket_of_its_own() {
         (bucket["walking"] == false && bucket["pending_segments"] == 0).then_some(())
     });
     source.kill_node(0);
-    fs::remove_dir_all(source.directory.join("bucket").join(SOURCE)).unwrap();
+    lose_bucket(&source);
     let there = mirror.mount(MIRROR);
     acknowledged.verify(&there.path);
     write_synced(&File::create(mount.join("later")).unwrap(), &[7; 100_000]).unwrap();
@@ -164,7 +170,7 @@ fn after_a_forced_promotion_the_mount_goes_on_and_says_what_is_lost() {
     let log = mount.process.log();
     assert!(log.contains("path=\"/longer\""), "{log}");
     // The source's bucket is not needed for what is new.
-    fs::remove_dir_all(source.directory.join("bucket").join(SOURCE)).unwrap();
+    lose_bucket(&source);
     let there = mirror.mount(MIRROR);
     assert_eq!(fs::read(there.join("new")).unwrap(), [7; 100_000]);
     let read = |name: &str| fs::read_to_string(there.join(name)).unwrap();

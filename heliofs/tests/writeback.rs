@@ -940,7 +940,7 @@ fn staged_data_that_the_bucket_does_not_take_is_waited_for_so_long() {
     assert_eq!(seen, before.len() as u64, "what was stored before");
     assert!(asked.elapsed() >= Duration::from_secs(5), "{asked:?}");
     wait_for("a line of the log", SOON, || {
-        let says = "although its data could not be stored";
+        let says = "a write lease is returned without its data";
         mount.process.log().contains(says).then_some(())
     });
     // It is still there, and seen here.

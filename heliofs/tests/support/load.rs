@@ -24,6 +24,7 @@ pub struct Load {
 struct Thread {
     files: BTreeMap<PathBuf, u64>,
     gone: Vec<PathBuf>,
+    last: Option<(PathBuf, u64)>,
     errors: Vec<String>,
     longest: Duration,
 }
@@ -35,6 +36,8 @@ pub struct Acknowledged {
     pub files: BTreeMap<PathBuf, u64>,
     /// Removed.
     pub gone: Vec<PathBuf>,
+    /// Each writer's last file: no fsync has followed its rename, or its removal.
+    last: Vec<(PathBuf, u64)>,
     /// Errors that the writers saw.
     pub errors: Vec<String>,
     /// Longest time that one file took.
@@ -95,6 +98,7 @@ impl Load {
             let thread = thread.join().expect("a writer panicked");
             all.files.extend(thread.files);
             all.gone.extend(thread.gone);
+            all.last.extend(thread.last);
             all.errors.extend(thread.errors);
             all.longest = all.longest.max(thread.longest);
         }
@@ -129,6 +133,7 @@ fn write(
         match attempt() {
             Ok(()) => {
                 result.files.insert(path.clone(), number);
+                result.last = Some((path.clone(), number));
                 done.fetch_add(1, Ordering::Relaxed);
             }
             Err(error) => result.errors.push(format!("{}: {error}", path.display())),
@@ -171,6 +176,22 @@ impl Acknowledged {
                 path.display()
             );
         }
+    }
+
+    /// As [`Acknowledged::verify`], after the writers' mount was killed: their last files may have a name of before.
+    pub fn verify_synced(mut self, root: &Path) {
+        for (path, number) in &self.last {
+            let was_removed = self.files.remove(path).is_none();
+            self.gone.retain(|gone| gone != path);
+            let names = [root.join(path), root.join(path).with_extension("part")];
+            let found = names
+                .iter()
+                .find_map(|name| Some((name, fs::read(name).ok()?)));
+            println!("the last file: {:?}", found.as_ref().map(|(name, _)| name));
+            let is_whole = found.map_or(was_removed, |(_, found)| found == content(*number));
+            assert!(is_whole, "{} was synced and is lost", path.display());
+        }
+        self.verify(root);
     }
 
     /// No error reached the writers.
