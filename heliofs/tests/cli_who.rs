@@ -138,8 +138,14 @@ fn a_reader_of_the_access_log_sees_who_does_what_from_its_open_on() {
 
     // The mount ends, and the file with it.
     mount.process.signal(Signal::SIGTERM);
-    let mut rest = Vec::new();
-    log.read_to_end(&mut rest).unwrap();
+    // Who reads on too late finds no mount.
+    let ended = log
+        .read_to_end(&mut Vec::new())
+        .map_err(|error| error.kind());
+    assert!(
+        matches!(ended, Ok(_) | Err(std::io::ErrorKind::NotConnected)),
+        "{ended:?}"
+    );
     assert!(mount.process.wait(Duration::from_secs(60)).success());
 }
 

@@ -188,9 +188,17 @@ fn a_torn_last_record_is_cut_off_and_the_node_catches_up() {
     let newest = write_ahead_logs(&cluster.nodes[victim].data_dir)
         .pop()
         .unwrap();
-    // A header that promises 4,000 bytes, and fewer.
-    let mut torn = vec![0x17, 0x2a, 0x9c, 0x44, 0xa0, 0x0f, 1];
-    torn.extend([0x5a; 300]);
+    // A header that promises some bytes, and fewer. No record leaves its block, whose rest is zeros if it has no room for a header.
+    const BLOCK: usize = 32 << 10;
+    const HEADER: usize = 7;
+    let left = BLOCK - fs::metadata(&newest).unwrap().len() as usize % BLOCK;
+    let mut torn = vec![0; if left < HEADER { left } else { 0 }];
+    let promised = left.checked_sub(HEADER).unwrap_or(BLOCK).min(4000);
+    torn.extend([0x17, 0x2a, 0x9c, 0x44]);
+    torn.extend((promised as u16).to_le_bytes());
+    torn.push(1);
+    torn.extend(vec![0x5a; promised / 2]);
+    torn.pop();
     OpenOptions::new()
         .append(true)
         .open(&newest)
