@@ -221,7 +221,7 @@ impl RaftAdmin {
         if id.0 == self.identity.node {
             return Ok(Joining::Votes);
         }
-        let last = self.raft.metrics().borrow_watched().last_log_index;
+        let last = self.last_log_index();
         self.until_it_lacks(0, || self.lacks(id.0, last)).await
     }
 
@@ -279,7 +279,7 @@ impl RaftAdmin {
                 self.change_members(learner, true).await?;
             }
         }
-        let lacks = || self.lacks(id.0, self.raft.metrics().borrow_watched().last_log_index);
+        let lacks = || self.lacks(id.0, self.last_log_index());
         if let catching_up @ Joining::CatchingUp { .. } =
             self.until_it_lacks(CAUGHT_UP, lacks).await?
         {
@@ -338,6 +338,11 @@ impl RaftAdmin {
                 },
             }
         }
+    }
+
+    /// The metrics are never borrowed twice at once: if Raft renews them in between, it and the borrower wait for each other.
+    fn last_log_index(&self) -> Option<u64> {
+        self.raft.metrics().borrow_watched().last_log_index
     }
 
     /// Entries of the leader's log up to `last` that a member lacks.
