@@ -3,7 +3,7 @@
 //! The stored bytes are the canonical encoding that the digest sums, so there is exactly one encoding of a value; a record that
 //! changes its form does so under a logged change of the core level.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::change::Corruption;
 
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
             .first_chunk::<N>()
             .copied()
             .ok_or_else(|| self.corrupt("too short"))?;
-        self.value = self.value.slice(N..);
+        self.value.advance(N);
         Ok(bytes)
     }
 

@@ -17,7 +17,7 @@ use crate::ops::charge::Charges;
 use crate::records::{
     CountersRecord, HeadRecord, Holder, InodeRecord, NameRecord, Record, SettingsRecord, Version,
 };
-use crate::view::{Overlay, View};
+use crate::view::{Overlay, Remembered, View};
 
 /// Why an op did not succeed.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ type Named = (Option<Holder>, Option<Ino>);
 
 /// One command in the making. Changes are dropped unless the op succeeds.
 pub(crate) struct Txn<V> {
-    overlay: Overlay<V>,
+    overlay: Overlay<Remembered<V>>,
     pub(crate) volume: VolumeId,
     /// The position that this command takes.
     pub(crate) position: Position,
@@ -78,7 +78,7 @@ pub(crate) struct Effects {
 impl<V: View> Txn<V> {
     pub(crate) fn new(view: V, command: &v1::Command, head: &HeadRecord, core_level: u32) -> Self {
         Self {
-            overlay: Overlay::new(view),
+            overlay: Overlay::new(Remembered::new(view)),
             volume: VolumeId(command.volume),
             position: head.position,
             time: head.time,

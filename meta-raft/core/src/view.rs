@@ -1,5 +1,6 @@
 //! The reads that ops need, and changes on top of them.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -90,6 +91,48 @@ impl View for BTreeMap<Bytes, Bytes> {
             .take(records_max)
             .map(|(key, value)| (key.clone(), value.clone()))
             .collect())
+    }
+}
+
+/// Asks a view that does not change for each record once. A command reads one to check it, to change it, and to tell what it was.
+pub(crate) struct Remembered<V> {
+    base: V,
+    read: RefCell<BTreeMap<Vec<u8>, Option<Bytes>>>,
+}
+
+impl<V> Remembered<V> {
+    pub(crate) fn new(base: V) -> Self {
+        let read = RefCell::default();
+        Self { base, read }
+    }
+}
+
+impl<V: View> View for Remembered<V> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {
+        if let Some(value) = self.read.borrow().get(key) {
+            return Ok(value.clone());
+        }
+        let value = self.base.get(key)?;
+        self.read.borrow_mut().insert(key.to_vec(), value.clone());
+        Ok(value)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        records_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
+        self.base.scan(from, to, records_max)
+    }
+
+    fn scan_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        records_max: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Corruption> {
+        self.base.scan_back(from, to, records_max)
     }
 }
 
