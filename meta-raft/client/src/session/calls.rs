@@ -241,8 +241,15 @@ impl Session {
                 Ok(_) => self.release(Ino(ino)),
                 // The next one is told of all that is open.
                 Err(ClientError::SessionGone(_)) => {}
+                Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => {
+                    tracing::warn!(ino, "an open file is gone");
+                }
                 Err(ClientError::Verdict(error)) => {
-                    tracing::warn!(ino, ?error, "an open file is gone");
+                    tracing::error!(
+                        ino,
+                        ?error,
+                        "the cluster does not keep an open file: it ends with its last name"
+                    );
                 }
                 Err(error) => return Err(error),
             }

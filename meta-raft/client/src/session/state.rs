@@ -1,5 +1,10 @@
 //! What a session knows at one moment: unanswered requests, the queue, opens, locks. Everything here runs under one mutex,
 //! does no I/O, and is handed the time.
+//!
+//! - this file: requests are queued, streams begin and end; `frames`: what is sent; `answers`: what comes back
+
+mod answers;
+mod frames;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -7,13 +12,11 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::clock::BootInstant;
-use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{MountId, Position};
 use heliofs_proto::limits::{IN_FLIGHT_MAX, WIRE_VERSION};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
-use prost::Message;
 use tokio::sync::{oneshot, watch};
 
 use super::holds::{COVERED, Hold, Holds};
@@ -23,13 +26,6 @@ use super::pulse::Pulse;
 use super::window::Window;
 use super::{Recalled, SessionOptions};
 use crate::error::ClientError;
-
-/// A frame takes no further request beyond this; the rest travels in the next one. Well below the largest message, since a
-/// single request may be as long as a commit of many inline files.
-const FRAME_BYTES_MAX: usize = 1 << 20;
-
-/// While the cluster refuses the token, operations fail after so long: not at once, since whoever repeats them would do nothing else.
-const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// What a waiting caller gets.
 pub(super) type Outcome = Result<v1::Response, ClientError>;
@@ -612,108 +608,6 @@ impl State {
         matches!(self.phase, Phase::Leaving(_))
     }
 
-    /// The next frame, of everything that waits at this moment (as far as one frame holds); `None` when nothing does.
-    pub(super) fn frame(&mut self, now: BootInstant) -> Option<v1::ClientFrame> {
-        let mut frame = v1::ClientFrame::default();
-        let mut bytes = 0;
-        while bytes < FRAME_BYTES_MAX && self.window.has_room() {
-            let Some(id) = self.stalled.pop_front() else {
-                break;
-            };
-            self.put_request(id, &mut frame, &mut bytes);
-        }
-        while bytes < FRAME_BYTES_MAX {
-            let Some(out) = self.outbox.pop_front() else {
-                break;
-            };
-            match out {
-                Out::Request(id) => self.put_request(id, &mut frame, &mut bytes),
-                Out::Release(ino, number) => {
-                    let id = self.next_id;
-                    self.next_id += 1;
-                    let registration = Some(number);
-                    let body = Some(Body::Release(v1::Release { ino, registration }));
-                    frame.requests.push(v1::Request { id, body });
-                }
-                Out::ReturnLease(recall) => {
-                    let id = self.next_id;
-                    self.next_id += 1;
-                    let lease = Some(v1::WriteLease {
-                        ino: recall.ino,
-                        grant: recall.grant,
-                    });
-                    let body = Some(Body::ReturnLease(v1::ReturnLease { lease }));
-                    frame.requests.push(v1::Request { id, body });
-                }
-                Out::Cancel(id) => frame.cancels.push(id),
-            }
-        }
-        frame.ping = self.pulse.take_due(now).unwrap_or(0);
-        // Nobody waits for it: it goes along.
-        if frame.ping != 0
-            && let Some(proxies) = &mut self.proxies
-            && proxies.has_changed().is_ok_and(|changed| changed)
-        {
-            frame.proxies = Some(proxies.borrow_and_update().clone());
-        }
-        let empty = frame.requests.is_empty() && frame.cancels.is_empty() && frame.ping == 0;
-        (!empty).then_some(frame)
-    }
-
-    /// Copies a request into the frame: a mutation under its sequence, or aside when the window has no room.
-    fn put_request(&mut self, id: u64, frame: &mut v1::ClientFrame, bytes: &mut usize) {
-        let Some(pending) = self.pending.get_mut(&id) else {
-            return;
-        };
-        if let Body::Command(command) = &mut pending.body {
-            if command.sequence == 0 {
-                // Nobody waits for it and it was never sent: it did not happen.
-                if pending
-                    .caller
-                    .as_ref()
-                    .is_none_or(oneshot::Sender::is_closed)
-                {
-                    self.pending.remove(&id);
-                    return;
-                }
-                // Those that stalled before got their chance first: `frame` takes them ahead of the outbox.
-                match self.window.assign() {
-                    Some(sequence) => command.sequence = sequence,
-                    None => {
-                        self.stalled.push_back(id);
-                        return;
-                    }
-                }
-            }
-            command.acknowledged_below = self.window.acknowledged_below();
-            command.mount = self.mount.0;
-            // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
-            for create in creates(command) {
-                create.hold = match create.kind() {
-                    v1::FileKind::File => pending.keeps_open || self.opens.has(create.ino),
-                    kind => kind == v1::FileKind::Directory,
-                };
-            }
-        }
-        let body = Some(pending.body.clone());
-        let request = v1::Request { id, body };
-        *bytes += request.encoded_len();
-        frame.requests.push(request);
-    }
-
-    /// Whether the farewell is due: everything that was queued has been handed out.
-    pub(super) fn bye_due(&self) -> bool {
-        matches!(self.phase, Phase::Leaving(_)) && self.outbox.is_empty()
-    }
-
-    /// The sending task has nothing to do.
-    pub(super) fn sleep(&mut self, waker: &Waker) {
-        match &mut self.waker {
-            Some(old) => old.clone_from(waker),
-            none => *none = Some(waker.clone()),
-        }
-    }
-
     /// A position was told.
     pub(super) fn saw(&mut self, position: Option<v1::Position>) {
         self.seen = self
@@ -729,205 +623,6 @@ impl State {
     /// When the ping that this pong echoes was sent.
     pub(super) fn pong(&mut self, ping: u64) -> Option<BootInstant> {
         self.pulse.pong(ping)
-    }
-
-    /// Takes in a response; whom to tell. Also says whether the server no longer knows the session.
-    pub(super) fn answered(
-        &mut self,
-        response: v1::Response,
-        now: Instant,
-        completions: &mut Vec<Completion>,
-    ) -> bool {
-        let id = response.id;
-        let Some(pending) = self.pending.remove(&id) else {
-            // The deadline passed before, or it is the answer to a release.
-            return false;
-        };
-        self.saw(response.position);
-        if let Some(waiter) = pending.wakes {
-            self.asked(waiter);
-        }
-        if !response.leased.is_empty() {
-            self.ask_again(pending, response.leased, now);
-            return false;
-        }
-        let ok = response.error() == FsError::None;
-        let registration = response.registration;
-        let mut session_gone = response.error() == FsError::SessionGone;
-        let mut needs = Vec::new();
-        match &pending.body {
-            Body::Command(command) => {
-                self.window.resolve(command.sequence);
-                if let Some(v1::response::Body::Reply(reply)) = &response.body {
-                    self.saw(reply.position);
-                    session_gone |= reply.error() == FsError::SessionGone;
-                    if let Some(ino) = created_file(command, reply) {
-                        let used = pending.caller.as_ref().is_some_and(|c| !c.is_closed());
-                        let used = pending.keeps_open && used;
-                        let need = self.opens.created(ino, used, registration);
-                        needs.push((need, ino));
-                    }
-                    if let Some(Op::Batch(batch)) = &command.op {
-                        for ino in made_by(batch, reply) {
-                            needs.push((self.opens.made(ino, registration), ino));
-                        }
-                    }
-                    let grant = reply.position.unwrap_or_default().seq;
-                    for ino in &reply.holds {
-                        let is_file = needs.iter().any(|(_, file)| file == ino);
-                        self.granted(&pending, *ino, grant, !is_file);
-                    }
-                }
-            }
-            Body::Open(open) => {
-                let is_opening = self.opens.is_opening(open.ino, id);
-                // If it was opened for writing meanwhile, a hold is yet to be asked for.
-                let is_covered = self.holds.get(open.ino) == Some(Hold::COVERED);
-                if is_opening && (open.write || !is_covered || !ok) {
-                    self.opens.told(open.ino);
-                }
-                // An open that was released since has no use for it, nor has the next one.
-                match response.write_lease {
-                    0 => {}
-                    grant if is_opening => self.granted(&pending, open.ino, grant, false),
-                    grant => self.push(Out::ReturnLease(Recalled {
-                        ino: open.ino,
-                        grant,
-                    })),
-                }
-                needs.push((self.opens.opened(open.ino, id, ok, registration), open.ino));
-            }
-            Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
-                self.granted(&pending, ask.ino, response.write_lease, true);
-            }
-            // An unlock that nobody waits for is still wanted.
-            Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {
-                for undo in self.locks.undo(lock) {
-                    // Fails only when the session is over, and its locks with it.
-                    let _: Result<u64, _> = self.submit(Body::Lock(undo), None, now);
-                }
-            }
-            Body::Lock(lock) if ok => self.locks.granted(lock),
-            Body::ReleaseLocks(of) if ok => self.locks.released(of.ino, of.owner, of.flock),
-            _ => {}
-        }
-        for (need, ino) in needs {
-            self.meet(need, ino, now);
-        }
-        if pending.given_up {
-            self.unpark();
-        }
-        if let Some(caller) = pending.caller {
-            completions.push((caller, Ok(response)));
-        }
-        session_gone
-    }
-
-    /// A mutation was answered with what others hold of the inodes that it names: it has not taken effect. It is sent again when reads of
-    /// these, which wait at the server, are answered.
-    fn ask_again(&mut self, mut pending: Pending, leased: Vec<u64>, now: Instant) {
-        if let Body::Command(command) = &mut pending.body {
-            self.window.resolve(command.sequence);
-            command.sequence = 0;
-        }
-        let given_up = std::mem::take(&mut pending.given_up);
-        let is_wanted = pending.caller.as_ref().is_some_and(|c| !c.is_closed());
-        if is_wanted {
-            let id = self.next_id;
-            self.next_id += 1;
-            pending.waits_for = leased.len();
-            self.pending.insert(id, pending);
-            for ino in leased {
-                let read = self.submit(Body::GetAttr(v1::GetAttr { ino }), None, now);
-                let read = read.ok().and_then(|read| self.pending.get_mut(&read));
-                if let Some(read) = read {
-                    read.wakes = Some(id);
-                }
-            }
-        }
-        if given_up {
-            self.unpark();
-        }
-    }
-
-    /// A read is answered that the mutation `id` waited for.
-    fn asked(&mut self, id: u64) {
-        if let Some(pending) = self.pending.get_mut(&id)
-            && pending.waits_for > 0
-        {
-            pending.waits_for -= 1;
-            if pending.waits_for == 0 {
-                self.parked.push(id);
-                self.unpark();
-            }
-        }
-    }
-
-    /// Whether mutations wait that now have room.
-    pub(super) fn can_go_on(&self) -> bool {
-        !self.stalled.is_empty() && self.window.has_room() && self.line().is_some()
-    }
-
-    /// Whether anything waits to be sent.
-    pub(super) fn has_queued(&self) -> bool {
-        !self.outbox.is_empty()
-    }
-
-    /// Fails what has waited for longer than `deadline`, or for a second while the token is refused. A mutation that was sent stays,
-    /// without its caller: its sequence is resolved only by its reply.
-    pub(super) fn expire(&mut self, deadline: Duration, now: Instant) -> Vec<Completion> {
-        let mut completions = Vec::new();
-        let mut opens = Vec::new();
-        let parked = &self.parked;
-        let detail = match self.phase {
-            Phase::Broken => self.trouble.clone(),
-            _ => "the leader does not answer".to_owned(),
-        };
-        let refused = self.refused.clone();
-        let deadline = match &refused {
-            Some(_) => deadline.min(REFUSED_WITHIN),
-            None => deadline,
-        };
-        self.pending.retain(|id, pending| {
-            let waited = now.saturating_duration_since(pending.submitted);
-            let waits_for_lock = refused.is_some() && matches!(pending.body, Body::Lock(_));
-            if !(pending.bounded || waits_for_lock) || waited < deadline {
-                return true;
-            }
-            let sent_mutation = pending.sequence().is_some();
-            let Some(caller) = pending.caller.take() else {
-                return true;
-            };
-            let detail = match pending.waits_for {
-                0 => detail.clone(),
-                _ => "another client has yet to store what it has written".to_owned(),
-            };
-            if sent_mutation {
-                pending.given_up = true;
-                completions.push((caller, Err(ClientError::Unknown { waited, detail })));
-                return true;
-            }
-            let error = match &refused {
-                Some(why) => ClientError::Refused(why.clone()),
-                None => ClientError::Unavailable { waited, detail },
-            };
-            completions.push((caller, Err(error)));
-            if let Body::Open(open) = &pending.body {
-                opens.push((*id, open.ino));
-            }
-            // A lock must be known to be held or not; whoever asked is gone, so a grant is taken back.
-            if let Body::Lock(_) = &pending.body {
-                pending.given_up = true;
-                // One that was not sent is not held.
-                return !parked.contains(id);
-            }
-            matches!(pending.body, Body::ReleaseLocks(_))
-        });
-        for (id, ino) in opens {
-            let need = self.opens.opened(ino, id, false, 0);
-            self.meet(need, ino, now);
-        }
-        completions
     }
 
     /// Makes a ping due when the last one is `every` ago; true when the sender is to be woken.
@@ -954,46 +649,4 @@ fn changed_files(command: &v1::Command) -> Vec<u64> {
 
 fn same_owner(lock: &v1::Lock, other: &v1::Lock) -> bool {
     (lock.ino, lock.owner, lock.flock) == (other.ino, other.owner, other.flock)
-}
-
-/// The inode of a successful create of a regular file, also of one that existed.
-fn created_file(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
-    match &command.op {
-        Some(Op::Create(create))
-            if create.kind() == v1::FileKind::File && reply.error() == FsError::None =>
-        {
-            reply.attr.as_ref().map(|attr| attr.ino)
-        }
-        _ => None,
-    }
-}
-
-/// The regular files that the changes of a batch have made under numbers that they name.
-fn made_by(batch: &v1::Batch, reply: &v1::Reply) -> impl Iterator<Item = u64> {
-    let accepted = reply.error() == FsError::None;
-    let applied = if accepted { reply.applied as usize } else { 0 };
-    let changes = batch.changes.iter().take(applied);
-    changes.filter_map(|change| match &change.op {
-        Some(v1::change::Op::Create(it)) if it.ino != 0 && it.kind() == v1::FileKind::File => {
-            Some(it.ino)
-        }
-        _ => None,
-    })
-}
-
-fn creates(command: &mut v1::Command) -> Vec<&mut v1::Create> {
-    match &mut command.op {
-        Some(Op::Create(create)) => vec![create],
-        Some(Op::Batch(batch)) => {
-            let creates = batch
-                .changes
-                .iter_mut()
-                .filter_map(|change| match &mut change.op {
-                    Some(v1::change::Op::Create(create)) => Some(create),
-                    _ => None,
-                });
-            creates.collect()
-        }
-        _ => Vec::new(),
-    }
 }

@@ -1,0 +1,236 @@
+//! What becomes of a request: it is answered, asked again, or has waited too long.
+
+use std::time::{Duration, Instant};
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::request::Body;
+
+use super::{Completion, Out, Pending, Phase, State};
+use crate::error::ClientError;
+use crate::session::Recalled;
+use crate::session::holds::Hold;
+
+/// While the cluster refuses the token, operations fail after so long: not at once, since whoever repeats them would do nothing else.
+const REFUSED_WITHIN: Duration = Duration::from_secs(1);
+
+impl State {
+    /// Takes in a response; whom to tell. Also says whether the server no longer knows the session.
+    pub(in crate::session) fn answered(
+        &mut self,
+        response: v1::Response,
+        now: Instant,
+        completions: &mut Vec<Completion>,
+    ) -> bool {
+        let id = response.id;
+        let Some(pending) = self.pending.remove(&id) else {
+            // The deadline passed before, or it is the answer to a release.
+            return false;
+        };
+        self.saw(response.position);
+        if let Some(waiter) = pending.wakes {
+            self.asked(waiter);
+        }
+        if !response.leased.is_empty() {
+            self.ask_again(pending, response.leased, now);
+            return false;
+        }
+        let ok = response.error() == FsError::None;
+        let registration = response.registration;
+        let mut session_gone = response.error() == FsError::SessionGone;
+        let mut needs = Vec::new();
+        match &pending.body {
+            Body::Command(command) => {
+                self.window.resolve(command.sequence);
+                if let Some(v1::response::Body::Reply(reply)) = &response.body {
+                    self.saw(reply.position);
+                    session_gone |= reply.error() == FsError::SessionGone;
+                    if let Some(ino) = created_file(command, reply) {
+                        let used = pending.caller.as_ref().is_some_and(|c| !c.is_closed());
+                        let used = pending.keeps_open && used;
+                        let need = self.opens.created(ino, used, registration);
+                        needs.push((need, ino));
+                    }
+                    if let Some(Op::Batch(batch)) = &command.op {
+                        for ino in made_by(batch, reply) {
+                            needs.push((self.opens.made(ino, registration), ino));
+                        }
+                    }
+                    let grant = reply.position.unwrap_or_default().seq;
+                    for ino in &reply.holds {
+                        let is_file = needs.iter().any(|(_, file)| file == ino);
+                        self.granted(&pending, *ino, grant, !is_file);
+                    }
+                }
+            }
+            Body::Open(open) => {
+                let is_opening = self.opens.is_opening(open.ino, id);
+                // If it was opened for writing meanwhile, a hold is yet to be asked for.
+                let is_covered = self.holds.get(open.ino) == Some(Hold::COVERED);
+                if is_opening && (open.write || !is_covered || !ok) {
+                    self.opens.told(open.ino);
+                }
+                // An open that was released since has no use for it, nor has the next one.
+                match response.write_lease {
+                    0 => {}
+                    grant if is_opening => self.granted(&pending, open.ino, grant, false),
+                    grant => self.push(Out::ReturnLease(Recalled {
+                        ino: open.ino,
+                        grant,
+                    })),
+                }
+                needs.push((self.opens.opened(open.ino, id, ok, registration), open.ino));
+            }
+            Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
+                self.granted(&pending, ask.ino, response.write_lease, true);
+            }
+            // An unlock that nobody waits for is still wanted.
+            Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {
+                for undo in self.locks.undo(lock) {
+                    // Fails only when the session is over, and its locks with it.
+                    let _: Result<u64, _> = self.submit(Body::Lock(undo), None, now);
+                }
+            }
+            Body::Lock(lock) if ok => self.locks.granted(lock),
+            Body::ReleaseLocks(of) if ok => self.locks.released(of.ino, of.owner, of.flock),
+            _ => {}
+        }
+        for (need, ino) in needs {
+            self.meet(need, ino, now);
+        }
+        if pending.given_up {
+            self.unpark();
+        }
+        if let Some(caller) = pending.caller {
+            completions.push((caller, Ok(response)));
+        }
+        session_gone
+    }
+
+    /// A mutation was answered with what others hold of the inodes that it names: it has not taken effect. It is sent again when reads of
+    /// these, which wait at the server, are answered.
+    fn ask_again(&mut self, mut pending: Pending, leased: Vec<u64>, now: Instant) {
+        if let Body::Command(command) = &mut pending.body {
+            self.window.resolve(command.sequence);
+            command.sequence = 0;
+        }
+        let given_up = std::mem::take(&mut pending.given_up);
+        let is_wanted = pending.caller.as_ref().is_some_and(|c| !c.is_closed());
+        if is_wanted {
+            let id = self.next_id;
+            self.next_id += 1;
+            pending.waits_for = leased.len();
+            self.pending.insert(id, pending);
+            for ino in leased {
+                let read = self.submit(Body::GetAttr(v1::GetAttr { ino }), None, now);
+                let read = read.ok().and_then(|read| self.pending.get_mut(&read));
+                if let Some(read) = read {
+                    read.wakes = Some(id);
+                }
+            }
+        }
+        if given_up {
+            self.unpark();
+        }
+    }
+
+    /// A read is answered that the mutation `id` waited for.
+    fn asked(&mut self, id: u64) {
+        if let Some(pending) = self.pending.get_mut(&id)
+            && pending.waits_for > 0
+        {
+            pending.waits_for -= 1;
+            if pending.waits_for == 0 {
+                self.parked.push(id);
+                self.unpark();
+            }
+        }
+    }
+
+    /// Fails what has waited for longer than `deadline`, or for a second while the token is refused. A mutation that was sent stays,
+    /// without its caller: its sequence is resolved only by its reply.
+    pub(in crate::session) fn expire(
+        &mut self,
+        deadline: Duration,
+        now: Instant,
+    ) -> Vec<Completion> {
+        let mut completions = Vec::new();
+        let mut opens = Vec::new();
+        let parked = &self.parked;
+        let detail = match self.phase {
+            Phase::Broken => self.trouble.clone(),
+            _ => "the leader does not answer".to_owned(),
+        };
+        let refused = self.refused.clone();
+        let deadline = match &refused {
+            Some(_) => deadline.min(REFUSED_WITHIN),
+            None => deadline,
+        };
+        self.pending.retain(|id, pending| {
+            let waited = now.saturating_duration_since(pending.submitted);
+            let waits_for_lock = refused.is_some() && matches!(pending.body, Body::Lock(_));
+            if !(pending.bounded || waits_for_lock) || waited < deadline {
+                return true;
+            }
+            let sent_mutation = pending.sequence().is_some();
+            let Some(caller) = pending.caller.take() else {
+                return true;
+            };
+            let detail = match pending.waits_for {
+                0 => detail.clone(),
+                _ => "another client has yet to store what it has written".to_owned(),
+            };
+            if sent_mutation {
+                pending.given_up = true;
+                completions.push((caller, Err(ClientError::Unknown { waited, detail })));
+                return true;
+            }
+            let error = match &refused {
+                Some(why) => ClientError::Refused(why.clone()),
+                None => ClientError::Unavailable { waited, detail },
+            };
+            completions.push((caller, Err(error)));
+            if let Body::Open(open) = &pending.body {
+                opens.push((*id, open.ino));
+            }
+            // A lock must be known to be held or not; whoever asked is gone, so a grant is taken back.
+            if let Body::Lock(_) = &pending.body {
+                pending.given_up = true;
+                // One that was not sent is not held.
+                return !parked.contains(id);
+            }
+            matches!(pending.body, Body::ReleaseLocks(_))
+        });
+        for (id, ino) in opens {
+            let need = self.opens.opened(ino, id, false, 0);
+            self.meet(need, ino, now);
+        }
+        completions
+    }
+}
+
+/// The inode of a successful create of a regular file, also of one that existed.
+fn created_file(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
+    match &command.op {
+        Some(Op::Create(create))
+            if create.kind() == v1::FileKind::File && reply.error() == FsError::None =>
+        {
+            reply.attr.as_ref().map(|attr| attr.ino)
+        }
+        _ => None,
+    }
+}
+
+/// The regular files that the changes of a batch have made under numbers that they name.
+fn made_by(batch: &v1::Batch, reply: &v1::Reply) -> impl Iterator<Item = u64> {
+    let accepted = reply.error() == FsError::None;
+    let applied = if accepted { reply.applied as usize } else { 0 };
+    let changes = batch.changes.iter().take(applied);
+    changes.filter_map(|change| match &change.op {
+        Some(v1::change::Op::Create(it)) if it.ino != 0 && it.kind() == v1::FileKind::File => {
+            Some(it.ino)
+        }
+        _ => None,
+    })
+}

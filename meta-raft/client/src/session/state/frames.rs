@@ -1,0 +1,147 @@
+//! What a session sends next.
+
+use std::task::Waker;
+
+use heliofs_proto::clock::BootInstant;
+use heliofs_proto::v1;
+use heliofs_proto::v1::command::Op;
+use heliofs_proto::v1::request::Body;
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::{Out, Phase, State};
+
+/// A frame takes no further request beyond this; the rest travels in the next one. Well below the largest message, since a
+/// single request may be as long as a commit of many inline files.
+const FRAME_BYTES_MAX: usize = 1 << 20;
+
+impl State {
+    /// The next frame, of everything that waits at this moment (as far as one frame holds); `None` when nothing does.
+    pub(in crate::session) fn frame(&mut self, now: BootInstant) -> Option<v1::ClientFrame> {
+        let mut frame = v1::ClientFrame::default();
+        let mut bytes = 0;
+        while bytes < FRAME_BYTES_MAX && self.window.has_room() {
+            let Some(id) = self.stalled.pop_front() else {
+                break;
+            };
+            self.put_request(id, &mut frame, &mut bytes);
+        }
+        while bytes < FRAME_BYTES_MAX {
+            let Some(out) = self.outbox.pop_front() else {
+                break;
+            };
+            match out {
+                Out::Request(id) => self.put_request(id, &mut frame, &mut bytes),
+                Out::Release(ino, number) => {
+                    let id = self.next_id;
+                    self.next_id += 1;
+                    let registration = Some(number);
+                    let body = Some(Body::Release(v1::Release { ino, registration }));
+                    frame.requests.push(v1::Request { id, body });
+                }
+                Out::ReturnLease(recall) => {
+                    let id = self.next_id;
+                    self.next_id += 1;
+                    let lease = Some(v1::WriteLease {
+                        ino: recall.ino,
+                        grant: recall.grant,
+                    });
+                    let body = Some(Body::ReturnLease(v1::ReturnLease { lease }));
+                    frame.requests.push(v1::Request { id, body });
+                }
+                Out::Cancel(id) => frame.cancels.push(id),
+            }
+        }
+        frame.ping = self.pulse.take_due(now).unwrap_or(0);
+        // Nobody waits for it: it goes along.
+        if frame.ping != 0
+            && let Some(proxies) = &mut self.proxies
+            && proxies.has_changed().is_ok_and(|changed| changed)
+        {
+            frame.proxies = Some(proxies.borrow_and_update().clone());
+        }
+        let empty = frame.requests.is_empty() && frame.cancels.is_empty() && frame.ping == 0;
+        (!empty).then_some(frame)
+    }
+
+    /// Copies a request into the frame: a mutation under its sequence, or aside when the window has no room.
+    fn put_request(&mut self, id: u64, frame: &mut v1::ClientFrame, bytes: &mut usize) {
+        let Some(pending) = self.pending.get_mut(&id) else {
+            return;
+        };
+        if let Body::Command(command) = &mut pending.body {
+            if command.sequence == 0 {
+                // Nobody waits for it and it was never sent: it did not happen.
+                if pending
+                    .caller
+                    .as_ref()
+                    .is_none_or(oneshot::Sender::is_closed)
+                {
+                    self.pending.remove(&id);
+                    return;
+                }
+                // Those that stalled before got their chance first: `frame` takes them ahead of the outbox.
+                match self.window.assign() {
+                    Some(sequence) => command.sequence = sequence,
+                    None => {
+                        self.stalled.push_back(id);
+                        return;
+                    }
+                }
+            }
+            command.acknowledged_below = self.window.acknowledged_below();
+            command.mount = self.mount.0;
+            // The leader decides. A file that is closed, and has no data to be stored, needs no hold.
+            for create in creates(command) {
+                create.hold = match create.kind() {
+                    v1::FileKind::File => pending.keeps_open || self.opens.has(create.ino),
+                    kind => kind == v1::FileKind::Directory,
+                };
+            }
+        }
+        let body = Some(pending.body.clone());
+        let request = v1::Request { id, body };
+        *bytes += request.encoded_len();
+        frame.requests.push(request);
+    }
+
+    /// Whether the farewell is due: everything that was queued has been handed out.
+    pub(in crate::session) fn bye_due(&self) -> bool {
+        matches!(self.phase, Phase::Leaving(_)) && self.outbox.is_empty()
+    }
+
+    /// The sending task has nothing to do.
+    pub(in crate::session) fn sleep(&mut self, waker: &Waker) {
+        match &mut self.waker {
+            Some(old) => old.clone_from(waker),
+            none => *none = Some(waker.clone()),
+        }
+    }
+
+    /// Whether mutations wait that now have room.
+    pub(in crate::session) fn can_go_on(&self) -> bool {
+        !self.stalled.is_empty() && self.window.has_room() && self.line().is_some()
+    }
+
+    /// Whether anything waits to be sent.
+    pub(in crate::session) fn has_queued(&self) -> bool {
+        !self.outbox.is_empty()
+    }
+}
+
+fn creates(command: &mut v1::Command) -> Vec<&mut v1::Create> {
+    match &mut command.op {
+        Some(Op::Create(create)) => vec![create],
+        Some(Op::Batch(batch)) => {
+            let creates = batch
+                .changes
+                .iter_mut()
+                .filter_map(|change| match &mut change.op {
+                    Some(v1::change::Op::Create(create)) => Some(create),
+                    _ => None,
+                });
+            creates.collect()
+        }
+        _ => Vec::new(),
+    }
+}
