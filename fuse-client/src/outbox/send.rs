@@ -16,8 +16,9 @@ use crate::data::write::conflict::Base;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
 
-/// How long a change waits for others to travel with, unless somebody waits for it.
-const GATHER: Duration = Duration::from_millis(2);
+/// How long a change waits for others to travel with, unless somebody waits for it. An entry of the log costs a node as much as
+/// a dozen changes in it.
+const GATHER: Duration = Duration::from_millis(10);
 
 /// Inode numbers reserved at once, and how few are left when more are.
 const INOS: u32 = 4096;
