@@ -11,6 +11,7 @@
 //!
 //! Operations wait through failovers within the session's deadline.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use blockstore::SegmentStore;
 use bytes::Bytes;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
-use meta_client::Session;
+use meta_client::{ClientError, Session};
 
 use crate::coherence::Coherence;
 use crate::context::Context;
@@ -124,6 +125,14 @@ impl Fs {
             names,
             kernel,
         })
+    }
+
+    /// Takes over the records that were `found` in the staging folder, before anybody uses the file system. Those of files that others
+    /// have changed since, that are gone, or that can't be read are put aside.
+    ///
+    /// Errors: the session is gone, or nobody answers; the records stay where they are, and the file system is to be stopped.
+    pub async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
+        self.data.resume(found).await
     }
 
     /// Ends the background. Call it after [`Fs::flush_all`].

@@ -143,8 +143,6 @@ pub struct InodeState {
     pub records: VecDeque<Arc<StagedRecord>>,
     /// Bytes were committed that no record has, over bytes of records: those alone would bring back what was before.
     pub committed_beside: bool,
-    /// An earlier mount's records are being taken over.
-    pub resuming: bool,
     /// When something was staged last.
     pub staged_at: Option<Instant>,
 }
@@ -179,7 +177,6 @@ impl Inode {
                 quota_room: u64::MAX,
                 records: VecDeque::new(),
                 committed_beside: false,
-                resuming: false,
                 staged_at: None,
             }),
             changing: tokio::sync::Mutex::new(()),
@@ -466,16 +463,21 @@ const LOST_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("the number is n
 const SHARDS: usize = 16;
 
 impl InodeTable {
-    /// Takes this very inode out; that its data was lost stays. Another one of its number may be in there by now: while this one
-    /// was being flushed, its last handle was closed and the file opened again.
-    fn leave(&self, shard: &mut HashMap<u64, Arc<Inode>>, inode: &Inode, trouble: Option<Trouble>) {
-        if !shard.get(&inode.ino).is_some_and(|known| inode.is(known)) {
-            return;
+    /// Changes an inode, and takes it out if it is neither open nor dirty then; that its data was lost stays.
+    fn update<T>(&self, inode: &Inode, change: impl FnOnce(&mut InodeState) -> T) -> T {
+        let mut shard = self.shard(inode.ino).lock();
+        let mut state = inode.lock();
+        let changed = change(&mut state);
+        // Another one of its number may be in there by now: while this one was being flushed, its last handle was closed and the
+        // file opened again.
+        let is_listed = shard.get(&inode.ino).is_some_and(|known| inode.is(known));
+        if is_listed && state.handles == 0 && state.pieces.is_empty() {
+            shard.remove(&inode.ino);
+            if let Some(trouble) = state.trouble.filter(|it| it.lost().is_some()) {
+                self.lost.lock().put(inode.ino, trouble);
+            }
         }
-        shard.remove(&inode.ino);
-        if let Some(trouble) = trouble.filter(|it| it.lost().is_some()) {
-            self.lost.lock().put(inode.ino, trouble);
-        }
+        changed
     }
 
     /// An empty table whose inodes share `budget`.
@@ -517,49 +519,27 @@ impl InodeTable {
         inode.clone()
     }
 
-    /// Takes a handle back. True when its open at the server, if that was `told`, can be taken back, too; otherwise the flush of
-    /// what is not safe yet owes that.
-    pub fn release(&self, inode: &Inode, told: bool) -> bool {
-        let mut shard = self.shard(inode.ino).lock();
-        let mut state = inode.lock();
-        state.handles -= 1;
-        let safe = state.pieces.is_empty();
-        if !safe {
-            state.owed_releases += u32::from(told);
-        } else if state.handles == 0 {
-            let trouble = state.trouble;
-            drop(state);
-            self.leave(&mut shard, inode, trouble);
-        }
-        safe && told
+    /// Takes a handle back. True when its open at the server can be taken back, too; otherwise the flush of what is not safe yet
+    /// owes that.
+    pub fn release(&self, inode: &Inode) -> bool {
+        self.update(inode, |state| {
+            state.handles -= 1;
+            state.owed_releases += u32::from(!state.pieces.is_empty());
+            state.pieces.is_empty()
+        })
     }
 
     /// Takes back a handle whose open failed at the server.
     pub fn abandon(&self, inode: &Inode) {
-        let mut shard = self.shard(inode.ino).lock();
-        let mut state = inode.lock();
-        state.handles -= 1;
-        if state.handles == 0 && state.pieces.is_empty() {
-            let trouble = state.trouble;
-            drop(state);
-            self.leave(&mut shard, inode, trouble);
-        }
+        self.update(inode, |state| state.handles -= 1);
     }
 
     /// Its data is safe, or lost: an inode without handles leaves the table. Returns the opens to be taken back.
     pub fn settled(&self, inode: &Inode) -> u32 {
-        let mut shard = self.shard(inode.ino).lock();
-        let mut state = inode.lock();
-        if !state.pieces.is_empty() {
-            return 0;
-        }
-        let owed = std::mem::take(&mut state.owed_releases);
-        if state.handles == 0 {
-            let trouble = state.trouble;
-            drop(state);
-            self.leave(&mut shard, inode, trouble);
-        }
-        owed
+        self.update(inode, |state| match state.pieces.is_empty() {
+            true => std::mem::take(&mut state.owed_releases),
+            false => 0,
+        })
     }
 
     /// All of them.

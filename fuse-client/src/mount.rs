@@ -160,7 +160,7 @@ async fn begin(
         runtime, session, coherence, store, staging, options.fs, metrics,
     );
     // Before anybody can look: what fsync confirmed is to be seen at once.
-    if let Err(error) = fs.data.resume(found.unwrap_or_default()).await {
+    if let Err(error) = fs.resume(found.unwrap_or_default()).await {
         fs.stop();
         fs.coherence().close();
         return Err(MountError::NotResumed(error.to_string()));

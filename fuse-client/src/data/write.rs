@@ -4,7 +4,7 @@
 //! - [`budget`]: how much of them all files together may hold
 //! - [`segment_ids`]: names for new segments
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
-//! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: out of it after a crash
+//! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
 //! - [`stored`]: segments that no commit has named yet
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order

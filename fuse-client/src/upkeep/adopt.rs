@@ -4,21 +4,18 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use heliofs_proto::error::FsError;
-use heliofs_proto::ids::{Ino, Position};
-use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
 use super::{RENEW_PAUSE, Upkeep};
-use crate::data::write::conflict::{Base, Overtaken};
+use crate::data::write::conflict::Overtaken;
+use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
 use crate::inode::Trouble;
 
 impl Upkeep {
-    /// Goes on with a new session: changes of names that were answered are sent, and what is open or dirty here is opened there. Uncommitted data of files that nobody else changed
-    /// since is uploaded and committed again, under new segment ids. Leases ended with the old session, so what others have written
-    /// since stays, and ours is lost, or kept aside if it was staged: whoever syncs or opens such a file learns it. So did locks: files
-    /// that were locked fail until they are closed, and what is uncommitted of them is lost.
+    /// Goes on with a new session: changes of names that were answered are sent, what is open or dirty here is opened there, and
+    /// uncommitted data is taken up. Locks ended with the old session: files that were locked fail until they are closed, and what is
+    /// uncommitted of them is lost.
     ///
     /// A planned promotion takes sessions along. One that ended between two epochs was fenced by a forced one: nothing of what was
     /// not committed goes into the later epoch, and who has a file open of which committed data is lost learns it, too.
@@ -30,7 +27,7 @@ impl Upkeep {
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
         self.data.segment_ids.discard().await;
-        let superseded = session.seen().epoch > self.cx.session().seen().epoch;
+        let epoch = u64::from(self.cx.session().seen().epoch.0);
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {
             if locked.contains(&file.inode.ino) {
@@ -42,65 +39,36 @@ impl Upkeep {
         for inode in self.cx.coherence.inodes.all() {
             // Not while a flush is under way under the old session.
             let _changing = inode.changing.lock().await;
-            let (opens, base, dirty) = {
+            let opens = {
                 let mut state = inode.lock();
                 state.forget();
-                let opens = state.handles + state.owed_releases;
-                (opens, state.base, !state.pieces.is_empty())
+                state.handles + state.owed_releases
             };
-            let (mut now, mut gone) = (None, false);
-            for _ in 0..opens {
-                match self.open_again(session, inode.ino).await? {
-                    // Only the answer to the first tells the file's version.
-                    Some(opened) => now = now.or(Some(opened)),
-                    None => gone = true,
-                }
+            if opens == 0 {
+                continue;
             }
-            if gone {
-                inode.lock().trouble = Some(Trouble::Lost(Errno::STALE));
-            } else if opens > 0 {
+            // Only the answer to the first tells the file's version.
+            let found = self.open_again(session, inode.ino).await?;
+            for _ in 1..opens {
+                self.open_again(session, inode.ino).await?;
+            }
+            let is_dirty = {
                 let mut state = inode.lock();
-                if !session.has(state.changed_at) {
+                if found.is_none() {
+                    state.trouble = Some(Trouble::Lost(Errno::STALE));
+                } else if !session.has(state.changed_at) {
                     state.trouble = Some(Trouble::Superseded(Errno::STALE));
                     self.data.has_lost.store(true, Ordering::Relaxed);
                     set_back.push(inode.ino);
                 }
-            }
-            if !dirty {
-                continue;
-            }
-            if gone {
-                lost.push((inode.clone(), Overtaken::Gone));
-                continue;
-            }
-            if locked.contains(&inode.ino) {
-                lost.push((inode.clone(), Overtaken::Unlocked));
-                continue;
-            }
-            if superseded {
-                lost.push((inode.clone(), Overtaken::Superseded));
-                continue;
-            }
-            if now
-                .as_ref()
-                .is_some_and(|(opened, _)| !base.stands(opened, session.mount()))
-            {
-                lost.push((inode.clone(), Overtaken::Changed));
-                continue;
-            }
-            let mut state = inode.lock();
-            let bytes = state.pieces.bytes();
-            self.cx.log_of(inode.ino, move |path| {
-                tracing::info!(path, bytes, "what was written to a file is uploaded again");
-            });
-            state.batches.clear();
-            state.pieces.unsend_all();
-            state.retry = None;
-            state.set_failure(None);
-            state.base = now
-                .and_then(|(opened, at)| Some(Base::of(&opened.attr?, at)))
-                .unwrap_or(base);
-            state.is_late = true;
+                !state.pieces.is_empty()
+            };
+            let taken = match is_dirty {
+                false => Ok(()),
+                true if found.is_some() && locked.contains(&inode.ino) => Err(Overtaken::Unlocked),
+                true => self.data.take_up(&inode, epoch, &found),
+            };
+            lost.extend(taken.err().map(|why| (inode.clone(), why)));
         }
         // Before anybody could commit it in the new session.
         for (inode, why) in &lost {
@@ -124,19 +92,14 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Opens a file once more, for as long as it takes. `None`: it is gone.
+    /// Opens a file once more, for as long as it takes.
     ///
     /// Without its write lease: a recall would be answered in the old session, and two mounts that adopt at the same time could
     /// wait for each other. What is dirty is stored at once, staged data only over what it was staged over.
-    async fn open_again(
-        &self,
-        session: &Session,
-        ino: u64,
-    ) -> Result<Option<(v1::Opened, Position)>, ClientError> {
+    async fn open_again(&self, session: &Session, ino: u64) -> Result<Reopened, ClientError> {
         loop {
-            match session.open(Ino(ino), 0, false).await {
-                Ok(opened) => return Ok(Some(opened)),
-                Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => return Ok(None),
+            match reopen(session, ino, false).await {
+                Ok(found) => return Ok(found),
                 Err(error @ ClientError::SessionGone(_)) => return Err(error),
                 Err(error) if self.cx.stop.is_cancelled() => return Err(error),
                 Err(error) => self.cx.log_of(ino, move |path| {

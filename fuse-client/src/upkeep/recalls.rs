@@ -148,7 +148,7 @@ impl Upkeep {
         let inode = self.cx.coherence.inodes.get(ino)?;
         let mut state = inode.lock();
         let has_failed = state.failure().is_some() && !state.waits_to_be_writable();
-        if (state.pieces.is_empty() || has_failed) && !state.resuming {
+        if state.pieces.is_empty() || has_failed {
             state.let_others_in();
             return None;
         }

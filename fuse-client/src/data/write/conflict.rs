@@ -37,6 +37,11 @@ impl Base {
             .is_some_and(|attr| attr.data_seq == self.data_seq || attr.data_seq <= self.known_seq)
             || opened.version.is_some_and(is_own)
     }
+
+    /// Whether the file was emptied since. No commit leaves it so: the mount may have ended while it cut off what it had staged.
+    pub(crate) fn was_cut(self, attr: &v1::Attr) -> bool {
+        attr.size == 0 && ![0, attr.data_seq].contains(&self.data_seq)
+    }
 }
 
 /// Why a file's uncommitted data can't be stored.
@@ -50,6 +55,8 @@ pub(crate) enum Overtaken {
     Refused(Errno),
     /// The file was locked, and the lock is lost: who has it now must find what is stored.
     Unlocked,
+    /// The file was removed while no session of this mount had it open.
+    Removed,
     /// The file has no name any more, and nobody has it open.
     Gone,
 }
@@ -94,57 +101,45 @@ impl Data {
         }
     }
 
-    /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. What is staged of a
-    /// file that still exists is kept aside.
+    /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. What is staged is kept
+    /// aside, unless this mount has seen the file go.
     pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
         let mut state = inode.lock();
         let records = std::mem::take(&mut state.records);
         let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
-        match why {
-            Overtaken::Gone => {
-                // Its path is gone, too.
-                tracing::info!(
-                    ino,
-                    bytes,
-                    staged,
-                    "a file was removed elsewhere, and with it what was written here and not stored yet"
-                );
-                if let Some(staging) = self.staging.as_ref() {
-                    staging.remove(&Vec::from(records));
+        let what = match why {
+            Overtaken::Changed => Some("it was changed by others since"),
+            Overtaken::Superseded => Some("the volume is in a later epoch"),
+            Overtaken::Refused(_) => Some("there is no room for it"),
+            Overtaken::Unlocked => Some("its lock was lost"),
+            Overtaken::Removed => Some("the file is gone"),
+            Overtaken::Gone => None,
+        };
+        if let Some(why) = what {
+            self.cx.log_of(ino, move |path| {
+                tracing::error!(path, bytes, staged, why, "uncommitted data is not stored");
+            });
+            if let Some(staging) = &self.staging {
+                for record in records {
+                    staging.put_aside(record.path(), &format!("inode {ino}: {why}"));
                 }
             }
-            Overtaken::Changed
-            | Overtaken::Superseded
-            | Overtaken::Refused(_)
-            | Overtaken::Unlocked => {
-                let what = match why {
-                    Overtaken::Unlocked => "its lock was lost",
-                    Overtaken::Superseded => "the volume is in a later epoch",
-                    Overtaken::Refused(_) => "there is no room for it",
-                    Overtaken::Changed | Overtaken::Gone => "others have written to it since",
-                };
-                self.cx.log_of(ino, move |path| {
-                    tracing::error!(
-                        path,
-                        bytes,
-                        staged,
-                        why = what,
-                        "uncommitted data is not stored"
-                    );
-                });
-                if let Some(staging) = self.staging.as_ref() {
-                    for record in records {
-                        staging.put_aside(record.path(), &format!("inode {ino}: {what}"));
-                    }
-                }
-                // A record that is being written now was for what isn't the content any more.
-                state.content = None;
+            // A record that is being written now was for what isn't the content any more.
+            state.content = None;
+        } else {
+            // Its path is gone, too.
+            tracing::info!(
+                ino,
+                bytes,
+                staged,
+                "a file was removed elsewhere, and with it what was written here and not stored yet"
+            );
+            if let Some(staging) = &self.staging {
+                staging.remove(&Vec::from(records));
             }
         }
-
         state.pieces.clear();
         state.batches.clear();
-
         state.is_late = false;
         let lost = match why {
             Overtaken::Refused(errno) => Some(errno),

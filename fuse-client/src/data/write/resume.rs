@@ -1,4 +1,4 @@
-//! What an earlier mount has staged and not stored: it becomes this mount's uncommitted data.
+//! Data that outlives its session: this mount's, and what an earlier mount has staged. Both go on by `Data::take_up`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,64 +6,103 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::Ino;
+use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
-use meta_client::ClientError;
+use meta_client::{ClientError, Session};
 
-use super::conflict::Base;
+use super::conflict::{Base, Overtaken};
 use super::pieces::StagedAt;
 use super::staging::record::Header;
 use super::staging::{StagedRecord, Staging};
 use crate::data::Data;
 use crate::inode::Inode;
 
-/// Extents asked for with the open, and per request after that.
+/// Extents asked for at once.
 const EXTENTS: u32 = 512;
 
+/// The records of one file, in their order; at least one.
+type Records = Vec<(Header, Arc<StagedRecord>)>;
+
+/// A file as a new session finds it. `None`: it is gone.
+pub(crate) type Reopened = Option<(v1::Opened, Position)>;
+
+/// Opens a file that an earlier session had open.
+pub(crate) async fn reopen(
+    session: &Session,
+    ino: u64,
+    write: bool,
+) -> Result<Reopened, ClientError> {
+    match session.open(Ino(ino), 0, write).await {
+        Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
 impl Data {
-    /// Takes over the records of the staging folder, in their order. Each file is opened at the server, which recalls the write
-    /// lease from whoever holds it (an earlier mount that died loses it within seconds), and stays open until its data is stored.
-    /// Records of files that others have changed since, that are gone, or that can't be read are put aside.
+    /// What is uncommitted of a file was written in `epoch`, in a session that has ended. It is uploaded again, under new segment ids,
+    /// and is late. The caller holds `changing`.
     ///
-    /// Errors: the session is gone, or nobody answers; the records stay where they are.
+    /// Errors: why it can't be stored; the caller gives it over.
+    pub(crate) fn take_up(
+        &self,
+        inode: &Inode,
+        epoch: u64,
+        found: &Reopened,
+    ) -> Result<(), Overtaken> {
+        let (opened, at) = found.as_ref().ok_or(Overtaken::Removed)?;
+        let mut state = inode.lock();
+        if epoch != u64::from(at.epoch.0) {
+            return Err(Overtaken::Superseded);
+        }
+        // The commit would tell, too; but until then programs here would read it.
+        if !state.base.stands(opened, self.cx.session().mount()) {
+            return Err(Overtaken::Changed);
+        }
+        let (attr, bytes) = (opened.attr.unwrap_or_default(), state.pieces.bytes());
+        self.cx.log_of(inode.ino, move |path| {
+            tracing::info!(path, bytes, "what was written to a file is uploaded again");
+        });
+        state.batches.clear();
+        state.pieces.unsend_all();
+        state.retry = None;
+        state.set_failure(None);
+        state.size_hint = attr.size;
+        state.base = Base::of(&attr, *at);
+        state.is_late = true;
+        Ok(())
+    }
+
+    /// See [`crate::Fs::resume`].
     pub(crate) async fn resume(self: &Arc<Self>, found: Vec<PathBuf>) -> Result<(), ClientError> {
-        let Some(staging) = self.staging.as_ref().cloned() else {
+        let Some(staging) = &self.staging else {
             return Ok(());
         };
         let (_, at) = self.cx.session().get_attr(Ino::ROOT).await?;
         self.cx.saw_epoch(at);
-        let mut files: BTreeMap<u64, Vec<(Header, Arc<StagedRecord>)>> = BTreeMap::new();
+        let mut files: BTreeMap<u64, Records> = BTreeMap::new();
         for path in found {
-            let (folder, store, file) = (staging.clone(), self.store(), path.clone());
-            let read = self
-                .cx
-                .runtime
-                .spawn_blocking(move || folder.read(&file, &store))
-                .await
-                .unwrap_or_else(|error| Err(error.to_string()));
-            let read = read.and_then(|(header, record)| {
-                if header.volume != self.cx.volume.0 {
-                    return Err(format!("it is volume {}'s", header.volume));
-                }
-                Ok((header, record))
+            let (store, volume) = (self.store(), self.cx.volume.0);
+            let read = staging.on_disk(move |staging| {
+                let read = staging
+                    .read(&path, &store)
+                    .and_then(|read| match read.0.volume {
+                        other if other != volume => Err(format!("it is volume {other}'s")),
+                        _ => Ok(read),
+                    });
+                read.map_err(|why| staging.put_aside(&path, &format!("it is damaged: {why}")))
             });
-            match read {
-                Ok((header, record)) => files.entry(header.ino).or_default().push((header, record)),
-                Err(why) => {
-                    let folder = staging.clone();
-                    let aside = move || folder.put_aside(&path, &format!("it is damaged: {why}"));
-                    if let Err(error) = self.cx.runtime.spawn_blocking(aside).await {
-                        tracing::error!(%error, "a damaged record stays where it is");
-                    }
-                }
+            match read.await {
+                Ok(Ok(read)) => files.entry(read.0.ino).or_default().push(read),
+                Ok(Err(())) => {}
+                Err(error) => return Err(ClientError::Invalid(error.to_string())),
             }
         }
-        let count = files.len();
         // They are stored in the order in which they are taken over: the file that was staged first comes first.
         let mut files: Vec<_> = files.into_iter().collect();
-        files.sort_by_key(|(_, records)| records.first().map(|(_, record)| record.number()));
+        files.sort_by_key(|(_, records)| records[0].0.number);
+        let count = files.len();
         for (ino, records) in files {
-            self.resume_file(&staging, ino, records).await?;
+            self.resume_file(staging, ino, records).await?;
         }
         if count > 0 {
             tracing::info!(
@@ -74,127 +113,68 @@ impl Data {
         Ok(())
     }
 
+    /// Makes records a file's uncommitted data. The file stays open until they are stored.
     async fn resume_file(
-        self: &Arc<Self>,
-        staging: &Staging,
-        ino: u64,
-        records: Vec<(Header, Arc<StagedRecord>)>,
-    ) -> Result<(), ClientError> {
-        let inode = self.cx.coherence.inodes.acquire(ino);
-        // A recall of the lease that the open brings waits until there is something to be stored (`Upkeep::answer_recalls`).
-        let changing = inode.changing.lock().await;
-        inode.lock().resuming = true;
-        let taken = self.take_over(staging, &inode, records).await;
-        inode.lock().resuming = false;
-        drop(changing);
-        match taken {
-            Ok(true) => {
-                // The open goes back once the data is stored.
-                if self.cx.coherence.inodes.release(&inode, true) {
-                    self.cx.session().release(Ino(ino));
-                }
-                Ok(())
-            }
-            Ok(false) => {
-                self.cx.coherence.inodes.abandon(&inode);
-                Ok(())
-            }
-            Err(error) => {
-                self.cx.coherence.inodes.abandon(&inode);
-                Err(error)
-            }
-        }
-    }
-
-    /// Opens the file under its write lease and takes its records over. False: there are none to be stored, and it is not open.
-    async fn take_over(
         &self,
         staging: &Staging,
-        inode: &Arc<Inode>,
-        records: Vec<(Header, Arc<StagedRecord>)>,
-    ) -> Result<bool, ClientError> {
-        let (session, ino) = (self.cx.session(), inode.ino);
-        let mut opened = session.open(Ino(ino), EXTENTS, true).await;
-        if opened.is_ok() && !session.holds_write_lease(Ino(ino)) {
-            // The mount that died counted when the lease could have been given; by now its session has ended.
-            session.release(Ino(ino));
-            opened = session.open(Ino(ino), EXTENTS, true).await;
-        }
-        let (opened, at) = match opened {
-            Ok(opened) => opened,
-            Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => {
-                for (_, record) in records {
-                    let why = format!("the file (inode {ino}) is gone");
-                    staging.put_aside(record.path(), &why);
-                }
-                return Ok(false);
+        ino: u64,
+        records: Records,
+    ) -> Result<(), ClientError> {
+        let (session, inodes) = (self.cx.session(), &self.cx.coherence.inodes);
+        let inode = inodes.acquire(ino);
+        let _changing = inode.changing.lock().await;
+        // Before the open: a recall of the hold that it brings finds something to be stored.
+        let epoch = put_staged(&inode, records);
+        let found = match self.open_staged(staging, &inode).await {
+            Ok(found) => found,
+            Err(error) => {
+                inode.lock().records.clear();
+                inode.lock().pieces.clear();
+                inodes.abandon(&inode);
+                return Err(error);
             }
-            Err(error) => return Err(error),
         };
-        let attr = opened.attr.unwrap_or_default();
-        let noted = self.noted_base(staging, &opened).await;
-        let noted = noted.inspect_err(|_| session.release(Ino(ino)))?;
-        // No commit leaves a file empty: the mount ended while it cut off what it had staged.
-        let is_cut = |base: Base| attr.size == 0 && ![0, attr.data_seq].contains(&base.data_seq);
-        let mut accepted = Vec::new();
-        for (header, record) in records {
-            let base = header.base().max(noted);
-            // Without a version, an empty file that was made ahead is taken to be as it was made.
-            let is_as_made = base.data_seq == 0 && header.known_seq == 0 && attr.size == 0;
-            let stands = base.stands(&opened, session.mount()) && !is_cut(base) || is_as_made;
-            let fits = header.epoch == u64::from(at.epoch.0) && (!accepted.is_empty() || stands);
-            if fits {
-                accepted.push((header, record));
-            } else {
-                let path = session.path_of(Ino(ino)).await.ok().flatten();
-                let path = path.unwrap_or_else(|| format!("inode {ino}"));
-                let why = format!("{path} was changed by others since");
-                staging.put_aside(record.path(), &why);
+        let attr = found.as_ref().and_then(|(opened, _)| opened.attr);
+        let taken = match attr.is_some_and(|attr| inode.lock().base.was_cut(&attr)) {
+            true => Err(Overtaken::Changed),
+            false => self.take_up(&inode, epoch, &found),
+        };
+        match taken {
+            Ok(()) => {
+                self.remove_loose_records(&mut inode.lock());
+                self.dirty.lock().insert(ino, inode.clone());
             }
+            Err(why) => self.give_over(&inode, why),
         }
-        tracing::debug!(
-            ino,
-            records = accepted.len(),
-            leased = session.holds_write_lease(Ino(ino)),
-            "staged data is taken over"
-        );
-        if accepted.is_empty() {
+        if inodes.release(&inode) && found.is_some() {
             session.release(Ino(ino));
-            return Ok(false);
         }
-        {
-            let mut state = inode.lock();
-            state.saw(&attr, at, false);
-            if let Some(page) = &opened.extents {
-                state.learn(&attr, at, 0..page.complete_to, &page.extents);
-            }
-            // Somebody may write to it before this is stored, if it has no lease: not over that.
-            state.base = Base::of(&attr, at);
-            for (header, record) in accepted {
-                let mut offset = 0;
-                for (place, length) in header.ranges {
-                    let record = record.clone();
-                    state
-                        .pieces
-                        .put_staged(place, StagedAt { record, offset }, length);
-                    offset += length;
-                }
-                if header.mtime != 0 {
-                    // A time that was set after the write stays.
-                    state.mtime = Some(match attr.ctime > header.mtime {
-                        true => attr.mtime,
-                        false => header.mtime,
-                    });
-                }
-                state.records.push_back(record);
-            }
-            // What lies over earlier records is in later ones.
-            state.pieces.take_hidden();
-            self.remove_loose_records(&mut state);
-            state.dirty_since = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Opens a file of which records were found, with its hold, and completes what these say.
+    async fn open_staged(&self, staging: &Staging, inode: &Inode) -> Result<Reopened, ClientError> {
+        let (session, ino) = (self.cx.session(), inode.ino);
+        let mut found = reopen(&session, ino, true).await?;
+        if found.is_some() && !session.holds_write_lease(Ino(ino)) {
+            // The mount that died counted when the hold could have been given; by now its session may have ended.
+            session.release(Ino(ino));
+            found = reopen(&session, ino, true).await?;
         }
-        self.dirty.lock().insert(ino, inode.clone());
-        Ok(true)
+        if let Some((opened, at)) = &found {
+            let noted = self.noted_base(staging, opened).await?;
+            let (attr, mut state) = (opened.attr.unwrap_or_default(), inode.lock());
+            state.base = state.base.max(noted);
+            // Without a version, an empty file that was made ahead is taken to be as it was made.
+            if state.base == Base::default() && attr.size == 0 {
+                state.base = Base::of(&attr, *at);
+            }
+            // A time that was set after the write stays.
+            if state.mtime.is_some_and(|written| attr.ctime > written) {
+                state.mtime = Some(attr.mtime);
+            }
+        }
+        Ok(found)
     }
 
     /// The last change of a file by another mount, if that was one of an earlier release which used the folder before.
@@ -222,4 +202,28 @@ impl Data {
             known_seq: seq,
         })
     }
+}
+
+/// Returns the epoch in which the last record was written.
+fn put_staged(inode: &Inode, records: Records) -> u64 {
+    let (mut state, mut epoch) = (inode.lock(), 0);
+    state.base = records[0].0.base();
+    for (header, record) in records {
+        let mut offset = 0;
+        for (place, length) in header.ranges {
+            let record = record.clone();
+            let at = StagedAt { record, offset };
+            state.pieces.put_staged(place, at, length);
+            offset += length;
+        }
+        if header.mtime != 0 {
+            state.mtime = Some(header.mtime);
+        }
+        state.records.push_back(record);
+        epoch = header.epoch;
+    }
+    // What lies over earlier records is in later ones.
+    state.pieces.take_hidden();
+    state.dirty_since = Some(Instant::now());
+    epoch
 }

@@ -89,16 +89,10 @@ impl Data {
 
     /// Before what made records useless is confirmed: a power failure must not bring them back.
     pub(crate) async fn sync_removed(&self) {
-        if let Some(staging) = self.staging.clone().filter(|it| it.has_removed()) {
-            let synced = self
-                .cx
-                .runtime
-                .spawn_blocking(move || staging.sync_removed())
-                .await
-                .unwrap_or_else(|error| Err(error.into()));
-            if let Err(error) = synced {
-                tracing::error!(%error, "a power failure may bring back staged data that was removed");
-            }
+        if let Some(staging) = self.staging.as_ref().filter(|it| it.has_removed())
+            && let Err(error) = staging.on_disk(Staging::sync_removed).await.flatten()
+        {
+            tracing::error!(%error, "a power failure may bring back staged data that was removed");
         }
     }
 
@@ -291,13 +285,9 @@ impl Data {
             .build(id, frames)
             .await
             .map_err(|error| error.to_string())?;
-        let (staging, record) = (Arc::clone(staging), Arc::clone(record));
-        self.cx
-            .runtime
-            .spawn_blocking(move || staging.write(&record, &header, &segment))
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())
+        let record = Arc::clone(record);
+        let written = staging.on_disk(move |it| it.write(&record, &header, &segment));
+        written.await.flatten().map_err(|error| error.to_string())
     }
 
     /// The bytes of a piece, wherever they are. Errors: `NotFound` when they were committed meanwhile.
@@ -311,14 +301,11 @@ impl Data {
             } => (file, offset, length),
         };
         let invalid = |what: &str| StoreError::Invalid(format!("staged data: {what}"));
-        let staging = self.staging.clone();
+        let staging = self.staging.as_ref();
         let staging = staging.ok_or_else(|| invalid("there is no staging folder"))?;
         let store = self.store();
-        self.cx
-            .runtime
-            .spawn_blocking(move || staging.load(&store, &file, offset, length))
-            .await
-            .map_err(|error| invalid(&error.to_string()))?
+        let loaded = staging.on_disk(move |it| it.load(&store, &file, offset, length));
+        loaded.await.map_err(|error| invalid(&error.to_string()))?
     }
 
     /// Memory runs short: stages the oldest data and leaves it to the disk.

@@ -98,6 +98,7 @@ struct Listed {
 #[derive(Debug)]
 pub struct Staging {
     options: StagingOptions,
+    disk: Disk,
     /// Held as long as the folder is in use.
     _lock: File,
     next: AtomicU64,
@@ -112,6 +113,9 @@ pub struct Staging {
     removed: AtomicU64,
     removed_for_good: AtomicU64,
 }
+
+/// Runs work that blocks on a staging folder, without waiting for it.
+pub type Disk = fn(Box<dyn FnOnce() + Send>);
 
 /// A folder that was taken, and the records that were in it.
 pub type Opened = (Arc<Staging>, Vec<PathBuf>);
@@ -133,6 +137,11 @@ impl Staging {
     /// Takes the folder, and lists the records that are in it, in the order in which they were staged. `None` when it is not to
     /// be used actively and is missing, empty or in use.
     pub fn open(options: StagingOptions) -> Result<Option<Opened>, StagingError> {
+        Self::open_on(options, |work| drop(tokio::task::spawn_blocking(work)))
+    }
+
+    /// As [`Staging::open`], where work does not get threads of its own: in a simulation.
+    pub fn open_on(options: StagingOptions, disk: Disk) -> Result<Option<Opened>, StagingError> {
         let directory = options.directory.clone();
         let failed = |error: io::Error| StagingError::Io {
             directory: directory.clone(),
@@ -202,6 +211,7 @@ impl Staging {
         };
         let staging = Self {
             options,
+            disk,
             _lock: lock,
             next: AtomicU64::new(last + 1),
             bytes: AtomicU64::new(records.values().map(|listed| listed.bytes).sum()),
@@ -213,6 +223,18 @@ impl Staging {
             removed_for_good: AtomicU64::new(0),
         };
         Ok(Some((Arc::new(staging), found.into_values().collect())))
+    }
+
+    /// Waits for work that blocks. Errors: it has panicked.
+    pub(crate) async fn on_disk<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let (staging, (done, outcome)) = (self.clone(), tokio::sync::oneshot::channel());
+        // Perhaps nobody waits any more.
+        (self.disk)(Box::new(move || drop(done.send(work(&staging)))));
+        let outcome = outcome.await;
+        outcome.map_err(|_| io::Error::other("work on the staging folder was broken off"))
     }
 
     /// Whether what is written is to be staged.
