@@ -52,7 +52,9 @@ impl Fault {
 
     /// Breaks something, waits, mends it.
     pub(crate) async fn strike(self, world: &Rc<World>) {
-        let (slot, mount) = world.any_mount();
+        let Some((slot, mount)) = world.any_mount() else {
+            return;
+        };
         tracing::info!(slot, "{self:?} begins");
         match self.clone() {
             Self::LeaderDies | Self::LeaderCutOff => {

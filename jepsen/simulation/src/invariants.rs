@@ -1,12 +1,13 @@
 //! What must hold, one file each. The promises of `jepsen/model/README.md`, by their numbers:
 //!
-//! 1. an open sees what others were answered: [`histories`], [`listings`]
+//! 1. an open sees what others were answered: [`histories`], [`listings`], [`blocks`]
 //! 2. a deferred change covers no unseen one: [`covering`]
-//! 3. no change is refused without cause: [`refusals`]
+//! 3. no change is refused without cause: [`refusals`], [`blocks`]
 //! 4. a file is replaced whole: [`histories`]
 //! 5. an open file exists: [`open_files`]
 //! 6. a lock has one holder: [`locks`], [`histories`]
 
+pub(crate) mod blocks;
 pub(crate) mod covering;
 pub(crate) mod histories;
 pub(crate) mod listings;

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::time::Duration;
 
+use nix::unistd::{ForkResult, Pid, fork};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::time::Instant;
 
@@ -52,6 +53,15 @@ pub(crate) fn simulate(seed: u64, work: impl AsyncFnOnce() + Send + 'static) -> 
         })?;
     // A panic is noted as a broken promise.
     thread.join().unwrap_or(Ok(()))
+}
+
+/// Runs `work` in a copy of this process, which ends with 0 if that returns `true`. Quicker than to start the program anew.
+pub(crate) fn in_child(work: impl FnOnce() -> bool) -> nix::Result<Pid> {
+    // SAFETY: a process that starts children runs no schedule, and so has one thread.
+    match unsafe { fork() }? {
+        ForkResult::Parent { child } => Ok(child),
+        ForkResult::Child => std::process::exit(i32::from(!work())),
+    }
 }
 
 /// Since the schedule began.

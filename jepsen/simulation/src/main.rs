@@ -1,10 +1,11 @@
 //! `simulate`: the leader's sessions and several mounts in one thread, with simulated time, network, consensus and bucket.
 //!
-//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`]: the parts
+//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`disk`]: the parts
 //! - [`programs`]: what is done; [`faults`]: what breaks; [`invariants`]: what must hold; [`schedule`]: all of it for one seed
 //! - [`variant`]: rules that are broken on purpose; [`scenes`]: schedules that are written down
 
 mod cluster;
+mod disk;
 mod faults;
 mod invariants;
 mod machine;
@@ -17,11 +18,12 @@ mod scenes;
 mod schedule;
 mod variant;
 
-use std::process::{Command, ExitCode};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::HashMap;
+use std::process::ExitCode;
 use std::time::Instant;
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
+use nix::sys::wait::{WaitStatus, wait};
 
 use crate::scenes::Scene;
 use crate::variant::{VARIANT, Variant};
@@ -49,51 +51,46 @@ struct Cli {
     scene: Option<Scene>,
 }
 
+/// Plays one schedule; returns the promises that were broken.
+fn one(cli: &Cli, seed: u64) -> anyhow::Result<Vec<String>> {
+    let scene = cli.scene;
+    schedule::run(seed, cli.trace, async move || match scene {
+        Some(scene) => scene.play().await,
+        None => schedule::play().await,
+    })
+}
+
 /// Each seed gets a process: tokio numbers the runtimes of one, and derives its choices from that. Returns how many ran, and failed.
 fn many(cli: &Cli) -> anyhow::Result<(u64, u64)> {
-    let ([next, ran, failed], program) = ([0; 3].map(AtomicU64::new), std::env::current_exe()?);
-    let (variant, scene) = (flag("variant", cli.variant), flag("scene", cli.scene));
-    let job = || -> anyhow::Result<()> {
-        let numbers = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for seed in numbers
-            .take_while(|it| *it < cli.seeds)
-            .map(|it| cli.seed + it)
-        {
-            let output = Command::new(&program)
-                .args(["--seed", &seed.to_string()])
-                .args(variant.iter().chain(&scene))
-                .output()?;
-            ran.fetch_add(1, Ordering::Relaxed);
-            if !output.status.success() {
-                failed.fetch_add(1, Ordering::Relaxed);
-                if cli.variant.is_some() {
-                    next.store(cli.seeds, Ordering::Relaxed);
-                }
-                let said = String::from_utf8_lossy(&output.stderr);
-                println!(
-                    "seed {seed}: {}",
-                    said.lines().next().unwrap_or(&output.status.to_string())
-                );
-            }
-        }
-        Ok(())
-    };
     let jobs = cli
         .jobs
         .map_or_else(std::thread::available_parallelism, Ok)?;
-    std::thread::scope(|scope| {
-        let jobs: Vec<_> = (0..jobs.get()).map(|_| scope.spawn(job)).collect();
-        jobs.into_iter()
-            .try_for_each(|job| job.join().expect("jobs don't panic"))
-    })?;
-    Ok((ran.into_inner(), failed.into_inner()))
-}
-
-fn flag(name: &str, value: Option<impl ValueEnum>) -> Option<String> {
-    Some(format!(
-        "--{name}={}",
-        value?.to_possible_value()?.get_name()
-    ))
+    let (mut running, mut ran, mut failed) = (HashMap::new(), 0, 0);
+    loop {
+        let goes_on = ran < cli.seeds && (cli.variant.is_none() || failed == 0);
+        if goes_on && running.len() < jobs.get() {
+            let seed = cli.seed + ran;
+            let child = machine::in_child(|| {
+                let broken = one(cli, seed).unwrap_or_else(|error| vec![error.to_string()]);
+                broken
+                    .first()
+                    .inspect(|promise| println!("seed {seed}: {promise}"))
+                    .is_none()
+            })?;
+            running.insert(child, seed);
+            ran += 1;
+            continue;
+        }
+        if running.is_empty() {
+            return Ok((ran, failed));
+        }
+        let status = wait()?;
+        let seed = status.pid().and_then(|child| running.remove(&child));
+        if let (WaitStatus::Signaled(_, signal, _), Some(seed)) = (status, seed) {
+            println!("seed {seed}: ended by {signal}");
+        }
+        failed += u64::from(!matches!(status, WaitStatus::Exited(_, 0)));
+    }
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -103,10 +100,7 @@ fn main() -> anyhow::Result<ExitCode> {
     }
     let is_valid = match cli.seeds {
         1 => {
-            let broken = schedule::run(cli.seed, cli.trace, async move || match cli.scene {
-                Some(scene) => scene.play().await,
-                None => schedule::play().await,
-            })?;
+            let broken = one(&cli, cli.seed)?;
             broken.iter().for_each(|promise| eprintln!("{promise}"));
             broken.is_empty()
         }

@@ -13,6 +13,7 @@ use fuse_client::fs::file::{FileHandle, OpenHow};
 use fuse_client::fs::lock::LockRange;
 use fuse_client::fs::namespace::{Looked, NewNode};
 use fuse_client::fs::{Caller, Entry};
+use fuse_client::write::staging::Staging;
 use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, LockKind, command::Op};
@@ -20,6 +21,7 @@ use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 
 use crate::cluster::{Cluster, NODES};
+use crate::disk::Folder;
 use crate::network::Link;
 use crate::records::{NAME, VOLUME};
 use crate::variant::Variant;
@@ -42,7 +44,8 @@ pub(crate) struct Mount {
     pub(crate) fs: Arc<Fs>,
     pub(crate) link: Arc<Link>,
     pub(crate) bucket: Arc<FailingStore>,
-
+    /// With `--writeback`.
+    pub(crate) staging: Option<Arc<Staging>>,
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
@@ -56,8 +59,12 @@ pub(crate) struct File {
 }
 
 impl Mount {
-    /// With options that the seed chooses.
-    pub(crate) async fn start(cluster: &Arc<Cluster>, host: String) -> anyhow::Result<Self> {
+    /// With options that the seed chooses; with `--writeback` if it has a folder.
+    pub(crate) async fn start(
+        cluster: &Arc<Cluster>,
+        host: String,
+        folder: Option<Folder>,
+    ) -> anyhow::Result<Self> {
         let link = Link::new(Arc::clone(cluster));
         let reached = ClusterOptions {
             unreachable_after: Duration::from_secs(30),
@@ -70,7 +77,7 @@ impl Mount {
         let nodes = meta_client::Cluster::over(Some(link.clone()), peers, token, reached);
         let coherence = Coherence::new(100, 100, 16 << 20);
         coherence.close();
-        let defer_close = rand::random_ratio(5, 6);
+        let defer_close = folder.is_some() || rand::random_ratio(5, 6);
         let options = SessionOptions {
             volume: NAME.to_owned(),
             mount_point: "/mnt".to_owned(),
@@ -109,14 +116,40 @@ impl Mount {
             tokio::runtime::Handle::current(),
             fuse_client::metrics::Metrics::new(NAME, None)?,
         );
-        let fs = Fs::start(&runtime, session, coherence, store, None, options, metrics);
+        let (staging, found) = folder.map(Folder::take).transpose()?.unzip();
+        let fs = Fs::start(
+            &runtime,
+            session,
+            coherence,
+            store,
+            staging.clone(),
+            options,
+            metrics,
+        );
+        fs.resume(found.unwrap_or_default()).await?;
         Ok(Self {
             fs,
             link,
             bucket,
+            staging,
             is_dead: Cell::new(false),
             walking: Default::default(),
         })
+    }
+
+    /// It ends at once; its machine says so, or falls silent. Returns its staging folder.
+    pub(crate) fn kill(&self, says_so: bool) -> Option<Folder> {
+        self.link.set(false, false);
+        self.bucket.set_down(true);
+        if says_so {
+            self.link.reset();
+        }
+        self.is_dead.set(true);
+        self.fs.stop();
+        let staging = self.staging.as_deref();
+        staging
+            .filter(|_| !Variant::LostDisk.is_on())
+            .map(Folder::left_by)
     }
 
     /// The kernel is told of a name.
@@ -308,6 +341,12 @@ impl File {
 
     pub(crate) async fn sync(&self) -> FsResult<()> {
         self.fs.sync(&*self.handle().await?).await
+    }
+
+    /// As [`File::sync`] without `--writeback`.
+    pub(crate) async fn store(&self) -> FsResult<()> {
+        self.sync().await?;
+        self.fs.flush(&self.handle().await?.inode).await
     }
 
     /// flock(2), exclusive, until the file is unlocked or dropped.

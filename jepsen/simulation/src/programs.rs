@@ -1,6 +1,7 @@
 //! What programs do on the mounts, recorded for the same checkers that judge runs of real processes.
 
 mod overwrite;
+mod rewrite;
 mod tidy;
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +14,7 @@ use heliofs_jepsen::counter::Counting;
 use heliofs_jepsen::stream::{self, Growing};
 use heliofs_jepsen::{Event, History, Kind, Op, publish};
 
-use crate::invariants::{self, covering, listings, locks, refusals};
+use crate::invariants::{self, blocks, covering, listings, locks, refusals};
 use crate::machine::{elapsed, pause};
 use crate::mount::{File, Mount};
 
@@ -37,6 +38,7 @@ pub(crate) struct Seen {
     /// So many of `directories` are one directory of the volume.
     sharers: usize,
     directories: RefCell<Vec<listings::Directory>>,
+    rewritten: RefCell<Vec<blocks::Rewritten>>,
     holders: locks::Holders,
     moments: Cell<u64>,
 }
@@ -68,6 +70,7 @@ pub(crate) enum Work {
     Count,
     Overwrite,
     Tidy,
+    Rewrite,
 }
 
 /// One program.
@@ -91,6 +94,19 @@ impl Program {
             mount,
             seen,
             publishes: None,
+        }
+    }
+
+    /// Whether others find what an fsync here has confirmed: not what is staged on a mount that may be passed over, or die.
+    fn shows_synced(&self) -> bool {
+        !self.seen.harsh || self.mount.staging.is_none()
+    }
+
+    /// Others find from now on what was written.
+    async fn show(&self, open: &File) -> FsResult<()> {
+        match self.shows_synced() {
+            true => open.sync().await,
+            false => open.store().await,
         }
     }
 
@@ -139,6 +155,12 @@ impl Program {
                 let made = self.seen.directories.borrow().len();
                 self.list(recent(made as u64) as usize, false).await
             }
+            (Work::Rewrite, true) => self.rewrite().await,
+            (Work::Rewrite, false) => {
+                let made = self.seen.rewritten.borrow().len();
+                self.read_rewritten(recent(made as u64) as usize, false)
+                    .await
+            }
         }
     }
 
@@ -158,6 +180,10 @@ impl Program {
         let directories = self.seen.directories.borrow().len();
         for number in 0..directories {
             self.list(number, true).await?;
+        }
+        let rewritten = self.seen.rewritten.borrow().len();
+        for number in 0..rewritten {
+            self.read_rewritten(number, true).await?;
         }
         if !self.seen.writes.borrow().is_empty() {
             self.read_overwritten().await?;
@@ -215,7 +241,7 @@ impl Program {
                     .await?;
                 if rand::random_ratio(1, 4) {
                     self.attempt(history, Growing::Sync { file, to }, async |op| {
-                        open.sync().await.map(|()| op)
+                        self.show(&open).await.map(|()| op)
                     })
                     .await?;
                 }
@@ -266,10 +292,9 @@ impl Program {
                 open.write_at(0, publish::content(file, version, &LENGTHS))
                     .await?;
                 // A rename over another file promises that much by itself.
-                if version == 1
-                    || rand::random()
-                    || self.mount.open(place, &name, false).await.is_err()
-                {
+                if version == 1 || self.mount.open(place, &name, false).await.is_err() {
+                    self.show(&open).await?;
+                } else if rand::random() {
                     open.sync().await?;
                 }
                 open.close().await?;
@@ -325,8 +350,8 @@ impl Program {
             open.write_at(0, (found + 1).to_be_bytes().repeat(copies))
                 .await?;
             let unlocks: bool = rand::random();
-            if !unlocks {
-                open.sync().await?;
+            if !unlocks || !self.shows_synced() {
+                self.show(&open).await?;
             }
             drop(held);
             if unlocks {

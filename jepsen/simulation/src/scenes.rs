@@ -4,6 +4,7 @@
 mod covered;
 mod locks;
 mod order;
+mod staged;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -59,6 +60,8 @@ pub(crate) enum Scene {
     LostLock,
     /// A lock is given up while the bucket refuses what was written under it. Another mount takes the lock.
     UnstoredUnlock,
+    /// A mount with `--writeback` has staged a file, and dies, or loses its session. Another mount may write to the file meanwhile.
+    Staged,
 }
 
 impl Scene {
@@ -84,6 +87,7 @@ impl Scene {
             Self::RefusedSave => order::refused_save(&a, &b).await,
             Self::LostLock => locks::lost_lock(&a, &b).await,
             Self::UnstoredUnlock => locks::unstored_unlock(&a, &b).await,
+            Self::Staged => staged::staged(&cluster, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));
@@ -92,7 +96,7 @@ impl Scene {
 }
 
 async fn mount(cluster: &Arc<Cluster>, host: &str) -> Mount {
-    let mount = Mount::start(cluster, host.to_owned()).await;
+    let mount = Mount::start(cluster, host.to_owned(), None).await;
     mount.expect("there is a leader in time")
 }
 

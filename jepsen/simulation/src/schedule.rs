@@ -6,12 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use rand::seq::IteratorRandom;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use crate::cluster::Cluster;
+use crate::disk::{Folder, in_empty_folder};
 use crate::faults::Fault;
 use crate::invariants;
 use crate::machine::{elapsed, pause, simulate};
@@ -40,37 +42,30 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn any_mount(&self) -> (usize, Rc<Mount>) {
+    /// One that lives.
+    pub(crate) fn any_mount(&self) -> Option<(usize, Rc<Mount>)> {
         let mounts = self.mounts.borrow();
-        let slot = rand::random_range(0..mounts.len());
-        (slot, Rc::clone(&mounts[slot].0))
+        let mounts = mounts.iter().map(|(mount, _)| Rc::clone(mount)).enumerate();
+        mounts
+            .filter(|(_, mount)| !mount.is_dead.get())
+            .choose(&mut rand::rng())
     }
 
-    /// A mount dies with its programs, and another one comes.
+    /// A mount dies with its programs, and another one comes on its machine.
     pub(crate) async fn replace(self: &Rc<Self>, slot: usize, says_so: bool) {
         let (mount, died) = self.mounts.borrow()[slot].clone();
-        mount.link.set(false, false);
-        mount.bucket.set_down(true);
-        if says_so {
-            mount.link.reset();
-        }
         died.cancel();
-        mount.is_dead.set(true);
-        mount.fs.stop();
-        self.add_mount().await;
+        self.add_mount(mount.kill(says_so)).await;
     }
 
-    async fn mount(&self) -> Rc<Mount> {
+    async fn mount(&self, folder: Option<Folder>) -> Rc<Mount> {
         let host = format!("host-{}", self.mounts.borrow().len());
-        Rc::new(
-            Mount::start(&self.cluster, host)
-                .await
-                .expect("there is a leader in time"),
-        )
+        let mount = Mount::start(&self.cluster, host, folder).await;
+        Rc::new(mount.expect("there is a leader in time"))
     }
 
-    async fn add_mount(self: &Rc<Self>) {
-        let (mount, died) = (self.mount().await, CancellationToken::new());
+    async fn add_mount(self: &Rc<Self>, folder: Option<Folder>) {
+        let (mount, died) = (self.mount(folder).await, CancellationToken::new());
         let slot = self.mounts.borrow().len();
         self.mounts
             .borrow_mut()
@@ -105,10 +100,33 @@ impl World {
         }
     }
 
-    async fn fault(self: &Rc<Self>, harsh: bool) {
+    /// Waits a while for a mount that has just staged something: a crash at any other time shows little of `--writeback`.
+    async fn stager(&self) -> Option<usize> {
+        for _ in 0..60 {
+            self.eager_until.set(elapsed() + EAGER_FOR);
+            pause(0..100).await;
+            let has_staged =
+                |mount: &Mount| mount.staging.as_ref().is_some_and(|it| it.bytes() > 0);
+            if let Some((slot, _)) = self.any_mount().filter(|(_, mount)| has_staged(mount)) {
+                return Some(slot);
+            }
+        }
+        None
+    }
+
+    async fn fault(self: &Rc<Self>, harsh: bool, writeback: bool) {
         pause(0..800).await;
         self.eager_until.set(elapsed() + EAGER_FOR);
-        Fault::any(harsh).strike(self).await;
+        if harsh
+            && writeback
+            && rand::random_ratio(2, 3)
+            && let Some(slot) = self.stager().await
+        {
+            tracing::info!(slot, "a crash with staged data begins");
+            self.replace(slot, rand::random()).await;
+        } else {
+            Fault::any(harsh).strike(self).await;
+        }
         self.eager_until.set(elapsed() + EAGER_FOR);
     }
 }
@@ -120,26 +138,31 @@ pub(crate) async fn play() {
         Work::Count,
         Work::Overwrite,
         Work::Tidy,
+        Work::Rewrite,
     ];
-    let harsh = rand::random();
+    let (harsh, writeback) = (rand::random(), rand::random_ratio(1, 4));
+    let mut work = all
+        .get(rand::random_range(0..9))
+        .map_or(all.into(), |one| vec![*one]);
+    // It stages most.
+    work.extend(writeback.then_some(Work::Rewrite));
     let world = Rc::new(World {
         cluster: Cluster::start(),
         mounts: RefCell::default(),
         seen: Rc::new(Seen::new(harsh)),
-        work: all
-            .get(rand::random_range(0..8))
-            .map_or(all.into(), |one| vec![*one]),
+        work,
         programs: TaskTracker::new(),
         is_over: Cell::new(false),
         eager_until: Cell::new(2 * EAGER_FOR),
     });
     for _ in 0..rand::random_range(2..4) {
-        world.add_mount().await;
+        let stages = writeback && rand::random_ratio(3, 4);
+        world.add_mount(stages.then(Folder::new)).await;
     }
     // Harsh faults overlap.
     let series = (0..1 + usize::from(harsh)).map(|_| async {
         for _ in 0..rand::random_range(1..3) {
-            world.fault(harsh).await;
+            world.fault(harsh, writeback).await;
         }
     });
     join_all(series).await;
@@ -159,7 +182,7 @@ pub(crate) async fn play() {
         }
         let last = Program::new(
             "last".to_owned(),
-            world.mount().await,
+            world.mount(None).await,
             Rc::clone(&world.seen),
         );
         last.read_everything().await
@@ -195,6 +218,6 @@ pub(crate) fn run(
     std::panic::set_hook(Box::new(|panic| {
         invariants::broken("panic", panic.to_string().replace('\n', " "))
     }));
-    simulate(seed, play)?;
+    in_empty_folder(|| simulate(seed, play))??;
     Ok(invariants::found())
 }

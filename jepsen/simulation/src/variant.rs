@@ -1,5 +1,5 @@
 //! One rule that is broken on purpose, between the product's parts: the invariants must notice. The names are the model's, but for
-//! `forgetful`.
+//! `forgetful` and `lost-disk`.
 //!
 //! - [`frames`]: between a mount and the leader; [`log`]: between the leader and the core; [`crate::mount`]: between programs and a mount
 
@@ -56,6 +56,8 @@ pub(crate) enum Variant {
     EarlyUnlock,
     /// A program is not told that it has lost its lock.
     SilentLoss,
+    /// What a mount has staged is not there after a crash.
+    LostDisk,
 }
 
 impl Variant {

@@ -59,6 +59,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("rename-refused", Some("refused-save"), "histories"),
         ("early-unlock", None, "counter"),
         ("silent-loss", Some("lost-lock"), "locks"),
+        ("lost-disk", None, "blocks"),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
         let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
@@ -168,4 +169,9 @@ fn a_program_that_has_lost_its_lock_is_told_and_writes_nothing() {
 #[test]
 fn what_could_not_be_stored_under_a_lock_covers_nothing_of_the_next() {
     holds("unstored-unlock", 50);
+}
+
+#[test]
+fn staged_data_is_stored_or_kept_aside_alike_after_a_crash_and_after_a_lost_session() {
+    holds("staged", 100);
 }

@@ -10,6 +10,7 @@ use crate::programs::Moment;
 pub(crate) struct Write {
     pub(crate) mount: Rc<Mount>,
     pub(crate) begun: Moment,
+    /// Or synced, if that came first.
     pub(crate) closed: Cell<Option<Moment>>,
     /// From here on every open must find it, or something later.
     pub(crate) confirmed: Cell<Option<Moment>>,

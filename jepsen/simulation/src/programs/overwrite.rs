@@ -28,14 +28,16 @@ impl Program {
             .await?;
         if rand::random_ratio(1, 3) {
             open.sync().await?;
-            write.confirmed.set(Some(seen.now()));
-        }
-        open.close().await?;
-        write.closed.set(Some(seen.now()));
-        if !seen.harsh {
+            write.closed.set(Some(seen.now()));
             write
                 .confirmed
-                .set(write.confirmed.get().or(write.closed.get()));
+                .set(write.closed.get().filter(|_| self.shows_synced()));
+        }
+        open.close().await?;
+        let closed = Some(seen.now());
+        write.closed.set(write.closed.get().or(closed));
+        if !seen.harsh {
+            write.confirmed.set(write.confirmed.get().or(closed));
         }
         tracing::info!(confirmed = ?write.confirmed.get(), "{} has written {number}", self.name);
         Ok(())
