@@ -101,11 +101,7 @@ pub struct Survivor {
 
 impl Survivor {
     /// Reads everything that the node has, its whole log applied, and compares all records with their digests. Changes nothing.
-    pub async fn look(data_dir: &Path) -> Result<Self, RecoveryError> {
-        Self::look_sealed(data_dir, &Seal::default()).await
-    }
-
-    /// As [`Survivor::look`], with the keys that the node runs with.
+    /// `seal`: the keys that the node runs with.
     pub async fn look_sealed(data_dir: &Path, seal: &Seal) -> Result<Self, RecoveryError> {
         let identity = Identity::read(data_dir)?;
         let identity = identity.ok_or_else(|| RecoveryError::NoNode(data_dir.to_owned()))?;
