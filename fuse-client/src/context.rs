@@ -3,7 +3,7 @@
 pub(crate) mod paths;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -38,8 +38,6 @@ pub(crate) struct Context {
     pub(crate) runtime: tokio::runtime::Handle,
     /// Ends the background.
     pub(crate) stop: CancellationToken,
-    /// The volume's, as far as known.
-    epoch: AtomicU64,
     /// The mount ends while programs use it: they can't change anything any more.
     is_ending: AtomicBool,
     /// Lines of the log that wait for a file's path.
@@ -65,7 +63,6 @@ impl Context {
             clock: Clock::default(),
             runtime: runtime.clone(),
             stop: CancellationToken::new(),
-            epoch: AtomicU64::new(0),
             is_ending: AtomicBool::new(false),
             lines,
         });
@@ -245,16 +242,9 @@ impl Context {
         }
     }
 
-    /// The epoch that staged records belong to.
+    /// The volume's epoch, as far as the session in use has seen: what is written now belongs to it.
     pub(crate) fn epoch(&self) -> u64 {
-        self.epoch.load(std::sync::atomic::Ordering::Relaxed)
-    }
-
-    /// The volume is at `at`.
-    pub(crate) fn saw_epoch(&self, at: Position) {
-        let epoch = u64::from(at.epoch.0);
-        self.epoch
-            .fetch_max(epoch, std::sync::atomic::Ordering::Relaxed);
+        self.session.load().seen().epoch.0.into()
     }
 }
 

@@ -288,7 +288,6 @@ impl Outbox {
         let _proposing = self.make_way(&op).await.map_err(unsettled)?;
         let reply = self.cx.session().mutate_raw(caller, op).await?;
         let at = reply.position.map(Position::from).unwrap_or_default();
-        self.cx.saw_epoch(at);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
             self.cx.saw_as(generation, attr, at, true);
         }

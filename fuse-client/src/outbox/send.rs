@@ -122,7 +122,6 @@ impl Outbox {
             Err(errno) => return self.changes_failed(&changes, true, errno),
         };
         let at = reply.position.map(Position::from).unwrap_or_default();
-        self.cx.saw_epoch(at);
         self.cx.metrics.ahead_batches.inc();
         let (done, refused) = changes.split_at((reply.applied as usize).min(changes.len()));
         self.forget_changed(done, at);

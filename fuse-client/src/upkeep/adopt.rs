@@ -27,7 +27,7 @@ impl Upkeep {
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
         self.data.segment_ids.discard().await;
-        let epoch = u64::from(self.cx.session().seen().epoch.0);
+        let epoch = self.cx.epoch();
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {
             if locked.contains(&file.inode.ino) {

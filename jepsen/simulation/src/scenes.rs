@@ -61,6 +61,7 @@ pub(crate) enum Scene {
     /// A lock is given up while the bucket refuses what was written under it. Another mount takes the lock.
     UnstoredUnlock,
     /// A mount with `--writeback` has staged a file, and dies, or loses its session. Another mount may write to the file meanwhile.
+    /// The volume may have been promoted just before.
     Staged,
 }
 

@@ -37,11 +37,6 @@ impl Base {
             .is_some_and(|attr| attr.data_seq == self.data_seq || attr.data_seq <= self.known_seq)
             || opened.version.is_some_and(is_own)
     }
-
-    /// Whether the file was emptied since. No commit leaves it so: the mount may have ended while it cut off what it had staged.
-    pub(crate) fn was_cut(self, attr: &v1::Attr) -> bool {
-        attr.size == 0 && ![0, attr.data_seq].contains(&self.data_seq)
-    }
 }
 
 /// Why a file's uncommitted data can't be stored.

@@ -49,16 +49,12 @@ impl Data {
         epoch: u64,
         found: &Reopened,
     ) -> Result<(), Overtaken> {
-        let (opened, at) = found.as_ref().ok_or(Overtaken::Removed)?;
         let mut state = inode.lock();
-        if epoch != u64::from(at.epoch.0) {
-            return Err(Overtaken::Superseded);
+        if found.is_none() && state.unlinked {
+            return Err(Overtaken::Gone);
         }
-        // The commit would tell, too; but until then programs here would read it.
-        if !state.base.stands(opened, self.cx.session().mount()) {
-            return Err(Overtaken::Changed);
-        }
-        let (attr, bytes) = (opened.attr.unwrap_or_default(), state.pieces.bytes());
+        let (attr, at) = self.judge(state.base, epoch, found)?;
+        let bytes = state.pieces.bytes();
         self.cx.log_of(inode.ino, move |path| {
             tracing::info!(path, bytes, "what was written to a file is uploaded again");
         });
@@ -67,9 +63,27 @@ impl Data {
         state.retry = None;
         state.set_failure(None);
         state.size_hint = attr.size;
-        state.base = Base::of(&attr, *at);
+        state.base = Base::of(&attr, at);
         state.is_late = true;
         Ok(())
+    }
+
+    /// The file, if data can be stored in it that was written over `base` in `epoch`. The commit would tell, too; but until then
+    /// programs here would read that data.
+    fn judge(
+        &self,
+        base: Base,
+        epoch: u64,
+        found: &Reopened,
+    ) -> Result<(v1::Attr, Position), Overtaken> {
+        match found {
+            None => Err(Overtaken::Removed),
+            Some((_, at)) if epoch != u64::from(at.epoch.0) => Err(Overtaken::Superseded),
+            Some((opened, _)) if !base.stands(opened, self.cx.session().mount()) => {
+                Err(Overtaken::Changed)
+            }
+            Some((opened, at)) => Ok((opened.attr.unwrap_or_default(), *at)),
+        }
     }
 
     /// See [`crate::Fs::resume`].
@@ -77,8 +91,6 @@ impl Data {
         let Some(staging) = &self.staging else {
             return Ok(());
         };
-        let (_, at) = self.cx.session().get_attr(Ino::ROOT).await?;
-        self.cx.saw_epoch(at);
         let mut files: BTreeMap<u64, Records> = BTreeMap::new();
         for path in found {
             let (store, volume) = (self.store(), self.cx.volume.0);
@@ -118,63 +130,77 @@ impl Data {
         &self,
         staging: &Staging,
         ino: u64,
-        records: Records,
+        mut records: Records,
     ) -> Result<(), ClientError> {
-        let (session, inodes) = (self.cx.session(), &self.cx.coherence.inodes);
+        let inodes = &self.cx.coherence.inodes;
         let inode = inodes.acquire(ino);
         let _changing = inode.changing.lock().await;
         // Before the open: a recall of the hold that it brings finds something to be stored.
-        let epoch = put_staged(&inode, records);
-        let found = match self.open_staged(staging, &inode).await {
-            Ok(found) => found,
-            Err(error) => {
-                inode.lock().records.clear();
-                inode.lock().pieces.clear();
-                inodes.abandon(&inode);
-                return Err(error);
-            }
+        put_staged(&inode, &records);
+        let opened = self.open_staged(staging, ino).await;
+        let (found, noted) = opened.inspect_err(|_| {
+            put_staged(&inode, &[]);
+            inodes.abandon(&inode);
+        })?;
+        let stands = |(header, _): &(Header, _)| {
+            let base = base_of(header, noted, &found);
+            base.is_ok_and(|base| self.judge(base, header.epoch, &found).is_ok())
         };
-        let attr = found.as_ref().and_then(|(opened, _)| opened.attr);
-        let taken = match attr.is_some_and(|attr| inode.lock().base.was_cut(&attr)) {
-            true => Err(Overtaken::Changed),
-            false => self.take_up(&inode, epoch, &found),
-        };
+        // Below core level 11 not even this mount's own commit between two records can be told from another's.
+        let first = records.iter().position(stands).unwrap_or(0);
+        for (_, record) in records.drain(..first) {
+            staging.put_aside(record.path(), &format!("inode {ino}: it was changed since"));
+        }
+        put_staged(&inode, &records);
+        let header = &records[0].0;
+        let taken = base_of(header, noted, &found).and_then(|base| {
+            inode.lock().base = base;
+            self.take_up(&inode, header.epoch, &found)
+        });
+        drop(records);
         match taken {
-            Ok(()) => {
-                self.remove_loose_records(&mut inode.lock());
-                self.dirty.lock().insert(ino, inode.clone());
-            }
+            Ok(()) => self.keep_staged(&inode, &found),
             Err(why) => self.give_over(&inode, why),
         }
         if inodes.release(&inode) && found.is_some() {
-            session.release(Ino(ino));
+            self.cx.session().release(Ino(ino));
         }
         Ok(())
     }
 
-    /// Opens a file of which records were found, with its hold, and completes what these say.
-    async fn open_staged(&self, staging: &Staging, inode: &Inode) -> Result<Reopened, ClientError> {
-        let (session, ino) = (self.cx.session(), inode.ino);
+    /// Leaves records that were taken up to the flusher.
+    fn keep_staged(&self, inode: &Arc<Inode>, found: &Reopened) {
+        let mut state = inode.lock();
+        // A time that was set after the write stays.
+        if let Some(attr) = found.as_ref().and_then(|(opened, _)| opened.attr)
+            && state.mtime.is_some_and(|written| attr.ctime > written)
+        {
+            state.mtime = Some(attr.mtime);
+        }
+        state.dirty_since = Some(Instant::now());
+        self.remove_loose_records(&mut state);
+        drop(state);
+        self.dirty.lock().insert(inode.ino, inode.clone());
+    }
+
+    /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.
+    async fn open_staged(
+        &self,
+        staging: &Staging,
+        ino: u64,
+    ) -> Result<(Reopened, Base), ClientError> {
+        let session = self.cx.session();
         let mut found = reopen(&session, ino, true).await?;
         if found.is_some() && !session.holds_write_lease(Ino(ino)) {
             // The mount that died counted when the hold could have been given; by now its session may have ended.
             session.release(Ino(ino));
             found = reopen(&session, ino, true).await?;
         }
-        if let Some((opened, at)) = &found {
-            let noted = self.noted_base(staging, opened).await?;
-            let (attr, mut state) = (opened.attr.unwrap_or_default(), inode.lock());
-            state.base = state.base.max(noted);
-            // Without a version, an empty file that was made ahead is taken to be as it was made.
-            if state.base == Base::default() && attr.size == 0 {
-                state.base = Base::of(&attr, *at);
-            }
-            // A time that was set after the write stays.
-            if state.mtime.is_some_and(|written| attr.ctime > written) {
-                state.mtime = Some(attr.mtime);
-            }
-        }
-        Ok(found)
+        let Some((opened, _)) = &found else {
+            return Ok((None, Base::default()));
+        };
+        let noted = self.noted_base(staging, opened).await;
+        Ok((found, noted.inspect_err(|_| session.release(Ino(ino)))?))
     }
 
     /// The last change of a file by another mount, if that was one of an earlier release which used the folder before.
@@ -204,26 +230,36 @@ impl Data {
     }
 }
 
-/// Returns the epoch in which the last record was written.
-fn put_staged(inode: &Inode, records: Records) -> u64 {
-    let (mut state, mut epoch) = (inode.lock(), 0);
-    state.base = records[0].0.base();
+/// What a record was written over.
+fn base_of(header: &Header, noted: Base, found: &Reopened) -> Result<Base, Overtaken> {
+    let base = header.base().max(noted);
+    let (opened, at) = found.as_ref().ok_or(Overtaken::Removed)?;
+    match opened.attr.filter(|attr| attr.size == 0) {
+        // Without a version, an empty file that was made ahead is taken to be as it was made.
+        Some(attr) if base == Base::default() => Ok(Base::of(&attr, *at)),
+        // No commit leaves a file empty: the mount ended while it cut off what it had staged.
+        Some(attr) if ![0, attr.data_seq].contains(&base.data_seq) => Err(Overtaken::Changed),
+        _ => Ok(base),
+    }
+}
+
+/// These records are all that is uncommitted of a file.
+fn put_staged(inode: &Inode, records: &[(Header, Arc<StagedRecord>)]) {
+    let mut state = inode.lock();
+    state.pieces.clear();
+    state.records = records.iter().map(|(_, record)| record.clone()).collect();
     for (header, record) in records {
         let mut offset = 0;
-        for (place, length) in header.ranges {
+        for &(place, length) in &header.ranges {
             let record = record.clone();
-            let at = StagedAt { record, offset };
-            state.pieces.put_staged(place, at, length);
+            state
+                .pieces
+                .put_staged(place, StagedAt { record, offset }, length);
             offset += length;
         }
-        if header.mtime != 0 {
-            state.mtime = Some(header.mtime);
-        }
-        state.records.push_back(record);
-        epoch = header.epoch;
     }
+    let mut times = records.iter().map(|(header, _)| header.mtime);
+    state.mtime = times.rfind(|mtime| *mtime != 0);
     // What lies over earlier records is in later ones.
     state.pieces.take_hidden();
-    state.dirty_since = Some(Instant::now());
-    epoch
 }

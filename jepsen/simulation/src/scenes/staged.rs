@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use fuse_client::FsResult;
+use heliofs_proto::v1::{self, command::Op};
+use meta_leader::Node;
 
 use super::{content, save};
 use crate::cluster::Cluster;
@@ -10,15 +12,17 @@ use crate::disk::Folder;
 use crate::invariants::broken;
 use crate::machine::pause;
 use crate::mount::Mount;
+use crate::records::VOLUME;
 
 /// A crash and a lost session end alike: the data is stored, or kept aside if `b` has changed or removed the file.
 pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
-    let start = async |folder| {
-        let mount = Mount::start(cluster, "c".to_owned(), folder).await;
-        mount.expect("there is a leader in time")
-    };
-    let mut a = start(Some(Folder::new())).await;
+    let mut a = start(cluster, Some(Folder::new())).await;
     let (place, staged) = (a.directory("own").await?, [7; 9_000]);
+    if rand::random() {
+        save(&a, place, "file", b"old").await?;
+        a.fs.flush_all().await;
+        promote(cluster, &a).await;
+    }
     a.bucket.set_down(true);
     let open = a.open(place, "file", true).await?;
     open.write_at(0, staged.into()).await?;
@@ -40,7 +44,7 @@ pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
     };
     b.fs.flush_all().await;
     match folder {
-        Some(folder) => a = start(Some(folder)).await,
+        Some(folder) => a = start(cluster, Some(folder)).await,
         None => a.link.set(true, true),
     }
     a.bucket.set_down(false);
@@ -61,5 +65,52 @@ pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
     if aside != usize::from(expected != Some(&staged)) {
         broken("refusals", format!("{aside} records are kept aside"));
     }
+    if expected == Some(b"newer") {
+        crash_beside_a_refused_record(cluster, a, place).await?;
+    }
     Ok(())
+}
+
+/// A record that could not be moved aside takes no later one with it, and covers nothing.
+async fn crash_beside_a_refused_record(
+    cluster: &Arc<Cluster>,
+    a: Mount,
+    place: u64,
+) -> FsResult<()> {
+    pause(6_000..7_000).await;
+    a.bucket.set_down(true);
+    let open = a.open(place, "file", true).await?;
+    open.write_at(5, [8; 5_000].into()).await?;
+    open.sync().await?;
+    let folder = a.staging.as_ref().expect("it has one").directory();
+    for record in std::fs::read_dir(folder.join("conflicts")).expect("it was counted") {
+        let record = record.expect("it was counted");
+        std::fs::rename(record.path(), folder.join(record.file_name())).expect("it is there");
+    }
+    let next = start(cluster, a.kill(true)).await;
+    let found = content(&next, place, "file").await?;
+    if found != [&b"newer"[..], &[8; 5_000]].concat() {
+        broken(
+            "refusals",
+            format!("{} bytes are found after the second crash", found.len()),
+        );
+    }
+    Ok(())
+}
+
+async fn start(cluster: &Arc<Cluster>, folder: Option<Folder>) -> Mount {
+    let mount = Mount::start(cluster, "c".to_owned(), folder).await;
+    mount.expect("there is a leader in time")
+}
+
+/// As a planned promotion: the session goes on in another epoch, on another connection.
+async fn promote(cluster: &Cluster, mount: &Mount) {
+    let begin = Op::EpochBegin(v1::EpochBegin {
+        epoch: 1,
+        ..Default::default()
+    });
+    let leader = cluster.leader().expect("one is elected at the start");
+    leader.propose(VOLUME, begin).await.expect("it leads");
+    mount.link.reset();
+    pause(1_000..2_000).await;
 }
