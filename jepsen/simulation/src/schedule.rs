@@ -93,10 +93,15 @@ impl World {
                     .await;
                 }
             };
-            self.programs.spawn_local(
-                died.clone()
-                    .run_until_cancelled_owned(work.instrument(span)),
-            );
+            let died = died.clone();
+            self.programs.spawn_local(async move {
+                // A dead mount answers nothing any more, also if the answer is ready.
+                tokio::select! {
+                    biased;
+                    () = died.cancelled() => {}
+                    () = work.instrument(span) => {}
+                }
+            });
         }
     }
 
