@@ -12,6 +12,7 @@ mod vanished;
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 
 use self::reopen::SentBack;
@@ -65,7 +66,13 @@ impl Kernel {
             v1::FileKind::Directory => self.cx.coherence.kernel_told_directory(ino, name),
             _ => self.cx.coherence.kernel_told(ino, name),
         }
-        if entry.generation == cache.generation() && cache.is_fresh(ino, entry.at, name) {
+        // An entry has one position, and its name and attributes may be of two: what the cache says now is fresh at any.
+        let is_cached = |(attr, _)| entry.at > Position::START && self.cx.show(attr) == entry.attr;
+        let has_attr =
+            cache.is_fresh(ino, entry.at, None) || cache.attr(ino).is_some_and(is_cached);
+        let has_name = cache.is_fresh(0, entry.at, name)
+            || name.is_some_and(|(parent, name)| cache.has_name(parent, name, ino));
+        if has_attr && has_name && entry.generation == cache.generation() {
             session.lease_left().min(KERNEL_LIFETIME_MAX)
         } else {
             Duration::ZERO

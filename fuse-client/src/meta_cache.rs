@@ -462,6 +462,14 @@ impl MetaCache {
         }
     }
 
+    /// Whether `name` in `parent` is known to be `ino`.
+    pub(crate) fn has_name(&self, parent: u64, name: &[u8], ino: u64) -> bool {
+        let shard = self.shard(parent).lock();
+        let dir = shard.nodes.peek(&parent).and_then(|node| node.dir.as_ref());
+        let dentry = dir.and_then(|dir| dir.entries.get(name));
+        dentry.is_some_and(|known| known.valid && known.ino == ino)
+    }
+
     /// Another session changed something.
     pub fn invalidate(&self, invalidation: &v1::Invalidation) {
         let at: Position = invalidation

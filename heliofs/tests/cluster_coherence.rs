@@ -31,6 +31,30 @@ fn two(volume: &str) -> Two {
 }
 
 #[test]
+fn the_kernel_walks_by_itself_through_a_directory_that_the_other_mount_has_changed() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("walks", &[]);
+    let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
+    let a = Mount::of(&cluster, "walks", &["--metrics", &address]);
+    let b = cluster.mount("walks");
+    fs::create_dir(a.join("d")).unwrap();
+    let directory = File::open(a.join("d")).unwrap();
+    fs::set_permissions(b.join("d"), fs::Permissions::from_mode(0o711)).unwrap();
+    // Its attributes are fetched anew, and its name is not.
+    wait_for("the new mode", Duration::from_secs(10), || {
+        (directory.metadata().unwrap().mode() & 0o777 == 0o711).then_some(())
+    });
+    let asked = || support::metric(&address, "heliofs_fuse_cache_hits_total");
+    let (before, began) = (asked(), Instant::now());
+    // Longer than the kernel keeps a name.
+    while began.elapsed() < Duration::from_secs(3) {
+        fs::metadata(a.join("d")).unwrap();
+    }
+    let asked = asked() - before;
+    assert!(asked < 500, "the kernel has asked {asked} times");
+}
+
+#[test]
 fn an_open_sees_the_last_close_of_the_other_mount() {
     let two = two("close-to-open");
     for turn in 0..50usize {
