@@ -519,19 +519,19 @@ impl InodeTable {
         inode.clone()
     }
 
-    /// Takes a handle back. True when its open at the server can be taken back, too; otherwise the flush of what is not safe yet
-    /// owes that.
-    pub fn release(&self, inode: &Inode) -> bool {
+    /// Takes a handle back. True when its open at the server, if that was `told`, can be taken back, too; otherwise the flush of
+    /// what is not safe yet owes that.
+    pub fn release(&self, inode: &Inode, told: bool) -> bool {
         self.update(inode, |state| {
             state.handles -= 1;
-            state.owed_releases += u32::from(!state.pieces.is_empty());
-            state.pieces.is_empty()
+            state.owed_releases += u32::from(told && !state.pieces.is_empty());
+            told && state.pieces.is_empty()
         })
     }
 
     /// Takes back a handle whose open failed at the server.
     pub fn abandon(&self, inode: &Inode) {
-        self.update(inode, |state| state.handles -= 1);
+        self.release(inode, false);
     }
 
     /// Its data is safe, or lost: an inode without handles leaves the table. Returns the opens to be taken back.

@@ -372,7 +372,7 @@ impl Kernel {
 
     /// Takes a handle back, here and at the server.
     fn take_back(&self, inode: &Inode) {
-        if self.cx.coherence.inodes.release(inode) {
+        if self.cx.coherence.inodes.release(inode, true) {
             self.cx.session().release(Ino(inode.ino));
         }
     }

@@ -162,7 +162,7 @@ impl Data {
             Ok(()) => self.keep_staged(&inode, &found),
             Err(why) => self.give_over(&inode, why),
         }
-        if inodes.release(&inode) && found.is_some() {
+        if inodes.release(&inode, true) && found.is_some() {
             self.cx.session().release(Ino(ino));
         }
         Ok(())
