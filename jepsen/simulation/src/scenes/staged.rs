@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuse_client::FsResult;
+use fuse_client::{Errno, FsResult};
 use heliofs_proto::v1::{self, command::Op};
 use meta_leader::Node;
 
@@ -51,7 +51,10 @@ pub(super) async fn staged(cluster: &Arc<Cluster>, b: &Mount) -> FsResult<()> {
     pause(10_000..11_000).await;
     a.fs.flush_all().await;
     for mount in [&a, b] {
-        let found = content(mount, place, "file").await.ok();
+        let found = match content(mount, place, "file").await {
+            Err(Errno::NOENT) => None,
+            found => Some(found?),
+        };
         if found.as_deref() != expected {
             let lengths = (found.map(|it| it.len()), expected.map(<[u8]>::len));
             broken(
