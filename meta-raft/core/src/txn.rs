@@ -192,12 +192,15 @@ impl<V: View> Txn<V> {
         self.name(ino)?.ok_or(OpError::Refused(FsError::Stale))
     }
 
+    fn heeds_holds(&self) -> bool {
+        self.session != SessionId::SYSTEM && self.core_level >= CORE_LEVEL_MOUNTS
+    }
+
     /// Reads an inode on which the command's outcome depends.
     fn name(&self, ino: Ino) -> Result<Option<InodeRecord>, Corruption> {
         let inode: Option<InodeRecord> = self.get(&keys::inode(self.volume, ino))?;
         if let Some(inode) = &inode
-            && self.session != SessionId::SYSTEM
-            && self.core_level >= CORE_LEVEL_MOUNTS
+            && self.heeds_holds()
         {
             let mut named = self.named.borrow_mut();
             named
@@ -261,6 +264,10 @@ impl<V: View> Txn<V> {
     }
 
     pub(crate) fn entry(&self, parent: Ino, name: &[u8]) -> Result<Option<NameRecord>, Corruption> {
+        // Whoever holds the directory may have changed the name.
+        if self.heeds_holds() && !self.named.borrow().contains_key(&parent) {
+            self.name(parent)?;
+        }
         self.get(&keys::name(self.volume, parent, name))
     }
 

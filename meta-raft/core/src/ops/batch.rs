@@ -52,7 +52,7 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
             time => UnixNanos(time).clamp(earliest, now),
         };
         earliest = txn.time;
-        let done = not_before(txn, change).and_then(|last| {
+        let done = judge(txn, change).and_then(|last| {
             // Also where the mount's clock is behind the one by which the inode was changed last.
             txn.time = txn.time.max(last.min(now));
             make(txn, change)
@@ -98,11 +98,11 @@ fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {
     }
 }
 
-/// When an inode that the change concerns was changed last.
+/// A change that comes late must not hit what others have put there. Returns when an inode that it concerns was changed last.
 ///
-/// A change that comes late must not hit what others have put there. Refused (`STALE`) if a name stands for another inode than it did
-/// when the change was answered, or if others have changed what it takes away.
-fn not_before<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos> {
+/// Refused (`STALE`) if a name stands for another inode than it did when the change was answered, or if others have changed what it
+/// takes away.
+fn judge<V: View>(txn: &Txn<V>, change: &v1::Change) -> OpResult<UnixNanos> {
     let named = |parent: u64, name: &[u8]| -> OpResult<Option<u64>> {
         Ok(txn.entry(Ino(parent), name)?.map(|entry| entry.ino.0))
     };

@@ -206,7 +206,7 @@ fn check<V: View>(
         };
         records.push((extent.offset, record));
     }
-    if covers_unseen(txn, file, &inode) {
+    if overwrites_unseen(txn, file, &inode) {
         return Err(FsError::Changed.into());
     }
     // Last: whoever is told so uploads again, which helps only if all else is in order.
@@ -217,7 +217,7 @@ fn check<V: View>(
 }
 
 /// Whether the commit was made for another content, and not only its own mount has changed that since.
-fn covers_unseen<V: View>(txn: &Txn<V>, file: &v1::FileCommit, inode: &InodeRecord) -> bool {
+fn overwrites_unseen<V: View>(txn: &Txn<V>, file: &v1::FileCommit, inode: &InodeRecord) -> bool {
     let known = file
         .known_seq
         .filter(|_| txn.core_level >= CORE_LEVEL_MOUNTS);

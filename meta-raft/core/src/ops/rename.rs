@@ -7,6 +7,7 @@ use heliofs_proto::v1;
 
 use super::{dir, quota, trash};
 use crate::change::Corruption;
+use crate::keys;
 use crate::records::{InodeRecord, NameRecord};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -237,7 +238,10 @@ fn refuse_below_itself<V: View>(
         if at == Ino::ROOT {
             return Ok(());
         }
-        let dir = txn.named_inode(at)?;
+        // Whoever holds it: no deferred change gives a directory another parent.
+        let Some(dir) = txn.get::<InodeRecord>(&keys::inode(txn.volume, at))? else {
+            break;
+        };
         if dir.nlink == 0 {
             // The top of a tree that is being removed lies below nothing.
             return Ok(());
@@ -245,7 +249,7 @@ fn refuse_below_itself<V: View>(
         at = dir.parent;
     }
     let what = format!(
-        "volume {}: the parents of {parent} form a circle",
+        "volume {}: the parents of {parent} don't lead to the root",
         txn.volume
     );
     Err(Corruption::Contradiction(what).into())

@@ -120,6 +120,40 @@ fn others_commands_are_refused_whatever_would_come_of_them_and_the_holders_are_n
 }
 
 #[test]
+fn an_object_waits_for_each_held_directory_on_its_way() {
+    let mut scene = Scene::new();
+    scene.volume.run(mkdir(scene.directory, "sub")).unwrap();
+    let hold = scene.hold(0, scene.directory).unwrap();
+    for (path, remove) in [
+        ("directory/missing", true),
+        ("directory/sub/new", false),
+        ("directory/file/new", false),
+    ] {
+        let put = v1::Put {
+            directory: Ino::ROOT.0,
+            path: path.split('/').map(Bytes::from).collect(),
+            kind: FileKind::File as i32,
+            remove,
+            ..Default::default()
+        };
+        assert_eq!(scene.send(1, Op::Put(put)).held, [hold], "{path}");
+    }
+}
+
+/// A session that is limited to a directory could not even wait for one above it.
+#[test]
+fn a_move_of_a_directory_waits_for_none_above_its_two_parents() {
+    let mut scene = Scene::new();
+    let mut made = |parent, name| ino(&scene.volume.run(mkdir(parent, name)).unwrap());
+    let top = made(scene.directory, "top");
+    let (moved, target) = (made(top, "moved"), made(top, "target"));
+    made(moved, "inner");
+    scene.hold(0, scene.directory).unwrap();
+    let reply = scene.send(1, rename(top, "moved", target, "moved"));
+    assert_eq!(reply.error(), FsError::None);
+}
+
+#[test]
 fn a_file_that_is_held_itself_is_not_covered() {
     let mut scene = Scene::new();
     let hold = scene.hold(1, scene.file).unwrap();
