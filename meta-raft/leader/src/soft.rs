@@ -52,9 +52,9 @@ pub struct ClientFacts {
     pub build: String,
     /// The client's process.
     pub pid: u32,
-    /// It takes write leases.
+    /// It may hold files: `Hello.holds_files`, not the hello's field of this name.
     pub takes_leases: bool,
-    /// It takes those of directories.
+    /// It may hold directories: `Hello.holds_directories`.
     pub takes_directories: bool,
     /// It is of an earlier release, and may have leases of an earlier leader: see [`Soft::refuses`].
     pub lacks_versions: bool,

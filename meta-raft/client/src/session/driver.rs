@@ -170,8 +170,13 @@ impl Shared {
 
     /// Lost with the stream: the next one asks again.
     pub(super) fn stored(&self, answer: v1::Stored) {
-        // Fails only when the session is over, and with it whatever was held back.
-        let _: Result<_, _> = self.submit(Body::Stored(answer));
+        let mut state = self.state.lock();
+        if let Some(call) = state.answers_call(answer.call) {
+            let answer = Body::Stored(v1::Stored { call, ..answer });
+            // Fails only when the session is over, and with it whatever was held back.
+            let _: Result<_, _> = state.submit(answer, None, Instant::now());
+            wake(state);
+        }
     }
 
     pub(super) fn submit_batch(&self, command: v1::Command) -> Result<AnswerReceiver, ClientError> {
@@ -533,16 +538,22 @@ impl Driver {
         let mut state = shared.state.lock();
         state.heard(BootInstant::now());
         state.saw(told);
+        let is_late = frame.responses.iter().any(|it| state.is_unknown(it.id));
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);
         }
         let recalls = frame.recalls.into_iter().map(Recalled::from);
         let recalls: Vec<Recalled> = recalls.flat_map(|it| state.recalled(it)).collect();
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
+        let store = (frame.store != 0).then(|| state.asked_to_store(frame.store));
         if state.can_go_on() || state.has_queued() {
             wake(state);
         } else {
             drop(state);
+        }
+        if is_late {
+            // Nobody takes the reply in, and the leader tells no session of its own changes.
+            shared.forget_all();
         }
         for (caller, outcome) in completions {
             // A caller that has gone away doesn't mind.
@@ -552,11 +563,11 @@ impl Driver {
         if let Some(sent) = sent {
             shared.renew_lease(sent);
         }
-        if frame.store != 0 {
+        if let Some(call) = store {
             let watcher = shared.options.watcher.as_ref();
-            if !watcher.is_some_and(|watcher| watcher.store_all(frame.store)) {
+            if !watcher.is_some_and(|watcher| watcher.store_all(call)) {
                 shared.stored(v1::Stored {
-                    call: frame.store,
+                    call,
                     ..v1::Stored::default()
                 });
             }

@@ -103,6 +103,20 @@ impl HeldLocks {
         }
     }
 
+    /// The unlock that follows when `lock` fails: a shared flock is given up for an exclusive one, whatever comes of that.
+    pub(super) fn after_failed(&self, lock: &Lock) -> Option<Lock> {
+        let is_shared = self
+            .holders
+            .get(&Holder::of(lock))?
+            .iter()
+            .any(|it| !it.write);
+        (is_shared && lock.flock && lock.kind() == LockKind::Write).then_some(Lock {
+            kind: LockKind::Unlock.into(),
+            wait: false,
+            ..*lock
+        })
+    }
+
     /// Everything of one owner on an inode is gone.
     pub fn released(&mut self, ino: u64, owner: u64, flock: bool) {
         self.holders.remove(&Holder { ino, owner, flock });

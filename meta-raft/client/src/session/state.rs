@@ -8,6 +8,7 @@ mod frames;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
@@ -63,6 +64,8 @@ struct Pending {
     waits_for: usize,
     /// Such a read, and the mutation that waits for it.
     wakes: Option<u64>,
+    /// A lock that brings the leader to what is held here. Its answer changes nothing, and the next hello makes up for it.
+    restores: bool,
     /// A create whose file the caller goes on to use.
     keeps_open: bool,
     /// Recalls that have overtaken its answer: what that grants may be returned already.
@@ -133,6 +136,8 @@ pub(super) struct State {
     pub(super) opens: Opens,
     pub(super) holds: Holds,
     locks: HeldLocks,
+    /// See [`State::asked_to_store`]; of the stream of now.
+    calls: HashMap<u64, u64>,
     pulse: Pulse,
     /// See `SessionOptions::proxies`.
     pub(super) proxies: Option<watch::Receiver<v1::ProxyUse>>,
@@ -153,6 +158,7 @@ impl State {
             phase: Phase::Broken,
             last_line: 0,
             next_id: 1,
+            calls: HashMap::new(),
             pending: HashMap::new(),
             outbox: VecDeque::new(),
             stalled: VecDeque::new(),
@@ -214,6 +220,7 @@ impl State {
             given_up: false,
             waits_for: 0,
             wakes: None,
+            restores: false,
             keeps_open: false,
             recalls: Vec::new(),
         };
@@ -402,7 +409,7 @@ impl State {
     /// What is locked here whatever became of the requests without an answer: of an unlock others may have got the lock already.
     fn surely_locked(&self) -> HeldLocks {
         let mut locks = self.locks.clone();
-        let mut asked: Vec<_> = self.pending.iter().collect();
+        let mut asked: Vec<_> = self.pending.iter().filter(|(_, it)| !it.restores).collect();
         asked.sort_unstable_by_key(|(id, _)| **id);
         for (_, Pending { body, given_up, .. }) in asked {
             match body {
@@ -435,21 +442,60 @@ impl State {
     pub(super) fn give_up_lock(&mut self, id: u64) {
         let is_queued = |out: &Out| matches!(out, Out::Request(queued) if *queued == id);
         let is_unsent = self.parked.contains(&id) || self.outbox.iter().any(is_queued);
-        let pending = self.pending.get(&id).map(|pending| &pending.body);
-        let is_unlock =
-            matches!(pending, Some(Body::Lock(lock)) if lock.kind() == v1::LockKind::Unlock);
-        if is_unsent && !is_unlock {
+        let Some(pending) = self.pending.get_mut(&id) else {
+            return;
+        };
+        let Body::Lock(lock) = pending.body else {
+            return;
+        };
+        if is_unsent && lock.kind() != v1::LockKind::Unlock {
             // It was never sent on this stream, and whoever begins one holds what it names.
             self.pending.remove(&id);
-            return;
-        }
-        if let Some(pending) = self.pending.get_mut(&id) {
-            pending.given_up = true;
-            pending.caller = None;
-            if matches!(&pending.body, Body::Lock(lock) if lock.wait) {
+        } else {
+            (pending.given_up, pending.caller) = (true, None);
+            if lock.wait {
                 self.push(Out::Cancel(id));
             }
         }
+        self.lock_failed(&lock, Instant::now());
+    }
+
+    /// Sees to it that this session and the leader agree on what is left.
+    fn lock_failed(&mut self, lock: &v1::Lock, now: Instant) {
+        if let Some(unlock) = self.locks.after_failed(lock) {
+            self.locks.granted(&unlock);
+            self.restore_lock(unlock, now);
+        }
+    }
+
+    fn restore_lock(&mut self, lock: v1::Lock, now: Instant) {
+        // Fails only when the session is over, and its locks with it.
+        let id = self.submit(Body::Lock(lock), None, now).ok();
+        if let Some(pending) = id.and_then(|id| self.pending.get_mut(&id)) {
+            pending.restores = true;
+        }
+    }
+
+    /// Whether this is a mutation whose caller was told that its outcome is not known.
+    pub(super) fn is_unknown(&self, id: u64) -> bool {
+        let pending = self.pending.get(&id);
+        pending.is_some_and(|it| it.given_up && it.sequence().is_some())
+    }
+
+    /// The leader asks for everything that is held back. Returns the number under which the watcher is asked.
+    pub(super) fn asked_to_store(&mut self, call: u64) -> u64 {
+        // Each leader counts for itself, and a watcher outlives its session.
+        static ASKED: AtomicU64 = AtomicU64::new(1);
+        let number = ASKED.fetch_add(1, Ordering::Relaxed);
+        self.calls.insert(number, call);
+        number
+    }
+
+    /// The leader's call for a number of [`State::asked_to_store`], which answers the earlier ones, too. `None`: it came on an
+    /// earlier stream, and the next one asks again.
+    pub(super) fn answers_call(&mut self, number: u64) -> Option<u64> {
+        self.calls.retain(|later, _| *later >= number);
+        self.calls.remove(&number)
     }
 
     /// What a new stream begins with, and the opens that it names. `volume`: its name at that cluster.
@@ -509,6 +555,7 @@ impl State {
         self.outbox.retain(Out::outlives_stream);
         self.stalled.clear();
         self.parked.clear();
+        self.calls.clear();
         self.pulse.begin(now);
         self.waker = None;
         // Reads that nobody waits for any more are not repeated, nor opens that were released before they were answered.
@@ -520,6 +567,7 @@ impl State {
             Body::Open(open) => opens.is_opening(open.ino, *id),
             // From here on the session has the locks that its hello named.
             Body::Lock(lock) if pending.given_up && lock.kind() != v1::LockKind::Unlock => false,
+            Body::Lock(_) if pending.restores => false,
             _ => {
                 pending.matters_to_session()
                     || pending.caller.as_ref().is_some_and(|c| !c.is_closed())

@@ -306,9 +306,10 @@ async fn the_lowest_unanswered_mutation_bounds_how_far_others_run_ahead() {
 
 #[tokio::test]
 async fn a_mutation_past_its_deadline_is_unknown_and_holds_its_sequence_until_answered() {
-    let mut fake = fake().await;
+    let (mut fake, recorder) = (fake().await, Arc::new(Recorder::default()));
     let quick = SessionOptions {
         op_deadline: Duration::from_millis(200),
+        watcher: Some(recorder.clone()),
         ..options()
     };
     let session = attach(&[&fake], quick).await;
@@ -326,8 +327,10 @@ async fn a_mutation_past_its_deadline_is_unknown_and_holds_its_sequence_until_an
     let second = spawn_creates(&session, 1).remove(0);
     let request = line.requests(1).await.remove(0);
     assert_eq!(command(&request).acknowledged_below, 1);
+    recorder.0.lock().clear();
     line.respond(vec![reply(&again), reply(&request)]);
     second.await.unwrap().unwrap();
+    assert_eq!(*recorder.0.lock(), ["forget"], "nobody took its reply in");
     let third = spawn_creates(&session, 1).remove(0);
     let request = line.requests(1).await.remove(0);
     assert_eq!(command(&request).acknowledged_below, 3);
@@ -589,6 +592,109 @@ impl Watcher for Recorder {
     }
 
     fn recalled(&self, _: Recalled) {}
+
+    fn store_all(&self, call: u64) -> bool {
+        self.0.lock().push(call.to_string());
+        true
+    }
+}
+
+#[tokio::test]
+async fn what_was_stored_for_one_leader_is_no_answer_to_the_next() {
+    let (mut fake, recorder) = (fake().await, Arc::new(Recorder::default()));
+    let options = SessionOptions {
+        watcher: Some(recorder.clone()),
+        ..options()
+    };
+    let session = attach(&[&fake], options).await;
+    let asked = || -> Vec<u64> {
+        let heard = recorder.0.lock();
+        heard.iter().filter_map(|it| it.parse().ok()).collect()
+    };
+    let mut line = None;
+    for count in 1..=2 {
+        drop(line.take());
+        line.insert(fake.line().await).send(v1::ServerFrame {
+            store: 1,
+            ..Default::default()
+        });
+        while asked().len() < count {
+            tokio::task::yield_now().await;
+        }
+    }
+    session.stored(asked()[0], 0, String::new());
+    session.stored(asked()[1], 3, String::new());
+    let answer = v1::Stored {
+        call: 1,
+        files: 3,
+        why: String::new(),
+    };
+    let first = line.unwrap().requests(1).await.remove(0);
+    assert_eq!(first.body, Some(Body::Stored(answer)));
+}
+
+fn flock(kind: v1::LockKind) -> v1::Lock {
+    v1::Lock {
+        ino: 10,
+        kind: kind.into(),
+        flock: true,
+        ..Default::default()
+    }
+}
+
+fn lock_answer(request: &v1::Request, error: FsError) -> v1::Response {
+    v1::Response {
+        id: request.id,
+        error: error.into(),
+        body: Some(Answer::Lock(v1::LockReply::default())),
+        ..Default::default()
+    }
+}
+
+/// Takes a shared flock, and fails to make it exclusive: the leader says `error`, or nothing.
+async fn fail_to_upgrade(session: &Session, line: &mut Line, error: Option<FsError>) {
+    for (kind, error) in [
+        (v1::LockKind::Read, Some(FsError::None)),
+        (v1::LockKind::Write, error),
+    ] {
+        let answer = async {
+            let request = line.requests(1).await.remove(0);
+            line.respond(Vec::from_iter(error.map(|it| lock_answer(&request, it))));
+        };
+        let (locked, ()) = tokio::join!(session.lock(flock(kind)), answer);
+        assert_eq!(locked.is_ok(), error == Some(FsError::None));
+    }
+}
+
+#[tokio::test]
+async fn a_shared_flock_is_not_named_again_after_it_could_not_be_made_exclusive() {
+    for error in [Some(FsError::WouldBlock), None] {
+        let mut fake = fake().await;
+        let quick = SessionOptions {
+            op_deadline: Duration::from_secs(1),
+            ..options()
+        };
+        let session = attach(&[&fake], quick).await;
+        fail_to_upgrade(&session, &mut fake.line().await, error).await;
+        assert_eq!(fake.line().await.hello.locks, []);
+    }
+}
+
+#[tokio::test]
+async fn a_flock_stays_when_its_grant_overtakes_the_end_of_a_failed_upgrade() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    let mut line = fake.line().await;
+    fail_to_upgrade(&session, &mut line, Some(FsError::WouldBlock)).await;
+    let answer = async {
+        let requests = line.requests(2).await;
+        let answers = requests.iter().rev();
+        line.respond(answers.map(|it| lock_answer(it, FsError::None)).collect());
+    };
+    let (locked, ()) = tokio::join!(session.lock(flock(v1::LockKind::Write)), answer);
+    locked.unwrap();
+    drop(line);
+    assert_eq!(fake.line().await.hello.locks.len(), 1);
 }
 
 #[tokio::test]

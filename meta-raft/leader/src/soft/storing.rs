@@ -98,8 +98,9 @@ impl Soft {
 
     /// A mount has stored what it held back when it was asked, or can't.
     pub fn stored(&mut self, session: u64, answer: v1::Stored) {
+        // One of an earlier release may answer what the leader before has asked.
         if let Some(known) = self.sessions.get_mut(&session)
-            && known.storing.answer.call <= answer.call
+            && (known.storing.answer.call..=known.storing.asked).contains(&answer.call)
         {
             known.storing.answer = answer;
         }
@@ -164,6 +165,8 @@ mod tests {
         let now = Instant::now();
         let mut soft = soft(&[1, 2], now);
         let mut first = attach(&mut soft, 1, true, now);
+        // The leader before has asked for this.
+        soft.stored(1, answer(50, 0));
         let call = soft.begin_call(0);
         assert_eq!(holders(&soft.unstored(call, now)), ["", "host-1"]);
         assert_eq!(first.next().await.unwrap().unwrap().store, call);

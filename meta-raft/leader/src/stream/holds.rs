@@ -1,9 +1,10 @@
 //! Holds and reads: what an open or a listing is granted, and which holds of other sessions an answer has to wait for.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Ino, Position};
+use futures::future::join_all;
+use heliofs_proto::ids::{ALL_DIRECTORIES, Ino, Position, SessionId};
 use heliofs_proto::v1::{self, AttrFlag, FileKind, Grant, command::Op, request::Body, response};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use meta_core::{Corruption, View, query};
@@ -14,6 +15,9 @@ use crate::interest::StreamId;
 use crate::reads::Answer;
 use crate::recalls::Returned;
 use crate::{Failed, Leader, ProposeError};
+
+/// Longest that new settings wait for directories: less than a command waits for its answer.
+const SETTINGS_WAIT: Duration = Duration::from_secs(3);
 
 /// What a session waits for. As long as this lives nobody else is granted it.
 pub(super) struct Wanted {
@@ -37,6 +41,12 @@ impl Wanted {
         self.inos.push(ino);
     }
 
+    /// Recalls all directories of other sessions. Returns what to wait for.
+    pub(super) fn recall_directories(&mut self) -> Vec<Returned> {
+        self.add(ALL_DIRECTORIES);
+        self.volume.soft().recall_all(self.session, ALL_DIRECTORIES)
+    }
+
     /// Recalls holds that the records name as of `at`. Returns what to wait for.
     pub(super) fn recall(&mut self, holds: &[Grant], at: Position) -> Vec<Returned> {
         let recall = |hold: &Grant| {
@@ -52,6 +62,19 @@ impl Drop for Wanted {
         for ino in &self.inos {
             self.volume.soft().recalls.unwant(self.session, *ino);
         }
+    }
+}
+
+impl VolumeSessions {
+    /// Recalls all directories; none is granted while the result lives. For settings under which names may not be deferred.
+    pub async fn take_directories(self: &Arc<Self>) -> impl Send + use<> {
+        let mut wanted = Wanted::new(self, SessionId::SYSTEM.0);
+        // A silent mount defers nothing, and hears the recall when it is back.
+        let returned = join_all(wanted.recall_directories());
+        if tokio::time::timeout(SETTINGS_WAIT, returned).await.is_err() {
+            tracing::warn!("settings change before all mounts have sent what they answered");
+        }
+        wanted
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use heliofs_proto::ids::{ALL_DIRECTORIES, SessionId};
+use heliofs_proto::ids::SessionId;
 use heliofs_proto::v1::{self, FsError, change::Op as Change, command::Op};
 use meta_core::{Corruption, View, keys};
 use prost::Message;
@@ -125,8 +125,7 @@ async fn propose(
     let mut recalled = Vec::new();
     if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
         // These concern directories that they don't name.
-        wanted.add(ALL_DIRECTORIES);
-        recalled.extend(volume.soft().recall_all(session, ALL_DIRECTORIES));
+        recalled = wanted.recall_directories();
     }
     loop {
         if !all_returned(recalled, outbox).await {

@@ -379,6 +379,14 @@ impl Admin for AdminService {
                 other => return Err(unexpected(&other)),
             }
         }
+        let limits = |it: v1::VolumeSettings| it.trash_days != 0 || it.inodes_max != 0;
+        let sessions = self.ctx.hub.volume(VolumeId(record.id));
+        let sessions = sessions
+            .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's sessions", &found))?;
+        let _taken = match sessions.filter(|_| fence.is_some() || settings.is_some_and(limits)) {
+            Some(sessions) => Some(sessions.take_directories().await),
+            None => None,
+        };
         if fence.is_some() || unfence {
             let op = local_command::Op::VolumeFence(v1::VolumeFence {
                 volume: record.id,

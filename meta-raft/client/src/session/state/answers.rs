@@ -87,12 +87,15 @@ impl State {
             }
             // An unlock that nobody waits for is still wanted.
             Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {
-                for undo in self.locks.undo(lock) {
-                    // Fails only when the session is over, and its locks with it.
-                    let _: Result<u64, _> = self.submit(Body::Lock(undo), None, now);
+                for undo in self.surely_locked().undo(lock) {
+                    self.restore_lock(undo, now);
                 }
             }
+            Body::Lock(_) if pending.restores => {}
             Body::Lock(lock) if ok => self.locks.granted(lock),
+            Body::Lock(lock) if response.error() == FsError::WouldBlock => {
+                self.lock_failed(lock, now)
+            }
             Body::ReleaseLocks(of) if ok => self.locks.released(of.ino, of.owner, of.flock),
             _ => {}
         }
@@ -156,7 +159,7 @@ impl State {
         now: Instant,
     ) -> Vec<Completion> {
         let mut completions = Vec::new();
-        let mut opens = Vec::new();
+        let (mut opens, mut locks) = (Vec::new(), Vec::new());
         let parked = &self.parked;
         let detail = match self.phase {
             Phase::Broken => self.trouble.clone(),
@@ -195,13 +198,17 @@ impl State {
                 opens.push((*id, open.ino));
             }
             // A lock must be known to be held or not; whoever asked is gone, so a grant is taken back.
-            if let Body::Lock(_) = &pending.body {
+            if let Body::Lock(lock) = pending.body {
+                locks.push(lock);
                 pending.given_up = true;
                 // One that was not sent is not held.
                 return !parked.contains(id);
             }
             matches!(pending.body, Body::ReleaseLocks(_))
         });
+        for lock in locks {
+            self.lock_failed(&lock, now);
+        }
         for (id, ino) in opens {
             let need = self.opens.opened(ino, id, false, 0);
             self.meet(need, ino, now);
