@@ -134,6 +134,15 @@ impl Context {
         attr
     }
 
+    /// [`Context::show`], with what it is as of.
+    pub(crate) fn entry(&self, attr: v1::Attr, at: Position, generation: Generation) -> Entry {
+        Entry {
+            attr: self.show(attr),
+            at,
+            generation,
+        }
+    }
+
     /// Keeps every attribute that a reply tells.
     pub(crate) fn absorb(
         &self,
@@ -142,15 +151,7 @@ impl Context {
         own_content: bool,
     ) -> Changed {
         let at = reply.position.map(Position::from).unwrap_or_default();
-        for attr in [
-            &reply.attr,
-            &reply.parent,
-            &reply.new_parent,
-            &reply.replaced,
-        ]
-        .into_iter()
-        .flatten()
-        {
+        for attr in attrs_of(&reply) {
             self.saw_as(generation, attr, at, own_content);
         }
         self.coherence.ahead.lock().saw(at);
@@ -248,6 +249,12 @@ impl Context {
     }
 }
 
+/// The attributes that a reply tells.
+pub(crate) fn attrs_of(reply: &v1::Reply) -> impl Iterator<Item = &v1::Attr> {
+    let parents = reply.parent.iter().chain(&reply.new_parent);
+    reply.attr.iter().chain(parents).chain(&reply.replaced)
+}
+
 /// A change that took effect.
 pub(crate) struct Changed {
     pub(crate) reply: v1::Reply,
@@ -262,10 +269,6 @@ impl Changed {
             tracing::error!(reply = ?self.reply, "a reply without attributes");
             Errno::IO
         })?;
-        Ok(Entry {
-            attr: cx.show(attr),
-            at: self.at,
-            generation: self.generation,
-        })
+        Ok(cx.entry(attr, self.at, self.generation))
     }
 }

@@ -129,6 +129,15 @@ impl Data {
         left
     }
 
+    /// Files of which the next mount would find records that are older than what is stored.
+    pub(crate) async fn left_outdated(&self) -> Vec<u64> {
+        let mut left = Vec::new();
+        for ino in self.staging.iter().flat_map(|staging| staging.leaving()) {
+            left.extend(self.sync_removed(ino).await.err().map(|_| ino));
+        }
+        left
+    }
+
     /// Files with data that was written before `began` and is not stored.
     pub(crate) fn held_since(&self, began: Instant) -> Vec<u64> {
         let dirty = self.dirty.lock();

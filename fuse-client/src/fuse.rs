@@ -177,9 +177,12 @@ impl Adapter {
     }
 }
 
-/// Whether open's flags ask for writing.
-fn writes(flags: i32) -> bool {
-    flags & libc::O_ACCMODE != libc::O_RDONLY
+fn open_how(request: &Request, flags: i32) -> OpenHow {
+    OpenHow {
+        truncate: flags & libc::O_TRUNC != 0,
+        kill_suidgid: Raw::of(request).open_kills_suidgid(),
+        write: flags & libc::O_ACCMODE != libc::O_RDONLY,
+    }
 }
 
 /// Kind of the inode that mknod asks for.
@@ -237,12 +240,9 @@ impl Filesystem for Adapter {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (name, thread) = (bytes(name), request.pid());
         let known = name.clone();
+        let asked = format_args!("{parent},{}", Name(&name));
         self.answer(
-            self.asked(
-                request,
-                Op::Lookup,
-                format_args!("{parent},{}", Name(&name)),
-            ),
+            self.asked(request, Op::Lookup, asked),
             |fs| async move {
                 // Asked by the kernel for file handles that outlived its memory of the inode (FUSE_EXPORT_SUPPORT).
                 let dots = match &name[..] {
@@ -298,7 +298,7 @@ impl Filesystem for Adapter {
         _atime: Option<TimeOrNow>,
         _mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _handle: Option<FileHandle>,
+        handle: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -319,13 +319,16 @@ impl Filesystem for Adapter {
             kill_suidgid: raw.setattr_kills_suidgid(),
             keep_ctime: false,
         };
+        let asked = format_args!("{ino},{}", Changes(&change));
         self.answer(
-            self.asked(
-                request,
-                Op::SetAttr,
-                format_args!("{ino},{}", Changes(&change)),
-            ),
-            |fs| async move { fs.set_attr(ino.0, change, caller).await },
+            self.asked(request, Op::SetAttr, asked),
+            |fs| async move {
+                // As a write, ftruncate fails after a lost lock.
+                if let Some(handle) = size.and(handle) {
+                    fs.file(handle.0)?;
+                }
+                fs.set_attr(ino.0, change, caller).await
+            },
             |fs, entry| reply::attr(fs, reply, entry),
         );
     }
@@ -426,17 +429,14 @@ impl Filesystem for Adapter {
     ) {
         let known = RenameFlags::RENAME_NOREPLACE | RenameFlags::RENAME_EXCHANGE;
         let (caller, name, newname) = (caller(request), bytes(name), bytes(newname));
+        let asked = format_args!(
+            "{parent},{},{newparent},{},{}",
+            Name(&name),
+            Name(&newname),
+            flags.bits()
+        );
         self.answer(
-            self.asked(
-                request,
-                Op::Rename,
-                format_args!(
-                    "{parent},{},{newparent},{},{}",
-                    Name(&name),
-                    Name(&newname),
-                    flags.bits()
-                ),
-            ),
+            self.asked(request, Op::Rename, asked),
             move |fs| async move {
                 if !known.contains(flags) {
                     return Err(Errno::INVAL);
@@ -465,12 +465,9 @@ impl Filesystem for Adapter {
     ) {
         let (caller, name) = (caller(request), bytes(newname));
         let known = name.clone();
+        let asked = format_args!("{ino},{newparent},{}", Name(&name));
         self.answer(
-            self.asked(
-                request,
-                Op::Link,
-                format_args!("{ino},{newparent},{}", Name(&name)),
-            ),
+            self.asked(request, Op::Link, asked),
             |fs| async move {
                 let linked = fs.link(ino.0, newparent.0, &name, caller);
                 fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
@@ -480,19 +477,14 @@ impl Filesystem for Adapter {
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        let (caller, how) = (caller(request), open_how(request, flags.0));
         if ino.0 == access_log::INO {
-            return match self.access_log.open(writes(flags.0)) {
+            return match self.access_log.open(how.write) {
                 // It has no length, and nothing of it is to be kept.
                 Ok(handle) => reply.opened(FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO),
                 Err(error) => reply.error(reply::errno(error)),
             };
         }
-        let caller = caller(request);
-        let how = OpenHow {
-            truncate: flags.0 & libc::O_TRUNC != 0,
-            kill_suidgid: Raw::of(request).open_kills_suidgid(),
-            write: writes(flags.0),
-        };
         self.answer(
             self.asked(request, Op::Open, format_args!("{ino},{:#x}", flags.0)),
             |fs| async move {
@@ -519,19 +511,12 @@ impl Filesystem for Adapter {
     ) {
         let (caller, name) = (caller(request), bytes(name));
         let known = name.clone();
-        let how = OpenHow {
-            truncate: flags & libc::O_TRUNC != 0,
-            kill_suidgid: Raw::of(request).open_kills_suidgid(),
-            write: writes(flags),
-        };
+        let how = open_how(request, flags);
         let exclusive = flags & libc::O_EXCL != 0;
         let modes = (mode & 0o7777, umask);
+        let asked = format_args!("{parent},{},0{mode:o}", Name(&name));
         self.answer(
-            self.asked(
-                request,
-                Op::Create,
-                format_args!("{parent},{},0{mode:o}", Name(&name)),
-            ),
+            self.asked(request, Op::Create, asked),
             |fs| async move {
                 let created = fs
                     .create(parent.0, &name, modes, exclusive, how, caller)
@@ -851,12 +836,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (caller, name, value) = (caller(request), bytes(name), Bytes::copy_from_slice(value));
+        let asked = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
         self.answer(
-            self.asked(
-                request,
-                Op::SetXattr,
-                format_args!("{ino},{},{},{flags}", Name(&name), value.len()),
-            ),
+            self.asked(request, Op::SetXattr, asked),
             move |fs| async move {
                 if flags & !(libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
                     return Err(Errno::INVAL);
@@ -884,12 +866,9 @@ impl Filesystem for Adapter {
             return reply.error(fuser::Errno::ENODATA);
         }
         let name = bytes(name);
+        let asked = format_args!("{ino},{},{size}", Name(&name));
         self.answer(
-            self.asked(
-                request,
-                Op::GetXattr,
-                format_args!("{ino},{},{size}", Name(&name)),
-            ),
+            self.asked(request, Op::GetXattr, asked),
             |fs| async move { fs.get_xattr(ino.0, &name).await },
             move |_, value| reply::xattr(reply, size, value),
         );
@@ -908,12 +887,9 @@ impl Filesystem for Adapter {
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, name) = (caller(request), bytes(name));
+        let asked = format_args!("{ino},{}", Name(&name));
         self.answer(
-            self.asked(
-                request,
-                Op::RemoveXattr,
-                format_args!("{ino},{}", Name(&name)),
-            ),
+            self.asked(request, Op::RemoveXattr, asked),
             |fs| async move { fs.remove_xattr(ino.0, &name, caller).await },
             |_, done| reply::empty(reply, done),
         );
@@ -932,12 +908,9 @@ impl Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         let flock = Raw::of(request).is_flock();
+        let asked = format_args!("{ino},{typ},{start},{end}");
         self.answer(
-            self.asked(
-                request,
-                Op::GetLock,
-                format_args!("{ino},{typ},{start},{end}"),
-            ),
+            self.asked(request, Op::GetLock, asked),
             |fs| async move {
                 let lock = LockRange {
                     owner: lock_owner.0,
@@ -978,12 +951,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (caller, flock) = (caller(request), Raw::of(request).is_flock());
+        let asked = format_args!("{ino},{typ},{start},{end},{sleep}");
         self.answer(
-            self.asked(
-                request,
-                Op::SetLock,
-                format_args!("{ino},{typ},{start},{end},{sleep}"),
-            ),
+            self.asked(request, Op::SetLock, asked),
             |fs| async move {
                 let lock = LockRange {
                     owner: lock_owner.0,
@@ -1024,12 +994,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let caller = caller(request);
+        let asked = format_args!("{ino},{mode},{offset},{length}");
         self.answer(
-            self.asked(
-                request,
-                Op::Fallocate,
-                format_args!("{ino},{mode},{offset},{length}"),
-            ),
+            self.asked(request, Op::Fallocate, asked),
             |fs| async move {
                 let file = fs.file(handle.0)?;
                 let how = Allocation::from_mode(mode)?;
@@ -1085,12 +1052,9 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let caller = caller(request);
+        let asked = format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}");
         self.answer(
-            self.asked(
-                request,
-                Op::CopyFileRange,
-                format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}"),
-            ),
+            self.asked(request, Op::CopyFileRange, asked),
             |fs| async move {
                 let (source, target) = (fs.file(handle_in.0)?, fs.file(handle_out.0)?);
                 let copied = fs

@@ -57,9 +57,10 @@ impl Content {
 }
 
 /// Whether a write must clear something.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Privileges {
     /// The attributes must be fetched before the next write.
+    #[default]
     Unknown,
     /// Neither setuid, setgid nor capabilities.
     None,
@@ -93,7 +94,7 @@ impl Trouble {
 pub type Uploaded = Result<(Arc<Stored>, Vec<(FrameNumber, u32)>), Errno>;
 
 /// The mutable part.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct InodeState {
     /// File handles of this mount.
     pub handles: u32,
@@ -153,31 +154,8 @@ impl Inode {
         Self {
             ino,
             state: Mutex::new(InodeState {
-                handles: 0,
-                pieces: Pieces::default(),
-                batches: Batches::default(),
-                content: None,
-                base: Base::default(),
-                is_late: false,
-                content_floor: Position::START,
-                changed_at: Position::START,
-                size_hint: 0,
-                mtime: None,
-                writer: None,
-                dirty_since: None,
-                early_closes: 0,
-                stored_closes: 0,
-                trouble: None,
-                unlinked: false,
-                privileges: Privileges::Unknown,
-                commit_scheduled: false,
-                owed_releases: 0,
-                flushing: false,
-                retry: None,
                 quota_room: u64::MAX,
-                records: VecDeque::new(),
-                committed_beside: false,
-                staged_at: None,
+                ..InodeState::default()
             }),
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),

@@ -2,121 +2,64 @@
 
 use std::time::Duration;
 
+use prometheus::core::Collector;
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
 };
 
-/// Every operation that the kernel may ask for; the label `op`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[allow(missing_docs)]
-pub enum Op {
-    Lookup,
-    GetAttr,
-    SetAttr,
-    ReadLink,
-    MkNod,
-    MkDir,
-    Unlink,
-    RmDir,
-    SymLink,
-    Rename,
-    Link,
-    Open,
-    Read,
-    Write,
-    Flush,
-    Release,
-    Fsync,
-    OpenDir,
-    ReadDir,
-    ReleaseDir,
-    FsyncDir,
-    StatFs,
-    SetXattr,
-    GetXattr,
-    ListXattr,
-    RemoveXattr,
-    Create,
-    GetLock,
-    SetLock,
-    Fallocate,
-    Lseek,
-    CopyFileRange,
+macro_rules! ops {
+    ($($op:ident = $name:literal,)*) => {
+        /// Every operation that the kernel may ask for; the label `op`.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[allow(missing_docs)]
+        pub enum Op {
+            $($op,)*
+        }
+
+        impl Op {
+            const ALL: &[Self] = &[$(Self::$op,)*];
+
+            /// The label's value.
+            pub fn name(self) -> &'static str {
+                [$($name,)*][self as usize]
+            }
+        }
+    };
 }
 
-impl Op {
-    const ALL: [Self; 32] = [
-        Self::Lookup,
-        Self::GetAttr,
-        Self::SetAttr,
-        Self::ReadLink,
-        Self::MkNod,
-        Self::MkDir,
-        Self::Unlink,
-        Self::RmDir,
-        Self::SymLink,
-        Self::Rename,
-        Self::Link,
-        Self::Open,
-        Self::Read,
-        Self::Write,
-        Self::Flush,
-        Self::Release,
-        Self::Fsync,
-        Self::OpenDir,
-        Self::ReadDir,
-        Self::ReleaseDir,
-        Self::FsyncDir,
-        Self::StatFs,
-        Self::SetXattr,
-        Self::GetXattr,
-        Self::ListXattr,
-        Self::RemoveXattr,
-        Self::Create,
-        Self::GetLock,
-        Self::SetLock,
-        Self::Fallocate,
-        Self::Lseek,
-        Self::CopyFileRange,
-    ];
-
-    /// The label's value.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Lookup => "lookup",
-            Self::GetAttr => "getattr",
-            Self::SetAttr => "setattr",
-            Self::ReadLink => "readlink",
-            Self::MkNod => "mknod",
-            Self::MkDir => "mkdir",
-            Self::Unlink => "unlink",
-            Self::RmDir => "rmdir",
-            Self::SymLink => "symlink",
-            Self::Rename => "rename",
-            Self::Link => "link",
-            Self::Open => "open",
-            Self::Read => "read",
-            Self::Write => "write",
-            Self::Flush => "flush",
-            Self::Release => "release",
-            Self::Fsync => "fsync",
-            Self::OpenDir => "opendir",
-            Self::ReadDir => "readdir",
-            Self::ReleaseDir => "releasedir",
-            Self::FsyncDir => "fsyncdir",
-            Self::StatFs => "statfs",
-            Self::SetXattr => "setxattr",
-            Self::GetXattr => "getxattr",
-            Self::ListXattr => "listxattr",
-            Self::RemoveXattr => "removexattr",
-            Self::Create => "create",
-            Self::GetLock => "getlk",
-            Self::SetLock => "setlk",
-            Self::Fallocate => "fallocate",
-            Self::Lseek => "lseek",
-            Self::CopyFileRange => "copy_file_range",
-        }
-    }
+ops! {
+    Lookup = "lookup",
+    GetAttr = "getattr",
+    SetAttr = "setattr",
+    ReadLink = "readlink",
+    MkNod = "mknod",
+    MkDir = "mkdir",
+    Unlink = "unlink",
+    RmDir = "rmdir",
+    SymLink = "symlink",
+    Rename = "rename",
+    Link = "link",
+    Open = "open",
+    Read = "read",
+    Write = "write",
+    Flush = "flush",
+    Release = "release",
+    Fsync = "fsync",
+    OpenDir = "opendir",
+    ReadDir = "readdir",
+    ReleaseDir = "releasedir",
+    FsyncDir = "fsyncdir",
+    StatFs = "statfs",
+    SetXattr = "setxattr",
+    GetXattr = "getxattr",
+    ListXattr = "listxattr",
+    RemoveXattr = "removexattr",
+    Create = "create",
+    GetLock = "getlk",
+    SetLock = "setlk",
+    Fallocate = "fallocate",
+    Lseek = "lseek",
+    CopyFileRange = "copy_file_range",
 }
 
 /// See the module. One instance per mount.
@@ -156,6 +99,14 @@ pub struct Metrics {
     pub ahead_lost: IntCounter,
 }
 
+fn registered<T: Collector + Clone + 'static>(
+    registry: Option<&Registry>,
+    metric: T,
+) -> prometheus::Result<T> {
+    registry.map_or(Ok(()), |it| it.register(Box::new(metric.clone())))?;
+    Ok(metric)
+}
+
 impl Metrics {
     /// Registers with `registry`, if any. Two mounts of one process need registries (or label sets) of their own.
     ///
@@ -174,9 +125,14 @@ impl Metrics {
             labelled("heliofs_fuse_errors_total", "Answers that were errors"),
             &["op"],
         )?;
-        let counter = |name: &str, help: &str| IntCounter::with_opts(labelled(name, help));
-        let gauge = |name: &str, help: &str| IntGauge::with_opts(labelled(name, help));
-        let metrics = Self {
+        let counter =
+            |name, help| registered(registry, IntCounter::with_opts(labelled(name, help))?);
+        let gauge = |name, help| registered(registry, IntGauge::with_opts(labelled(name, help))?);
+        let (seconds, errors) = (
+            registered(registry, seconds)?,
+            registered(registry, errors)?,
+        );
+        Ok(Self {
             seconds: Op::ALL
                 .iter()
                 .map(|op| seconds.with_label_values(&[op.name()]))
@@ -232,34 +188,7 @@ impl Metrics {
                 "heliofs_fuse_ahead_lost_total",
                 "Changes that were answered ahead and lost",
             )?,
-        };
-        if let Some(registry) = registry {
-            registry.register(Box::new(seconds))?;
-            registry.register(Box::new(errors))?;
-            for counter in [
-                &metrics.read_bytes,
-                &metrics.written_bytes,
-                &metrics.cache_hits,
-                &metrics.cache_misses,
-                &metrics.flush_failures,
-                &metrics.deleted_segments,
-                &metrics.ahead_changes,
-                &metrics.ahead_batches,
-                &metrics.ahead_lost,
-            ] {
-                registry.register(Box::new(counter.clone()))?;
-            }
-            for gauge in [
-                &metrics.buffered_bytes,
-                &metrics.unsaved_oldest_seconds,
-                &metrics.staged_bytes,
-                &metrics.staged_files,
-                &metrics.staged_oldest_seconds,
-            ] {
-                registry.register(Box::new(gauge.clone()))?;
-            }
-        }
-        Ok(metrics)
+        })
     }
 
     /// An operation ended.

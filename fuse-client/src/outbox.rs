@@ -18,7 +18,7 @@ use meta_client::{ClientError, Session};
 
 use self::ahead::{Plan, State};
 use self::holding::Proposing;
-use crate::context::{Changed, Context};
+use crate::context::{Changed, Context, attrs_of};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
 
@@ -164,7 +164,10 @@ impl Outbox {
         self.settle_soon(mark).await?;
         let mut state = self.cx.coherence.ahead.lock();
         // Perhaps a moment ago: nothing may be there that was made after what is missing.
-        if let Some(errno) = directories.iter().find_map(|ino| state.failure_once(*ino)) {
+        // No program waits for an access time.
+        if !matches!(op, Op::SetAttr(op) if op.keep_ctime)
+            && let Some(errno) = directories.iter().find_map(|ino| state.failure_once(*ino))
+        {
             return Err(errno);
         }
         state.ask_about(&inos);
@@ -191,13 +194,7 @@ impl Outbox {
 
     /// After a change in the usual way: what it changed of leased directories is not known ahead.
     pub(crate) async fn made_way(&self, reply: &v1::Reply) {
-        let attrs = [
-            &reply.attr,
-            &reply.parent,
-            &reply.new_parent,
-            &reply.replaced,
-        ];
-        let inos: Vec<u64> = attrs.into_iter().flatten().map(|attr| attr.ino).collect();
+        let inos: Vec<u64> = attrs_of(reply).map(|attr| attr.ino).collect();
         if let Err(error) = self.give_back(&inos).await {
             tracing::warn!(%error, "a changed directory could not be given back");
         }
@@ -255,7 +252,6 @@ impl Outbox {
 
     /// Proposes a change and keeps every attribute that the reply tells.
     pub(crate) async fn mutate(&self, caller: Caller, op: v1::command::Op) -> FsResult<Changed> {
-        use v1::command::Op;
         self.cx.writable()?;
         let generation = self.cx.coherence.cache.generation();
         let own_content = match &op {

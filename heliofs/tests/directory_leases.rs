@@ -669,6 +669,18 @@ fn with_dir_sync_or_a_trash_every_change_waits_for_the_cluster() {
     mount.unmount();
 }
 
+#[test]
+fn a_new_limit_holds_at_once_in_a_directory_that_was_private() {
+    let cluster = volume("limited", 1);
+    let mount = cluster.mount("limited");
+    fs::create_dir_all(mount.join("d/first")).unwrap();
+    sync_directory(&mount.join("d"));
+    let config = ["config", &cluster.url(), "limited", "--inodes", "3"];
+    cluster.run(&config).success();
+    let error = fs::create_dir(mount.join("d/beyond")).expect_err("the volume is full");
+    assert_eq!(error.kind(), ErrorKind::StorageFull);
+}
+
 /// Makes and removes names until that is answered ahead.
 fn work_until_private(cluster: &Cluster, volume: &str, directory: &Path) {
     let before = commands(cluster, volume, "batch");

@@ -410,7 +410,7 @@ fn who_has_lost_a_lock_is_told_by_every_call_until_he_closes_the_file() {
         "import errno\nfcntl.flock(f,fcntl.LOCK_EX)\nos.pwrite(f,b'under the lost lock',0)\nopen('{}','w')\n{}\
          def fails(call,*args):\n\ttry: call(*args)\n\texcept OSError as e: return e.errno==errno.EIO\n\treturn False\n\
          assert fails(os.pread,f,9,0) and fails(os.pwrite,f,b'late',0) and fails(os.fsync,f)\n\
-         assert fails(fcntl.flock,f,fcntl.LOCK_EX) and fails(os.close,f)\n\
+         assert fails(os.ftruncate,f,0) and fails(fcntl.flock,f,fcntl.LOCK_EX) and fails(os.close,f)\n\
          f=os.open(sys.argv[1],os.O_RDWR)\nfcntl.flock(f,fcntl.LOCK_EX)\nassert os.pread(f,99,0)==b'of another'\nopen('{}','w')",
         scratch.path().join("held").display(),
         until(&goes_on),
@@ -432,4 +432,78 @@ fn who_has_lost_a_lock_is_told_by_every_call_until_he_closes_the_file() {
     assert!(holder.0.wait().unwrap().success());
     assert!(told.exists());
     assert_eq!(fs::read(&there).unwrap(), b"of another");
+}
+
+/// Runs `script` until the result is dropped.
+fn holding(script: &str, path: &Path) -> Holder {
+    Holder::of(script, path, support::scratch().path())
+}
+
+#[test]
+fn a_lock_that_is_weakened_or_given_up_by_another_descriptor_leaves_nothing_unstored() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("weakened", &[]);
+    let a = Mount::of(&cluster, "weakened", &["--flush-age", "60s"]);
+    let b = cluster.mount("weakened");
+    fs::write(b.join("guarded"), b"old").unwrap();
+    // Open on both, so that nobody holds it.
+    let there = holding("", &b.join("guarded"));
+    let weaken =
+        "fcntl.lockf(f,fcntl.LOCK_EX)\nos.pwrite(f,b'new',0)\nfcntl.lockf(f,fcntl.LOCK_SH)";
+    let reader = holding(weaken, &a.join("guarded"));
+    let read = "fcntl.lockf(f,fcntl.LOCK_SH)\nassert os.pread(f,9,0)==b'new'";
+    succeeds(read, &b.join("guarded"));
+    drop((reader, there));
+
+    let unlock = "g=os.open(sys.argv[1],os.O_RDWR)\nfcntl.lockf(f,fcntl.LOCK_EX)\n\
+                  with open(sys.argv[1]+'.data','w') as data: data.write('closed')\nfcntl.lockf(g,fcntl.LOCK_UN)";
+    let _writer = holding(unlock, &a.join("guarded"));
+    let mut a = a;
+    a.process.kill();
+    assert_eq!(fs::read(b.join("guarded.data")).unwrap(), b"closed");
+}
+
+#[test]
+fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("unstored", &[]);
+    let mount = Mount::of(&cluster, "unstored", &["--io-timeout", "1s"]);
+    fs::write(mount.join("guarded"), b"").unwrap();
+    let outage = support::outage::Outage::begin(&cluster.directory.join("bucket"));
+    let script = "fcntl.lockf(f,fcntl.LOCK_EX)\nos.write(f,bytes(100000))\n\
+                  try: os.close(f); sys.exit('closed')\nexcept OSError as e: assert e.errno==5, e";
+    succeeds(script, &mount.join("guarded"));
+    outage.end();
+}
+
+#[test]
+fn a_copy_that_began_before_its_lock_was_lost_covers_nothing_of_the_next_holder() {
+    let two = two_with("copied", &["--session-timeout", "3s"]);
+    let scratch = support::scratch();
+    let (held, goes_on) = (scratch.path().join("held"), scratch.path().join("goes-on"));
+    for name in ["guarded", "guarded.source"] {
+        fs::write(two.a.join(name), [1; 100_000]).unwrap();
+        File::open(two.a.join(name)).unwrap().sync_all().unwrap();
+    }
+    let copy = format!(
+        "source=os.open(sys.argv[1]+'.source',os.O_RDONLY)\nfcntl.flock(f,fcntl.LOCK_EX)\nopen('{}','w')\n{}\
+         try: os.copy_file_range(source,f,100000); sys.exit('copied')\nexcept OSError as e: assert e.errno==5, e",
+        held.display(),
+        until(&goes_on),
+    );
+    let mut holder = Holder(python(&copy, &two.a.join("guarded")).spawn().unwrap());
+    wait_for("the lock", Duration::from_secs(30), || {
+        held.exists().then_some(())
+    });
+    two.a.process.freeze();
+    fs::write(&goes_on, b"").unwrap();
+    let write = "fcntl.flock(f,fcntl.LOCK_EX)\nos.pwrite(f,b'of another',0)\nos.fsync(f)";
+    succeeds(write, &two.b.join("guarded"));
+    two.a.process.signal(Signal::SIGCONT);
+    assert!(holder.0.wait().unwrap().success());
+    assert!(
+        fs::read(two.b.join("guarded"))
+            .unwrap()
+            .starts_with(b"of another")
+    );
 }

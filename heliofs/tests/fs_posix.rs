@@ -249,7 +249,7 @@ fn every_kind_of_write_by_others_clears_setuid_at_once() {
 }
 
 #[test]
-fn a_write_removes_capabilities() {
+fn a_write_removes_capabilities_and_one_that_came_before_them_does_not() {
     let Lab {
         mount,
         cluster: _cluster,
@@ -260,8 +260,9 @@ fn a_write_removes_capabilities() {
         p=sys.argv[1]\n\
         v=bytes.fromhex('0000000200040000000000000000000000000000')\n\
         os.setxattr(p,'security.capability',v)\n\
-        assert os.getxattr(p,'security.capability')\n\
         f=os.open(p,os.O_WRONLY|os.O_APPEND)\n\
+        os.fsync(f)\n\
+        assert os.getxattr(p,'security.capability')\n\
         os.write(f,b'x')\n\
         try:\n\
         \tos.getxattr(p,'security.capability'); sys.exit('still there')\n\
@@ -444,6 +445,27 @@ fn listings_show_each_name_once_while_names_change() {
     // What is removed while it is listed is gone, here and in the kernel's cache.
     fs::remove_dir_all(&dir).unwrap();
     assert!(!dir.exists());
+}
+
+#[test]
+fn chmod_takes_away_what_an_acl_has_given() {
+    let Lab {
+        mount,
+        cluster: _cluster,
+    } = lab("mask");
+    let path = mount.join("file");
+    fs::write(&path, b"x").unwrap();
+    let mut setfacl = Command::new("setfacl");
+    support::cluster::run(setfacl.args(["-m", "u:nobody:rw"]).arg(&path)).success();
+    as_nobody(
+        "import os,sys; assert os.access(sys.argv[1],os.W_OK)",
+        &path,
+    );
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    as_nobody(
+        "import os,sys; assert not os.access(sys.argv[1],os.W_OK)",
+        &path,
+    );
 }
 
 #[test]

@@ -71,6 +71,39 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     );
 }
 
+/// The kernel writes a mapped page back once, whatever it is answered.
+#[test]
+fn a_mapped_page_that_is_changed_while_the_bucket_fails_is_stored_later() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("mapped", &[]);
+    let mount = support::Mount::of(&cluster, "mapped", &["--io-timeout", "1s"]);
+    let script = "
+import mmap, os, sys
+path, bucket = sys.argv[1:]
+file = os.open(path, os.O_RDWR | os.O_CREAT)
+os.ftruncate(file, 3 * 4096)
+mapped = mmap.mmap(file, 0)
+def is_synced():
+    try: mapped.flush()
+    except OSError: return False
+    return True
+os.rename(bucket, bucket + '-away')
+open(bucket, 'w').close()
+for page in range(3):
+    mapped[page * 4096] = 1
+    assert not is_synced()
+os.remove(bucket)
+os.rename(bucket + '-away', bucket)
+assert is_synced() or is_synced()
+";
+    let mut python = std::process::Command::new("python3");
+    python.args(["-c", script]).arg(mount.join("file"));
+    python.arg(cluster.directory.join("bucket"));
+    assert!(python.status().unwrap().success());
+    let found = fs::read(cluster.mount("mapped").join("file")).unwrap();
+    assert_eq!([found[0], found[4096], found[8192]], [1; 3]);
+}
+
 #[test]
 fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -127,4 +160,26 @@ fn a_large_file_is_stored_while_it_is_written() {
     for (part, bytes) in (0u32..).zip(found.chunks(1 << 20)) {
         assert!(bytes == part.to_le_bytes().repeat(256 << 10), "MiB {part}");
     }
+}
+
+#[test]
+fn a_saved_file_is_stored_before_it_changes_places_with_another() {
+    use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("exchanged", &[]);
+    let mut mount = support::Mount::of(&cluster, "exchanged", &["--flush-age", "60s"]);
+    let (current, saved) = (mount.join("current"), mount.join("saved"));
+    fs::write(&current, b"old").unwrap();
+    fs::write(&saved, b"new").unwrap();
+    renameat2(
+        AT_FDCWD,
+        &current,
+        AT_FDCWD,
+        &saved,
+        RenameFlags::RENAME_EXCHANGE,
+    )
+    .unwrap();
+    mount.process.kill();
+    let found = fs::read(cluster.mount("exchanged").join("current")).unwrap();
+    assert_eq!(found, b"new");
 }

@@ -322,6 +322,53 @@ fn a_signal_ends_a_mount_in_use_with_everything_stored() {
     );
 }
 
+/// As a container has it: the mount point can be unmounted, and the kernel does not let go.
+#[test]
+fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
+    struct Bound(tempfile::TempDir);
+    impl Drop for Bound {
+        fn drop(&mut self) {
+            umount2(self.0.path(), MntFlags::MNT_DETACH).unwrap();
+        }
+    }
+    let cluster = cluster("bound");
+    let mut mount = Mount::of(&cluster, "bound", &["--flush-age", "60s"]);
+    let place = support::scratch();
+    run(Command::new("mount")
+        .arg("--bind")
+        .arg(&mount.path)
+        .arg(place.path()))
+    .success();
+    let bound = Bound(place);
+    fs::write(bound.0.path().join("file"), content()).unwrap();
+    mount.process.signal(Signal::SIGTERM);
+    let status = mount.process.wait(Duration::from_secs(120));
+    assert!(status.success(), "{status}: {}", mount.process.log_tail());
+    assert_eq!(
+        fs::read(cluster.mount("bound").join("file")).unwrap(),
+        content()
+    );
+}
+
+#[test]
+fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
+    let cluster = cluster("refused");
+    let mount = Mount::of(
+        &cluster,
+        "refused",
+        &[IMPATIENT, &["--flush-age", "60s"]].concat(),
+    );
+    let other = cluster.mount("refused");
+    let away = Away::take(&cluster);
+    fs::write(mount.join("file"), content()).unwrap();
+    let mut file = File::create(other.join("file")).unwrap();
+    file.write_all(b"newer").unwrap();
+    file.sync_all().unwrap();
+    drop(away);
+    umount(&mount, &[]).failure(1, "/file");
+    assert_eq!(fs::read(other.join("file")).unwrap(), b"newer");
+}
+
 #[test]
 fn a_read_only_mount_changes_nothing() {
     let cluster = cluster("readonly");

@@ -1,5 +1,6 @@
 //! Mounts with `--writeback`: what fsync confirmed is on local disk, and gets into the bucket whatever happens to the mount.
 
+mod leftovers;
 mod refused;
 
 use crate::support;

@@ -110,8 +110,10 @@ impl Kernel {
             if let Some(error) = state.lost().or(file.lost_lock()) {
                 return Some(Err(error));
             }
-            // While data can't be stored, more of it would only be lost as well; sync and close try again.
-            if let Some(error) = state.failure() {
+            // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
+            // taken while memory lasts: the kernel would not offer them again.
+            let is_too_much = state.is_refused() && self.cx.coherence.budget.keeps_too_much(1);
+            if let Some(error) = state.failure().filter(|_| how.uid.is_some() || is_too_much) {
                 return Some(Err(error));
             }
             if state.privileges != Privileges::None && !cleared {
@@ -215,7 +217,8 @@ impl Kernel {
         }
         self.outbox.settled_all(Some(file.inode.ino)).await?;
         if self.data.stage(&file.inode, Stage::Private).await? {
-            return Ok(());
+            // With a lock its data is lost, and then nothing is left to be staged.
+            return file.lost_lock().map_or(Ok(()), Err);
         }
         loop {
             let session = self.cx.session();
@@ -284,12 +287,12 @@ impl Kernel {
     pub(crate) async fn copy_range(
         self: &Arc<Self>,
         (source, source_offset): (&FileHandle, u64),
-        (target, target_offset): (&FileHandle, u64),
+        (file, target_offset): (&FileHandle, u64),
         length: u64,
         caller: Caller,
     ) -> FsResult<u32> {
         self.cx.writable()?;
-        let (source, target) = (&source.inode, &target.inode);
+        let (source, target) = (&source.inode, &file.inode);
         let left = self.names.get_attr(source.ino).await?.attr.size;
         if length.min(left.saturating_sub(source_offset)) < SHARED_MIN {
             return Err(Errno::NOTSUP);
@@ -312,6 +315,8 @@ impl Kernel {
             false => Some(second.changing.lock().await),
         };
         let _staging = target.staging.lock().await;
+        // The session may have ended since the call began. The next one waits for `changing`.
+        file.lost_lock().map_or(Ok(()), Err)?;
         self.data.flush_locked(source).await?;
         if !same {
             self.data.flush_locked(target).await?;

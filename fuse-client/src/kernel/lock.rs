@@ -26,7 +26,7 @@ const CLOSE_WAIT: Duration = Duration::from_millis(200);
 
 /// Locks that belong to open files, not to processes: of flock(2), and the open-file-description locks of fcntl(2). They end with the
 /// last descriptor, and the kernel says so behind close(2), which does not wait for it: until it has, who wants the lock waits.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FileLocks {
     /// By handle.
     held: Mutex<HashMap<u64, Held>>,
@@ -39,6 +39,8 @@ struct Held {
     ino: u64,
     /// The kernel's lock owners, and whether it is about flock; processes among them until they close the file.
     owners: HashSet<(u64, bool)>,
+    /// One of them has had a write lock.
+    was_exclusive: bool,
     open: Open,
 }
 
@@ -51,39 +53,34 @@ enum Open {
     No,
 }
 
-impl Default for FileLocks {
-    fn default() -> Self {
-        Self {
-            held: Mutex::default(),
-            ended: watch::Sender::new(0),
-        }
-    }
-}
-
 impl FileLocks {
     fn granted(&self, handle: u64, ino: u64, lock: &LockRange) {
         let mut held = self.held.lock();
         let held = held.entry(handle).or_insert_with(|| Held {
             ino,
             owners: HashSet::new(),
+            was_exclusive: false,
             open: Open::Yes,
         });
         held.owners.insert((lock.owner, lock.flock));
+        held.was_exclusive |= lock.kind == v1::LockKind::Write;
         held.open = Open::Yes;
     }
 
-    /// Whether `owner` has locked something of the open file.
-    fn are_held(&self, handle: u64, owner: u64, flock: bool) -> bool {
+    /// Whether `owner` has locked something of the file, by any descriptor.
+    fn are_held(&self, ino: u64, owner: u64, flock: bool) -> bool {
+        let is_its_own = |held: &Held| held.ino == ino && held.owners.contains(&(owner, flock));
+        self.held.lock().values().any(is_its_own)
+    }
+
+    fn were_exclusive(&self, ino: u64) -> bool {
         let held = self.held.lock();
-        held.get(&handle)
-            .is_some_and(|held| held.owners.contains(&(owner, flock)))
+        held.values().any(|it| it.ino == ino && it.was_exclusive)
     }
 
     /// Whether locks may end when `process` closes this open file: those of the open file, or its own by any descriptor.
     fn may_end(&self, (handle, ino): (u64, u64), process: u64) -> bool {
-        let is_its_own = |held: &Held| held.ino == ino && held.owners.contains(&(process, false));
-        let held = self.held.lock();
-        held.contains_key(&handle) || held.values().any(is_its_own)
+        self.are_held(ino, process, false) || self.held.lock().contains_key(&handle)
     }
 
     /// `owner` has unlocked all of the file. The kernel may give his number to the next one who opens a file before it tells of the last
@@ -214,8 +211,12 @@ impl Kernel {
         }
         self.outbox.settled(&[ino]).await?;
         // A write lock may become a read lock.
-        if lock.kind == v1::LockKind::Read && self.locks.are_held(handle, lock.owner, lock.flock) {
-            self.data.store_closed().await;
+        if lock.kind == v1::LockKind::Read
+            && self.locks.are_held(ino, lock.owner, lock.flock)
+            && self.locks.were_exclusive(ino)
+        {
+            self.sync(&*self.file(handle)?).await?;
+            self.data.store_closed().await?;
         }
         match wait {
             true => self.wait_for_lock(ino, lock, caller).await?,
@@ -230,15 +231,15 @@ impl Kernel {
 
     /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
     async fn unlock(self: &Arc<Self>, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
-        let synced = match self.file(handle) {
+        let mut synced = match self.file(handle) {
             Ok(file) => self.sync(&file).await,
             Err(Errno::IO) => Err(Errno::IO),
             // The kernel unlocks what was closed, too.
             Err(_) => Ok(()),
         };
         self.outbox.settled(&[ino]).await?;
-        if self.locks.are_held(handle, lock.owner, lock.flock) {
-            self.data.store_closed().await;
+        if self.locks.are_held(ino, lock.owner, lock.flock) {
+            synced = synced.and(self.store_closed(ino).await);
         }
         self.cx.coherence.unlocked(ino);
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
@@ -248,6 +249,15 @@ impl Kernel {
             // Nothing was held: the session is new, or the lock never was.
             Ok(()) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => synced,
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Before a lock of `ino` ends. Readers don't hear what others can't store.
+    async fn store_closed(&self, ino: u64) -> FsResult<()> {
+        let stored = self.data.store_closed().await;
+        match self.locks.were_exclusive(ino) {
+            true => stored,
+            false => Ok(()),
         }
     }
 
@@ -300,12 +310,13 @@ impl Kernel {
         process: u64,
     ) -> FsResult<()> {
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
-        if self.locks.may_end((handle, ino), process) {
-            self.data.store_closed().await;
-        }
+        let stored = match self.locks.may_end((handle, ino), process) {
+            true => self.store_closed(ino).await,
+            false => Ok(()),
+        };
         let released = self.release_locks(ino, process, false).await;
         self.locks.closed(handle, process);
-        released
+        released.and(stored)
     }
 
     /// The last descriptor of the open file `handle` was closed: drops the locks that belong to it.

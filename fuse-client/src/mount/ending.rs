@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +30,8 @@ pub(super) struct Orders {
     pub(super) leave: CancellationToken,
     /// What is not stored by now is given up.
     pub(super) give_up: CancellationToken,
+    /// Inodes whose data turned out to be lost while everything was stored.
+    lost: Arc<Mutex<Vec<u64>>>,
 }
 
 /// What became of everything that was written before.
@@ -70,6 +73,7 @@ async fn store(
         if !in_bucket() {
             missing = fs.data.left_unstaged(missing).await;
         }
+        missing.extend(fs.data.left_outdated().await);
         if settled && missing.is_empty() {
             return Stored { missing, lost };
         }
@@ -87,6 +91,7 @@ async fn store(
     if !in_bucket() {
         missing = fs.data.left_unstaged(missing).await;
     }
+    missing.extend(fs.data.left_outdated().await);
     missing.extend(fs.coherence().ahead.lock().unsettled());
     missing.sort_unstable();
     missing.dedup();
@@ -122,6 +127,11 @@ pub(super) async fn finish(
         fs.close_all().await;
     }
     lost.extend(fs.data.left_unstaged(missing).await);
+    lost.extend(fs.data.left_outdated().await);
+    let mut earlier = std::mem::take(&mut *orders.lost.lock());
+    // They may have been stored after all, or written anew.
+    earlier.retain(|ino| fs.coherence().inodes.lost(*ino).is_some());
+    lost.append(&mut earlier);
     // Changes of names that were answered, and are known to be lost, or not known to be there.
     lost.extend(fs.coherence().ahead.lock().lost());
     lost.sort_unstable();
@@ -158,6 +168,7 @@ impl Mounted {
             let enough = CancellationToken::new();
             self.cancel_in(within, &enough);
             let stored = store(&self.fs, || in_bucket, &enough).await;
+            self.orders.lost.lock().extend(stored.lost);
             describe(&self.fs, &stored.missing).await
         })
     }
@@ -181,8 +192,11 @@ impl Mounted {
     pub fn end_within(&self, within: Duration) -> BoxFuture<'_, Result<(), MountError>> {
         Box::pin(async move {
             self.give_up_in(within);
-            if self.ended.borrow().is_none() && !(self.is_there() && self.let_go()) {
-                // What they are told to be written from here on would be lost.
+            if self.ended.borrow().is_none() {
+                if self.is_there() {
+                    self.let_go();
+                }
+                // Programs may use it still, also through a bind mount. What they are told to be written from here on would be lost.
                 self.fs.cx.refuse_changes();
                 self.orders.leave.cancel();
             }
@@ -196,15 +210,14 @@ impl Mounted {
         })
     }
 
-    /// Whether the kernel lets go of the mount. If not it is hidden, so that nobody begins to use it.
-    fn let_go(&self) -> bool {
+    /// Unmounts. A mount that is in use is hidden, so that nobody begins to use it.
+    fn let_go(&self) {
         let Err(error) = unmount(&self.mount_point, false) else {
-            return true;
+            return;
         };
         tracing::warn!(%error, "the mount ends all the same: programs that use it get errors");
         if let Err(error) = unmount(&self.mount_point, true) {
             tracing::warn!(%error, "the mount point stays, and will answer nothing");
         }
-        false
     }
 }

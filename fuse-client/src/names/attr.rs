@@ -82,22 +82,14 @@ impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
         let generation = self.cx.coherence.cache.generation();
         if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
-            return Ok(Entry {
-                attr: self.cx.show(attr),
-                at,
-                generation,
-            });
+            return Ok(self.cx.entry(attr, at, generation));
         }
         self.outbox.settled(&[ino]).await?;
         if self.cx.trusted()
             && let Some((attr, at)) = self.cx.coherence.cache.attr(ino)
         {
             self.cx.metrics.cache_hits.inc();
-            return Ok(Entry {
-                attr: self.cx.show(attr),
-                at,
-                generation,
-            });
+            return Ok(self.cx.entry(attr, at, generation));
         }
         self.cx.metrics.cache_misses.inc();
         let asked = self
@@ -116,11 +108,7 @@ impl Names {
             asked => asked?,
         };
         self.cx.saw(generation, &attr, at);
-        Ok(Entry {
-            attr: self.cx.show(attr),
-            at,
-            generation,
-        })
+        Ok(self.cx.entry(attr, at, generation))
     }
 
     /// The last attributes of what the server does not know any more, if a program here may hold it. `None` as well for what another
@@ -146,11 +134,7 @@ impl Names {
                 .set_attr_ahead(ino, inode.as_deref(), &change, caller)
                 .await?
         {
-            return Ok(Entry {
-                attr: self.cx.show(changed),
-                at,
-                generation,
-            });
+            return Ok(self.cx.entry(changed, at, generation));
         }
         let Some(inode) = inode else {
             let changed = self.propose_attr(ino, &change, caller).await?;
@@ -220,9 +204,7 @@ impl Names {
         }
         drop(changing);
         self.data.settle(&inode);
-        if is_staged {
-            self.data.sync_removed().await;
-        }
+        self.data.sync_removed(ino).await?;
         changed.entry(&self.cx)
     }
 
@@ -291,9 +273,16 @@ impl Names {
         change: &AttrChange,
         caller: Caller,
     ) -> FsResult<Changed> {
-        self.outbox
-            .mutate(caller, Op::SetAttr(change.to_wire(ino)))
-            .await
+        if change.size.is_some() {
+            self.data.sync_removed(ino).await?;
+        }
+        let op = Op::SetAttr(change.to_wire(ino));
+        let changed = self.outbox.mutate(caller, op).await?;
+        if change.mode.is_some() {
+            // An ACL follows the mode.
+            self.cx.coherence.cache.xattrs_changed(ino, changed.at);
+        }
+        Ok(changed)
     }
 
     /// Clears what a write by `caller` must clear, before the write is answered, so that the next stat shows it.

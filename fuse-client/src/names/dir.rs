@@ -376,11 +376,9 @@ impl Names {
             ino: entry.ino,
             kind: entry.kind(),
             cookie: entry.cookie,
-            entry: entry.attr.map(|attr| Entry {
-                attr: self.cx.show(attr),
-                at: listing.at,
-                generation: listing.generation,
-            }),
+            entry: entry
+                .attr
+                .map(|attr| self.cx.entry(attr, listing.at, listing.generation)),
         }
     }
 }

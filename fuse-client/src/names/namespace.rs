@@ -43,6 +43,22 @@ pub struct NewNode {
     pub target: Bytes,
 }
 
+impl NewNode {
+    /// As it is proposed.
+    pub(crate) fn to_wire(&self, parent: u64, name: &Bytes) -> v1::Create {
+        v1::Create {
+            parent,
+            name: name.clone(),
+            kind: self.kind as i32,
+            mode: self.mode,
+            umask: self.umask,
+            rdev: self.rdev,
+            symlink_target: self.target.clone(),
+            ..v1::Create::default()
+        }
+    }
+}
+
 pub(super) fn check_name(name: &[u8]) -> FsResult<()> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Errno::NAMETOOLONG);
@@ -62,11 +78,7 @@ impl Names {
         match known {
             Some((None, _)) => return Ok(Looked::Absent),
             Some((Some((_, Some(attr))), at)) => {
-                return Ok(Looked::Found(Entry {
-                    attr: self.cx.show(attr),
-                    at,
-                    generation,
-                }));
+                return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
             }
             Some((Some((ino, None)), _)) => return Ok(Looked::Found(self.get_attr(ino).await?)),
             None => self.outbox.settled(&[parent]).await?,
@@ -82,11 +94,7 @@ impl Names {
                         Some(ahead) => (ahead, at.max(before)),
                         None => (attr, at),
                     };
-                    return Ok(Looked::Found(Entry {
-                        attr: self.cx.show(attr),
-                        at,
-                        generation,
-                    }));
+                    return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
                 }
                 Found::Unknown {
                     prefetch: Some(after),
@@ -117,11 +125,7 @@ impl Names {
         };
         self.cx.saw(generation, &attr, at);
         cache.put_name(generation, parent, &name, attr.ino, at);
-        Ok(Looked::Found(Entry {
-            attr: self.cx.show(attr),
-            at,
-            generation,
-        }))
+        Ok(Looked::Found(self.cx.entry(attr, at, generation)))
     }
 
     /// Fetches a page of a directory into the cache, in the background.
@@ -177,7 +181,6 @@ impl Names {
         self.cx.writable()?;
         check_name(name)?;
         let name = Bytes::copy_from_slice(name);
-        let kind = node.kind;
         self.outbox.hold_if_busy(&[parent]).await;
         let generation = self.cx.coherence.cache.generation();
         let made = self
@@ -202,15 +205,8 @@ impl Names {
             return Ok((entry, true, None));
         }
         let create = v1::Create {
-            parent,
-            name: name.clone(),
-            kind: kind as i32,
-            mode: node.mode,
-            umask: node.umask,
-            rdev: node.rdev,
-            symlink_target: node.target,
             exclusive,
-            ..v1::Create::default()
+            ..node.to_wire(parent, &name)
         };
         let session = self.cx.session();
         let changed = if open {
@@ -226,7 +222,7 @@ impl Names {
         };
         let entry = changed.entry(&self.cx)?;
         self.named(&changed, parent, &name, entry.attr.ino);
-        if kind == FileKind::Directory {
+        if node.kind == FileKind::Directory {
             self.cx.coherence.cache.put_new_directory(
                 changed.generation,
                 entry.attr.ino,
@@ -312,12 +308,12 @@ impl Names {
             true => self.outbox.hold_if_busy(&[parent]).await,
             false => self.outbox.hold_if_busy(&[parent, new_parent]).await,
         }
-        self.store_before_renaming((parent, &name), (new_parent, &new_name))
-            .await?;
-        let told = || {
-            let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
-            self.cx.coherence.kernel_renamed(from, to, exchange);
-        };
+        let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
+        self.store_before_renaming(from, to).await?;
+        if exchange {
+            self.store_before_renaming(to, from).await?;
+        }
+        let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
         let moved = match exchange {
             true => None,
             false => {

@@ -136,6 +136,12 @@ impl Names {
             };
             return self.set_attr(ino, change, caller).await.map(drop);
         }
+        if name == CAPABILITY
+            && let Some(inode) = self.cx.coherence.inodes.get(ino)
+        {
+            // A later commit of what was written before would remove it.
+            self.data.flush(&inode).await?;
+        }
         let op = Op::SetXattr(v1::SetXattr {
             ino,
             name: Bytes::copy_from_slice(name),

@@ -129,23 +129,13 @@ pub struct State {
 }
 
 /// The state, and what wakes those who wait for it to change.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Ahead {
     state: Mutex<State>,
     /// Counts changes that somebody may wait for.
     moved: watch::Sender<u64>,
     /// Rung when there is something to send.
     pub(crate) work: tokio::sync::Notify,
-}
-
-impl Default for Ahead {
-    fn default() -> Self {
-        Self {
-            state: Mutex::default(),
-            moved: watch::Sender::new(0),
-            work: tokio::sync::Notify::new(),
-        }
-    }
 }
 
 impl Ahead {
@@ -525,12 +515,13 @@ impl State {
         self.failures.get(&ino).map(|failure| failure.errno)
     }
 
-    /// As [`State::failure`], for operations in a directory: said once. Never as ESTALE: the kernel would try again, and no program heard of it.
+    /// As [`State::failure`], for operations in a directory: said once. Never as what is true of the refused name only: after
+    /// ESTALE or EEXIST the kernel would try again, and `rm -f` takes ENOENT for success.
     pub fn failure_once(&mut self, ino: u64) -> Option<Errno> {
         let failure = self.failures.get_mut(&ino)?;
         let errno = match failure.errno {
-            Errno::STALE => Errno::IO,
-            errno => errno,
+            errno @ (Errno::NOSPC | Errno::DQUOT | Errno::ROFS) => errno,
+            _ => Errno::IO,
         };
         (!std::mem::replace(&mut failure.told, true)).then_some(errno)
     }
@@ -629,8 +620,8 @@ impl State {
 }
 
 impl Queued {
-    /// Everything that it is about.
-    fn all_inos(&self) -> impl Iterator<Item = u64> {
+    /// The directories whose names it changes.
+    pub fn parents(&self) -> impl Iterator<Item = u64> {
         let parents = match &self.change.op {
             Some(Op::Create(op)) => [op.parent, 0],
             Some(Op::Link(op)) => [op.parent, 0],
@@ -638,8 +629,12 @@ impl Queued {
             Some(Op::Rename(op)) => [op.parent, op.new_parent],
             Some(Op::SetAttr(_)) | None => [0, 0],
         };
-        let parents = parents.into_iter().filter(|ino| *ino != 0);
-        parents.chain(self.inos.iter().copied())
+        parents.into_iter().filter(|ino| *ino != 0)
+    }
+
+    /// Everything that it is about.
+    fn all_inos(&self) -> impl Iterator<Item = u64> {
+        self.parents().chain(self.inos.iter().copied())
     }
 
     /// What loses its name.
@@ -649,12 +644,5 @@ impl Queued {
             Some(Op::Rename(_)) => self.inos.get(1).copied(),
             _ => None,
         }
-    }
-
-    /// The directories whose names it changes.
-    pub fn parents(&self) -> impl Iterator<Item = u64> {
-        let own = self.inos.len();
-        let all = self.all_inos().count();
-        self.all_inos().take(all - own)
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
 use meta_client::{ClientError, Session, Watcher};
+use tokio::time::sleep_until;
 
 use super::ahead::Queued;
 use super::{BATCH, Outbox};
@@ -34,24 +36,16 @@ impl Outbox {
                 self.reserve_inos().await;
             }
             let due = ahead.lock().due(BATCH, GATHER);
-            match due {
-                Ok(None) => {
-                    let changes = ahead.lock().take(BATCH);
-                    self.send_changes(changes, &orphaned).await;
+            if due != Ok(None) {
+                let gathered = due.ok().flatten().map(|at| sleep_until(at.into()));
+                tokio::select! {
+                    Some(()) = OptionFuture::from(gathered) => {}
+                    () = ahead.work.notified() => continue,
+                    () = stop.cancelled() => return,
                 }
-                Ok(Some(at)) => tokio::select! {
-                    () = tokio::time::sleep_until(at.into()) => {
-                        let changes = ahead.lock().take(BATCH);
-                        self.send_changes(changes, &orphaned).await;
-                    }
-                    () = ahead.work.notified() => {}
-                    () = stop.cancelled() => return,
-                },
-                Err(()) => tokio::select! {
-                    () = ahead.work.notified() => {}
-                    () = stop.cancelled() => return,
-                },
             }
+            let changes = ahead.lock().take(BATCH);
+            self.send_changes(changes, &orphaned).await;
         }
     }
 

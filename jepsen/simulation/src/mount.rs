@@ -330,7 +330,7 @@ impl File {
             offset,
             append: false,
             kill_suidgid: false,
-            uid: None,
+            uid: Some(ANYBODY.uid),
         };
         let file = self.handle().await?;
         self.fs

@@ -42,7 +42,7 @@ impl Base {
 /// Why a file's uncommitted data can't be stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Overtaken {
-    /// Others have changed the file since it was written, and this mount had no lease by which it would have been asked.
+    /// Another mount has changed the file since its [`Base`].
     Changed,
     /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
     Superseded,
@@ -68,7 +68,6 @@ impl Data {
         };
         let Some(base) = condition else {
             // The lease was returned while the commit was under way, with all that was written under it.
-            self.sync_removed().await;
             return Refused::Again;
         };
         // Below core level 11 the cluster must be told which content it is.
@@ -116,7 +115,7 @@ impl Data {
             });
             if let Some(staging) = &self.staging {
                 for record in records {
-                    staging.put_aside(record.path(), &format!("inode {ino}: {why}"));
+                    staging.dismiss(&record, Some(format!("inode {ino}: {why}")));
                 }
             }
             // A record that is being written now was for what isn't the content any more.

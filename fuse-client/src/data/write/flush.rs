@@ -19,6 +19,7 @@ use super::conflict::Overtaken;
 use super::pieces::{Frame, SentPiece, concat};
 use super::staging::StagedRecord;
 use super::stored::Stored;
+use super::upload::uploaded;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
@@ -170,8 +171,7 @@ impl Data {
         };
         if let Some(done) = nothing_left {
             // Perhaps others have just stored it.
-            self.sync_removed().await;
-            return done;
+            return done.and(self.sync_removed(inode.ino).await);
         }
         let changing = inode.changing.lock().await;
         let flushed = self.flush_locked(inode).await;
@@ -269,9 +269,9 @@ impl Data {
                 break;
             }
         }
-        self.sync_removed().await;
-        let outcomes = inodes.iter().zip(outcomes).map(|(inode, outcome)| {
-            outcome.unwrap_or_else(|| {
+        let mut flushed = Vec::new();
+        for (inode, outcome) in inodes.iter().zip(outcomes) {
+            let outcome = outcome.unwrap_or_else(|| {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(
                         path,
@@ -280,9 +280,10 @@ impl Data {
                 });
                 inode.lock().set_failure(Some(Errno::IO));
                 Err(Errno::IO)
-            })
-        });
-        outcomes.collect()
+            });
+            flushed.push(outcome.and(self.sync_removed(inode.ino).await));
+        }
+        flushed
     }
 
     /// Commits one file's batches up to `last`. The caller holds `changing`.
@@ -305,6 +306,13 @@ impl Data {
         let mut first = 0;
         for at in 0..files.len() {
             let inode = files[at].inode;
+            if let Err(error) = self.sync_removed(inode.ino).await {
+                let mut state = inode.lock();
+                let failure = (!state.pieces.is_empty()).then_some(error);
+                state.set_failure(failure);
+                files[at].outcome = Err(Refused::Failed(error));
+                continue;
+            }
             let sealed = {
                 let mut state = inode.lock();
                 state.pieces.begin_commit(files[at].last);
@@ -587,19 +595,9 @@ impl Data {
 async fn placed(upload: Upload) -> Result<Placed, Errno> {
     match upload {
         Upload::Inline(frames) => Ok(Placed::Inline(frames)),
-        Upload::Segment(mut done) => {
-            // An upload that vanished without a word (a panic in it) counts as failed.
-            let uploaded = match done.wait_for(Option::is_some).await {
-                Ok(uploaded) => uploaded.clone(),
-                Err(_) => None,
-            };
-            match uploaded.as_deref() {
-                Some(Ok((segment, frames))) => {
-                    Ok(Placed::Segment(Arc::clone(segment), frames.clone()))
-                }
-                Some(Err(error)) => Err(*error),
-                None => Err(Errno::IO),
-            }
+        Upload::Segment(upload) => {
+            let (segment, frames) = uploaded(upload).await?;
+            Ok(Placed::Segment(segment, frames))
         }
     }
 }

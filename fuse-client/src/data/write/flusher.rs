@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 
 use super::stage::Stage;
 use crate::data::Data;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 
 /// How often it looks for old data.
@@ -54,12 +55,7 @@ impl Data {
                 _ = tick.tick() => {}
                 () = self.cx.coherence.budget.pressure() => {}
             }
-            let budget = &self.cx.coherence.budget;
-            self.cx
-                .metrics
-                .buffered_bytes
-                .set(i64::try_from(budget.used()).unwrap_or(i64::MAX));
-            self.show_staged();
+            self.show_kept();
             self.begin_relief(&relief);
             // Under pressure every write wakes this up, and a look goes through all dirty files: not before something can be done
             // about them. Meanwhile memory can be freed by staging.
@@ -68,7 +64,7 @@ impl Data {
                     () = stop.cancelled() => return,
                     turn = Arc::clone(&turns).acquire_owned() => break turn.ok(),
                     _ = tick.tick() => {
-                        self.show_staged();
+                        self.show_kept();
                         self.begin_relief(&relief);
                     }
                 }
@@ -96,13 +92,8 @@ impl Data {
         let oldest = dirty.values().filter_map(|it| it.lock().dirty_since).min();
         drop(dirty);
         let age = oldest.map_or(0, |since| since.elapsed().as_secs());
-        let metrics = &self.cx.metrics;
-        metrics.unsaved_oldest_seconds.set(age as i64);
-        let buffered = self.cx.coherence.budget.used();
-        metrics
-            .buffered_bytes
-            .set(i64::try_from(buffered).unwrap_or(i64::MAX));
-        self.show_staged();
+        self.cx.metrics.unsaved_oldest_seconds.set(age as i64);
+        self.show_kept();
     }
 
     /// Frees memory by staging, if it runs short and nobody does so already.
@@ -167,7 +158,7 @@ impl Data {
         state
             .staged_at
             .is_none_or(|at| now - at >= self.cx.options.flush_age)
-            && state.pieces.has_unsafe()
+            && state.is_unsafe()
     }
 
     /// Whether data of this age is to be stored, whatever its file's flush age says: staged data may wait longer.
@@ -176,7 +167,7 @@ impl Data {
             return true;
         };
         age >= staging.upload_delay()
-            || state.pieces.has_unsafe() && !self.stages()
+            || state.is_unsafe() && !self.stages()
             // Nobody would ask here before he looks at the file.
             || !self.cx.session.load().holds_write_lease(Ino(inode.ino))
     }
@@ -196,7 +187,7 @@ impl Data {
                 let state = inode.lock();
                 let age = state.dirty_since.map_or(Duration::MAX, |since| now - since);
                 state.retry.is_none_or(|(at, _)| now >= at)
-                    && (self.is_to_be_uploaded(inode, &state, age) || state.pieces.has_unsafe())
+                    && (self.is_to_be_uploaded(inode, &state, age) || state.is_unsafe())
             });
         }
         // What somebody is at is left to the next look: others would wait for it.
@@ -250,7 +241,7 @@ impl Data {
             let safe = match &inode {
                 Some(inode) => {
                     let staged = self.stage(inode, Stage::All).await.unwrap_or(false);
-                    staged || !inode.lock().pieces.has_unsafe()
+                    staged || !inode.lock().is_unsafe()
                 }
                 None => false,
             };
@@ -281,22 +272,22 @@ impl Data {
 
     /// Stores what programs here were told is closed. They tell others of it, say by giving up a lock, and these must find it even if this
     /// mount is silent from then on. What fails stays, and the next program that opens it is told.
-    pub(crate) async fn store_closed(self: &Arc<Self>) {
-        if let Err(error) = self.outbox.settled_all(None).await {
-            tracing::warn!(%error, "changes that were answered are not known to have taken effect");
-        }
+    pub(crate) async fn store_closed(self: &Arc<Self>) -> FsResult<()> {
+        let settled = self.outbox.settled_all(None).await;
         self.lock_ends();
-        // With --writeback they are promised the local disk, and wait for no bucket.
-        if self.staging.as_ref().is_some() {
-            return;
-        }
         let mut closed: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
         closed.retain(|inode| {
             let state = inode.lock();
-            state.is_held_back() && state.failure().is_none()
+            state.is_held_back() && state.failure().is_none() && state.is_unsafe()
         });
+        // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
+        let unstaged = futures::stream::iter(closed).map(|inode| async move {
+            (self.stage(&inode, Stage::Private).await != Ok(true)).then_some(inode)
+        });
+        let unstaged: Vec<_> = unstaged.buffer_unordered(PARALLEL).collect().await;
+        let closed: Vec<_> = unstaged.into_iter().flatten().collect();
         if closed.is_empty() {
-            return;
+            return settled;
         }
         let data = self.clone();
         let flush = self
@@ -304,8 +295,11 @@ impl Data {
             .runtime
             .spawn(async move { data.flush_files(closed).await });
         match self.while_data_moves(RECALL_WAIT, flush).await {
-            Some(Ok(failed)) if failed.is_empty() => {}
-            _ => tracing::warn!("a lock is given up before what was closed under it is stored"),
+            Some(Ok(failed)) if failed.is_empty() => settled,
+            _ => {
+                tracing::warn!("a lock is given up before what was closed under it is stored");
+                Err(Errno::IO)
+            }
         }
     }
 

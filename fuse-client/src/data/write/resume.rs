@@ -119,7 +119,7 @@ impl Data {
         if count > 0 {
             tracing::info!(
                 files = count,
-                "staged data of an earlier mount is stored now"
+                "staged data of an earlier mount is taken over"
             );
         }
         Ok(())
@@ -155,11 +155,11 @@ impl Data {
         let header = &records[0].0;
         let taken = base_of(header, noted, &found).and_then(|base| {
             inode.lock().base = base;
-            self.take_up(&inode, header.epoch, &found)
+            self.take_up(&inode, header.epoch, &found).map(|()| base)
         });
         drop(records);
         match taken {
-            Ok(()) => self.keep_staged(&inode, &found),
+            Ok(base) => self.keep_staged(&inode, base, &found),
             Err(why) => self.give_over(&inode, why),
         }
         if inodes.release(&inode, true) && found.is_some() {
@@ -169,10 +169,12 @@ impl Data {
     }
 
     /// Leaves records that were taken up to the flusher.
-    fn keep_staged(&self, inode: &Arc<Inode>, found: &Reopened) {
+    fn keep_staged(&self, inode: &Arc<Inode>, base: Base, found: &Reopened) {
         let mut state = inode.lock();
-        // A time that was set after the write stays.
-        if let Some(attr) = found.as_ref().and_then(|(opened, _)| opened.attr)
+        // A time that was set after the write stays. That makes a version, which chmod does not.
+        if let Some((opened, _)) = found
+            && opened.version.is_none_or(|it| it.seq > base.known_seq)
+            && let Some(attr) = opened.attr
             && state.mtime.is_some_and(|written| attr.ctime > written)
         {
             state.mtime = Some(attr.mtime);

@@ -1,6 +1,5 @@
 //! Ids for new segments, taken from the cluster in ranges so that an upload doesn't wait for a round trip.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use heliofs_proto::ids::SegmentId;
@@ -13,29 +12,25 @@ const RANGE: u32 = 1024;
 /// See the module.
 #[derive(Debug, Default)]
 pub struct SegmentIds {
-    ranges: tokio::sync::Mutex<VecDeque<Range<u64>>>,
+    unused: tokio::sync::Mutex<Range<u64>>,
 }
 
 impl SegmentIds {
     /// An id that nobody else has.
     pub async fn next(&self, session: &Session) -> Result<SegmentId, ClientError> {
-        let mut ranges = self.ranges.lock().await;
+        let mut unused = self.unused.lock().await;
         loop {
-            if let Some(range) = ranges.front_mut() {
-                if let Some(id) = range.next() {
-                    return Ok(SegmentId(id));
-                }
-                ranges.pop_front();
-                continue;
+            if let Some(id) = unused.next() {
+                return Ok(SegmentId(id));
             }
             let op = v1::command::Op::SegmentsAllocate(v1::SegmentsAllocate { count: RANGE });
             let reply = session.mutate(v1::Caller::default(), op).await?;
-            ranges.push_back(reply.value..reply.value + u64::from(RANGE));
+            *unused = reply.value..reply.value + u64::from(RANGE);
         }
     }
 
     /// The ranges were closed: ids of them are refused.
     pub async fn discard(&self) {
-        self.ranges.lock().await.clear();
+        *self.unused.lock().await = 0..0;
     }
 }

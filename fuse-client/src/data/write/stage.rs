@@ -14,7 +14,7 @@ use super::pieces::{Lent, Pieces};
 use super::staging::record::Header;
 use super::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
 use crate::data::Data;
-use crate::errno::FsResult;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 
 /// Attempts to stage a file while it is written to.
@@ -73,6 +73,13 @@ impl Pass {
     }
 }
 
+impl InodeState {
+    /// Whether the next mount would miss something that was written, or store an older record over it.
+    pub(super) fn is_unsafe(&self) -> bool {
+        self.pieces.has_unsafe() || self.committed_beside && !self.records.is_empty()
+    }
+}
+
 impl Data {
     /// Whether what is written is staged, and the last attempt succeeded.
     pub(super) fn stages(&self) -> bool {
@@ -87,12 +94,19 @@ impl Data {
         self.stages() && !state.records.iter().any(|record| record.is_damaged())
     }
 
-    /// Before what made records useless is confirmed: a power failure must not bring them back.
-    pub(crate) async fn sync_removed(&self) {
-        if let Some(staging) = self.staging.as_ref().filter(|it| it.has_removed())
-            && let Err(error) = staging.on_disk(Staging::sync_removed).await.flatten()
-        {
-            tracing::error!(%error, "a power failure may bring back staged data that was removed");
+    /// Before a file's content is changed, and before that is confirmed: the next mount must not find records of what it was.
+    pub(crate) async fn sync_removed(&self, ino: u64) -> FsResult<()> {
+        let Some(staging) = self.staging.as_ref().filter(|it| it.is_leaving(ino)) else {
+            return Ok(());
+        };
+        match staging.on_disk(Staging::sync_removed).await.flatten() {
+            Err(error) if staging.is_leaving(ino) => {
+                self.cx.log_of(ino, move |path| {
+                    tracing::error!(path, %error, "a file can't be changed until its old staged data is removed: repair the cache disk");
+                });
+                Err(Errno::IO)
+            }
+            _ => Ok(()),
         }
     }
 
@@ -113,7 +127,8 @@ impl Data {
         inode: &Arc<Inode>,
         whose: Stage,
     ) -> FsResult<bool> {
-        let Some(staging) = self.staging.as_ref().filter(|staging| staging.is_active()) else {
+        let takes_it = |it: &&Arc<Staging>| it.is_active() && !it.is_stuck(inode.ino);
+        let Some(staging) = self.staging.as_ref().filter(takes_it) else {
             return Ok(false);
         };
         let _turn = inode.staging.lock().await;
@@ -125,8 +140,7 @@ impl Data {
                     Next::Done => return Ok(true),
                     Next::Stored => {
                         // Perhaps others have just done that.
-                        self.sync_removed().await;
-                        return Ok(true);
+                        return self.sync_removed(inode.ino).await.map(|()| true);
                     }
                     Next::Refused => return Ok(false),
                     Next::Learn => break,
@@ -325,17 +339,16 @@ impl Data {
             .await;
     }
 
-    /// Shows what is staged in the metrics.
-    pub(super) fn show_staged(&self) {
+    /// Shows in the metrics what is buffered and staged.
+    pub(super) fn show_kept(&self) {
+        let (metrics, buffered) = (&self.cx.metrics, self.cx.coherence.budget.used());
+        metrics.buffered_bytes.set(buffered as i64);
         let Some(staging) = &self.staging else {
             return;
         };
         let (bytes, files, oldest) = staging.usage();
         let age = oldest.and_then(|oldest| oldest.elapsed().ok());
-        let metrics = &self.cx.metrics;
-        metrics
-            .staged_bytes
-            .set(i64::try_from(bytes).unwrap_or(i64::MAX));
+        metrics.staged_bytes.set(bytes as i64);
         metrics.staged_files.set(files as i64);
         metrics
             .staged_oldest_seconds

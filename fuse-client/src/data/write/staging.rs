@@ -2,6 +2,7 @@
 //!
 //! - this file: [`Staging`], the folder: written, read, emptied; one mount at a time
 //! - [`record`]: one file's data, as it is staged
+//! - `leaving`: records that are of no use any more
 //! - [`look`]: what is in a folder, for whoever does not mount it
 //! - [`notes`]: what an earlier release has left beside its records
 //!
@@ -12,6 +13,7 @@
 //! overwritten by bytes that are committed or in a later record. Of one inode records go in the order in which they came: were
 //! an earlier one left behind alone, a crash would bring its bytes back over newer ones.
 
+mod leaving;
 pub mod look;
 pub mod notes;
 pub mod record;
@@ -31,8 +33,8 @@ use heliofs_proto::ids::{MountId, SegmentId};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
+use leaving::Leaving;
 use notes::Notes;
-
 use record::{Frames, Header};
 pub use record::{RecordFile, StagedRecord};
 
@@ -109,9 +111,8 @@ pub struct Staging {
     notes: HashMap<u64, Notes>,
     /// The last attempt to stage something failed, or found no room.
     refuses: AtomicBool,
-    /// Records that were ever removed, and how many of them a power failure can't bring back.
-    removed: AtomicU64,
-    removed_for_good: AtomicU64,
+    /// By their numbers.
+    leaving: Mutex<BTreeMap<u64, Leaving>>,
 }
 
 /// Runs work that blocks on a staging folder, without waiting for it.
@@ -219,8 +220,7 @@ impl Staging {
             mount,
             notes,
             refuses: AtomicBool::new(false),
-            removed: AtomicU64::new(0),
-            removed_for_good: AtomicU64::new(0),
+            leaving: Mutex::default(),
         };
         Ok(Some((Arc::new(staging), found.into_values().collect())))
     }
@@ -300,20 +300,18 @@ impl Staging {
             file.into_inner()
                 .map_err(io::IntoInnerError::into_error)?
                 .sync_all()?;
-            fs::rename(&part, record.path())?;
-            // The name is to survive a power failure, too.
-            self.sync_removed()
+            fs::rename(&part, record.path())
         };
         if let Err(error) = write() {
-            for path in [part.as_path(), record.path()] {
-                if let Err(left) = fs::remove_file(path)
-                    && left.kind() != io::ErrorKind::NotFound
-                {
-                    tracing::warn!(path = %path.display(), error = %left, "not removed");
-                }
+            if let Err(left) = fs::remove_file(&part)
+                && left.kind() != io::ErrorKind::NotFound
+            {
+                tracing::warn!(path = %part.display(), error = %left, "not removed");
             }
             return Err(error);
         }
+        // The name is to survive a power failure, too.
+        self.sync().inspect_err(|_| self.dismiss(record, None))?;
         let listed = Listed {
             bytes,
             since: SystemTime::now(),
@@ -369,52 +367,6 @@ impl Staging {
             tracing::error!(ino = record.ino(), path = %path.display(), %error, "staged data can't be read back");
         }
         loaded
-    }
-
-    /// The records' bytes are safe elsewhere. In their order; on disk when it returns, as far as this process is concerned.
-    pub fn remove(&self, records: &[Arc<StagedRecord>]) {
-        for record in records {
-            record.remove();
-            if let Err(error) = fs::remove_file(record.path())
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                tracing::error!(path = %record.path().display(), %error, "a staged record was not removed");
-            }
-            self.unlist(record.number());
-            self.removed.fetch_add(1, Ordering::AcqRel);
-        }
-    }
-
-    /// Whether [`Staging::sync_removed`] has something to do.
-    pub fn has_removed(&self) -> bool {
-        self.removed.load(Ordering::Acquire) > self.removed_for_good.load(Ordering::Acquire)
-    }
-
-    /// Records that were written before are here to stay, also after a power failure, and removed ones are gone. Blocks.
-    pub fn sync_removed(&self) -> io::Result<()> {
-        let removed = self.removed.load(Ordering::Acquire);
-        File::open(&self.options.directory)?.sync_all()?;
-        // Not before: others who ask meanwhile must wait for a sync, too.
-        self.removed_for_good.fetch_max(removed, Ordering::AcqRel);
-        Ok(())
-    }
-
-    /// Keeps a record for a person to look at: it can't be read, or stored without overwriting what is newer.
-    pub fn put_aside(&self, path: &Path, why: &str) {
-        let aside = self.options.directory.join(ASIDE);
-        let name = path.file_name().unwrap_or_default();
-        let kept = aside.join(name);
-        match fs::create_dir_all(&aside).and_then(|()| fs::rename(path, &kept)) {
-            Ok(()) => {
-                tracing::error!(path = %kept.display(), why, "staged data was not stored; it is kept aside");
-            }
-            Err(error) => {
-                tracing::error!(path = %path.display(), why, %error, "staged data was not stored; it stays where it is");
-            }
-        }
-        if let Some(number) = number_of(&name.to_string_lossy()) {
-            self.unlist(number);
-        }
     }
 
     fn unlist(&self, number: u64) {

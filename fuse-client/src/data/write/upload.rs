@@ -20,6 +20,13 @@ const COMMIT_BATCHES: usize = 8;
 /// What leads a frame.
 static ZEROS: [u8; FILE_PAGE_BYTES as usize] = [0; FILE_PAGE_BYTES as usize];
 
+/// Waits for an upload. One that vanished without a word (a panic in it) counts as failed.
+pub(super) async fn uploaded(mut upload: watch::Receiver<Option<Arc<Uploaded>>>) -> Uploaded {
+    let done = upload.wait_for(Option::is_some).await;
+    let done = done.ok().and_then(|done| done.as_deref().cloned());
+    done.unwrap_or(Err(Errno::IO))
+}
+
 impl InodeState {
     /// Batches from this one on are to be uploaded anew.
     pub(super) fn take_back(&mut self, batch: u64) {

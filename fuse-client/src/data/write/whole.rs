@@ -5,13 +5,12 @@ use std::sync::Arc;
 use blockstore::FrameNumber;
 use bytes::Bytes;
 use heliofs_proto::v1;
-use tokio::sync::watch;
 
 use super::pieces::Frame;
 use super::stored::Stored;
+use super::upload::uploaded;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
-use crate::inode::Uploaded;
 
 /// Bytes that lie in the bucket. Dropped without a command that names them, they are deleted again.
 #[derive(Clone, Debug)]
@@ -57,30 +56,21 @@ impl Data {
             length,
         };
         let memory = self.cx.coherence.budget.upload(frame.memory());
-        let placed = |uploaded: &Uploaded| match uploaded {
-            Ok((segment, frames)) => {
-                let (frame, lead) = *frames.first().ok_or(Errno::IO)?;
-                Ok(Placed {
-                    segment: Arc::clone(segment),
-                    frame,
-                    lead,
-                    offset,
-                    length,
-                })
-            }
-            Err(error) => Err(*error),
+        let (segment, frames) = if length >= self.cx.options.segment_bytes {
+            let _held = (self.upload_turns.acquire().await, memory);
+            self.upload(vec![frame]).await?
+        } else {
+            let upload = self.packer.add(vec![frame], memory);
+            self.pack();
+            uploaded(upload).await?
         };
-        if length >= self.cx.options.segment_bytes {
-            let turn = self.upload_turns.acquire().await;
-            let uploaded = self.upload(vec![frame]).await;
-            drop((turn, memory));
-            return placed(&uploaded);
-        }
-        let mut stored: watch::Receiver<Option<Arc<Uploaded>>> =
-            self.packer.add(vec![frame], memory);
-        self.pack();
-        let uploaded = stored.wait_for(Option::is_some).await;
-        let uploaded = uploaded.map_err(|_| Errno::IO)?;
-        uploaded.as_ref().map_or(Err(Errno::IO), |it| placed(it))
+        let (frame, lead) = *frames.first().ok_or(Errno::IO)?;
+        Ok(Placed {
+            segment,
+            frame,
+            lead,
+            offset,
+            length,
+        })
     }
 }

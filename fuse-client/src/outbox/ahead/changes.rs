@@ -165,16 +165,9 @@ impl State {
             _ => attr.mode &= !(node.umask & 0o777),
         }
         let op = Op::Create(v1::Create {
-            parent,
-            name: name.clone(),
-            kind: node.kind as i32,
-            mode: node.mode,
-            umask: node.umask,
-            rdev: node.rdev,
-            symlink_target: node.target.clone(),
             exclusive: true,
             ino,
-            ..v1::Create::default()
+            ..node.to_wire(parent, name)
         });
         self.push(caller, time, op, vec![ino]);
         let entry = Entry {

@@ -191,24 +191,24 @@ fn changes_are_settled_in_order_and_fail_from_the_first_on() {
     assert_eq!(state.at(), at(9));
     create(&mut state, 10, "c", FileKind::File);
     let sent = state.take(1);
-    let (_, mut lost) = state.refused_from(&sent, true, Errno::STALE);
+    let (_, mut lost) = state.refused_from(&sent, true, Errno::EXIST);
     lost.sort_unstable();
     assert_eq!(lost, [10, 101]);
     assert!(state.is_settled() && !state.is_leased(10));
-    assert_eq!(state.failure(10), Some(Errno::STALE));
+    assert_eq!(state.failure(10), Some(Errno::EXIST));
     assert_eq!(
         (state.failure(102), state.failure(100)),
-        (Some(Errno::STALE), None)
+        (Some(Errno::EXIST), None)
     );
     assert_eq!(
         state.failure_once(10),
         Some(Errno::IO),
-        "the kernel would try again after ESTALE, and succeed"
+        "the kernel would try again after EEXIST, and succeed"
     );
     assert_eq!(state.failure_once(10), None);
     assert_eq!(
         state.failure(10),
-        Some(Errno::STALE),
+        Some(Errno::EXIST),
         "fsync says it every time"
     );
 }
