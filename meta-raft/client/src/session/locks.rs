@@ -117,6 +117,13 @@ impl HeldLocks {
         })
     }
 
+    /// The leader has found others in the way of `lock`.
+    pub(super) fn refused(&mut self, lock: &Lock) {
+        if let Some(unlock) = self.after_failed(lock) {
+            self.granted(&unlock);
+        }
+    }
+
     /// Everything of one owner on an inode is gone.
     pub fn released(&mut self, ino: u64, owner: u64, flock: bool) {
         self.holders.remove(&Holder { ino, owner, flock });

@@ -64,7 +64,7 @@ struct Pending {
     waits_for: usize,
     /// Such a read, and the mutation that waits for it.
     wakes: Option<u64>,
-    /// A lock that brings the leader to what is held here. Its answer changes nothing, and the next hello makes up for it.
+    /// A lock that brings the leader to what is held here. Its answer changes nothing; when its stream breaks, the next hello makes up for it.
     restores: bool,
     /// A create whose file the caller goes on to use.
     keeps_open: bool,
@@ -460,7 +460,7 @@ impl State {
         self.lock_failed(&lock, Instant::now());
     }
 
-    /// Sees to it that this session and the leader agree on what is left.
+    /// Nobody knows what the leader made of a lock that was given up: sees to it that both agree on what is left.
     fn lock_failed(&mut self, lock: &v1::Lock, now: Instant) {
         if let Some(unlock) = self.locks.after_failed(lock) {
             self.locks.granted(&unlock);
@@ -567,7 +567,6 @@ impl State {
             Body::Open(open) => opens.is_opening(open.ino, *id),
             // From here on the session has the locks that its hello named.
             Body::Lock(lock) if pending.given_up && lock.kind() != v1::LockKind::Unlock => false,
-            Body::Lock(_) if pending.restores => false,
             _ => {
                 pending.matters_to_session()
                     || pending.caller.as_ref().is_some_and(|c| !c.is_closed())
@@ -594,6 +593,7 @@ impl State {
     pub(super) fn broke(&mut self) {
         if let Phase::Attached(_) | Phase::Leaving(_) = self.phase {
             self.phase = Phase::Broken;
+            self.pending.retain(|_, pending| !pending.restores);
             self.outbox.retain(Out::outlives_stream);
             self.pulse.end();
             // The line's sender learns that it was left, and ends.

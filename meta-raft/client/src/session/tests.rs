@@ -683,13 +683,22 @@ async fn a_shared_flock_is_not_named_again_after_it_could_not_be_made_exclusive(
 #[tokio::test]
 async fn a_flock_stays_when_its_grant_overtakes_the_end_of_a_failed_upgrade() {
     let mut fake = fake().await;
-    let session = attach(&[&fake], options()).await;
+    let quick = SessionOptions {
+        op_deadline: Duration::from_secs(1),
+        ..options()
+    };
+    let session = attach(&[&fake], quick).await;
     let mut line = fake.line().await;
-    fail_to_upgrade(&session, &mut line, Some(FsError::WouldBlock)).await;
+    fail_to_upgrade(&session, &mut line, None).await;
     let answer = async {
-        let requests = line.requests(2).await;
-        let answers = requests.iter().rev();
-        line.respond(answers.map(|it| lock_answer(it, FsError::None)).collect());
+        let unlock = line.requests(1).await.remove(0);
+        let given_up = v1::Request {
+            id: unlock.id - 1,
+            ..Default::default()
+        };
+        line.respond(vec![lock_answer(&given_up, FsError::WouldBlock)]);
+        let requests = [line.requests(1).await.remove(0), unlock];
+        line.respond(requests.map(|it| lock_answer(&it, FsError::None)).into());
     };
     let (locked, ()) = tokio::join!(session.lock(flock(v1::LockKind::Write)), answer);
     locked.unwrap();

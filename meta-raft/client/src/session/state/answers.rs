@@ -93,9 +93,7 @@ impl State {
             }
             Body::Lock(_) if pending.restores => {}
             Body::Lock(lock) if ok => self.locks.granted(lock),
-            Body::Lock(lock) if response.error() == FsError::WouldBlock => {
-                self.lock_failed(lock, now)
-            }
+            Body::Lock(lock) if response.error() == FsError::WouldBlock => self.locks.refused(lock),
             Body::ReleaseLocks(of) if ok => self.locks.released(of.ino, of.owner, of.flock),
             _ => {}
         }
