@@ -134,12 +134,23 @@ impl Context {
         attr
     }
 
-    /// [`Context::show`], with what it is as of.
-    pub(crate) fn entry(&self, attr: v1::Attr, at: Position, generation: Generation) -> Entry {
-        Entry {
-            attr: self.show(attr),
-            at,
-            generation,
+    /// [`Context::show`], with what it is as of. A commit of this mount may have come since: then its data is in no buffer any more,
+    /// and only the cache has the file's length.
+    pub(crate) fn entry(&self, mut attr: v1::Attr, at: Position, generation: Generation) -> Entry {
+        loop {
+            // In this order: a commit fills the cache before it empties the buffer.
+            let shown = self.show(attr);
+            match self.coherence.cache.newer_attr(attr.ino, at) {
+                Ok(Some(newer)) if newer.data_seq > attr.data_seq => attr = newer,
+                _ => {
+                    let attr = shown;
+                    return Entry {
+                        attr,
+                        at,
+                        generation,
+                    };
+                }
+            }
         }
     }
 

@@ -52,6 +52,8 @@ pub(crate) enum Scene {
     ReopenedWithoutBucket,
     /// A mount closes a file and cuts it short.
     CutAfterClose,
+    /// The answer to a chmod is taken in after that to a later commit of the file.
+    ChmodBesideCommit,
     /// Two mounts hold a file each, and cut the other's short.
     Crossed,
     /// What a mount has written to a new file is refused. Then it renames that over another file.
@@ -84,6 +86,7 @@ impl Scene {
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
+            Self::ChmodBesideCommit => order::chmod_beside_commit(&a, &b).await,
             Self::Crossed => order::crossed(&a, &b).await,
             Self::RefusedSave => order::refused_save(&a, &b).await,
             Self::LostLock => locks::lost_lock(&a, &b).await,

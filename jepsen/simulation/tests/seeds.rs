@@ -152,6 +152,11 @@ fn a_truncation_follows_the_writes_before_it() {
 }
 
 #[test]
+fn an_answer_that_a_commit_has_overtaken_does_not_shorten_the_file() {
+    holds("chmod-beside-commit", 20);
+}
+
+#[test]
 fn two_holders_that_change_each_others_files_do_not_wait_for_ever() {
     holds("crossed", 50);
 }

@@ -120,6 +120,8 @@ impl Data {
             }
             // A record that is being written now was for what isn't the content any more.
             state.content = None;
+            // The kernel's pages have what is given up.
+            self.cx.coherence.tell_pages(ino);
         } else {
             // Its path is gone, too.
             tracing::info!(

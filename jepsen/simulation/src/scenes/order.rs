@@ -1,6 +1,11 @@
 //! A mount's changes of one file keep their order, and keep no other file waiting.
 
+use std::pin::pin;
+
 use fuse_client::FsResult;
+use fuse_client::fs::Caller;
+use fuse_client::fs::attr::AttrChange;
+use futures::FutureExt;
 
 use super::{content, save};
 use crate::invariants::broken;
@@ -14,6 +19,27 @@ pub(super) async fn cut_after_close(a: &Mount, b: &Mount) -> FsResult<()> {
     let found = content(b, place, "file").await?;
     if found != b"lon" {
         broken("histories", format!("the file has {found:?}"));
+    }
+    Ok(())
+}
+
+pub(super) async fn chmod_beside_commit(a: &Mount, b: &Mount) -> FsResult<()> {
+    let open = a.open(b.directory("shared").await?, "file", true).await?;
+    open.write_at(0, b"written".into()).await?;
+    let change = AttrChange {
+        mode: Some(0o600),
+        ..Default::default()
+    };
+    let mut changed = pin!(a.fs.set_attr(open.ino, change, Caller::default()));
+    // It is sent, and its task is slow to take the answer in.
+    let early = changed.as_mut().now_or_never();
+    open.store().await?;
+    let size = match early {
+        Some(changed) => changed?.attr.size,
+        None => changed.await?.attr.size,
+    };
+    if size != 7 {
+        broken("histories", format!("the kernel is told of {size} bytes"));
     }
     Ok(())
 }
