@@ -651,19 +651,19 @@ fn lock_answer(request: &v1::Request, error: FsError) -> v1::Response {
     }
 }
 
-/// Takes a shared flock, and fails to make it exclusive: the leader says `error`, or nothing.
-async fn fail_to_upgrade(session: &Session, line: &mut Line, error: Option<FsError>) {
-    for (kind, error) in [
-        (v1::LockKind::Read, Some(FsError::None)),
-        (v1::LockKind::Write, error),
-    ] {
-        let answer = async {
-            let request = line.requests(1).await.remove(0);
-            line.respond(Vec::from_iter(error.map(|it| lock_answer(&request, it))));
-        };
-        let (locked, ()) = tokio::join!(session.lock(flock(kind)), answer);
-        assert_eq!(locked.is_ok(), error == Some(FsError::None));
-    }
+/// The leader says `error`, or nothing.
+async fn ask_for_flock(
+    session: &Session,
+    line: &mut Line,
+    kind: v1::LockKind,
+    error: Option<FsError>,
+) {
+    let answer = async {
+        let request = line.requests(1).await.remove(0);
+        line.respond(Vec::from_iter(error.map(|it| lock_answer(&request, it))));
+    };
+    let (locked, ()) = tokio::join!(session.lock(flock(kind)), answer);
+    assert_eq!(locked.is_ok(), error == Some(FsError::None));
 }
 
 #[tokio::test]
@@ -671,11 +671,14 @@ async fn a_shared_flock_is_not_named_again_after_it_could_not_be_made_exclusive(
     for error in [Some(FsError::WouldBlock), None] {
         let mut fake = fake().await;
         let quick = SessionOptions {
-            op_deadline: Duration::from_secs(1),
+            op_deadline: Duration::from_millis(400),
             ..options()
         };
         let session = attach(&[&fake], quick).await;
-        fail_to_upgrade(&session, &mut fake.line().await, error).await;
+        let mut line = fake.line().await;
+        ask_for_flock(&session, &mut line, v1::LockKind::Read, Some(FsError::None)).await;
+        ask_for_flock(&session, &mut line, v1::LockKind::Write, error).await;
+        drop(line);
         assert_eq!(fake.line().await.hello.locks, []);
     }
 }
@@ -683,19 +686,15 @@ async fn a_shared_flock_is_not_named_again_after_it_could_not_be_made_exclusive(
 #[tokio::test]
 async fn a_flock_stays_when_its_grant_overtakes_the_end_of_a_failed_upgrade() {
     let mut fake = fake().await;
-    let quick = SessionOptions {
-        op_deadline: Duration::from_secs(1),
-        ..options()
-    };
-    let session = attach(&[&fake], quick).await;
+    let session = attach(&[&fake], options()).await;
     let mut line = fake.line().await;
-    fail_to_upgrade(&session, &mut line, None).await;
+    ask_for_flock(&session, &mut line, v1::LockKind::Read, Some(FsError::None)).await;
+    let given_up = tokio::select! {
+        locked = session.lock(flock(v1::LockKind::Write)) => panic!("{locked:?}"),
+        mut requests = line.requests(1) => requests.remove(0),
+    };
     let answer = async {
         let unlock = line.requests(1).await.remove(0);
-        let given_up = v1::Request {
-            id: unlock.id - 1,
-            ..Default::default()
-        };
         line.respond(vec![lock_answer(&given_up, FsError::WouldBlock)]);
         let requests = [line.requests(1).await.remove(0), unlock];
         line.respond(requests.map(|it| lock_answer(&it, FsError::None)).into());
