@@ -17,15 +17,23 @@ static SETTINGS: &[u8; 43] = b"background_thread:true,dirty_decay_ms:1000\0";
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     #[test]
     fn the_settings_are_taken() {
-        let tasks = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-        let names: Vec<String> = tasks
-            .map(|task| std::fs::read_to_string(task.path().join("comm")).unwrap_or_default())
-            .collect();
-        assert!(
-            names.iter().any(|name| name.starts_with("jemalloc_bg")),
-            "no thread gives memory back: {names:?}"
-        );
+        let is_named = |task: std::fs::DirEntry| {
+            let name = std::fs::read_to_string(task.path().join("comm"));
+            name.is_ok_and(|name| name.starts_with("jemalloc_bg"))
+        };
+        // The thread takes its name when it first runs.
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while !std::fs::read_dir("/proc/self/task")
+            .unwrap()
+            .flatten()
+            .any(is_named)
+        {
+            assert!(Instant::now() < deadline, "no thread gives memory back");
+            std::thread::yield_now();
+        }
     }
 }
