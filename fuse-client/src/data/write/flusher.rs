@@ -274,6 +274,9 @@ impl Data {
     /// mount is silent from then on. What fails stays, and the next program that opens it is told.
     pub(crate) async fn store_closed(self: &Arc<Self>) -> FsResult<()> {
         let settled = self.outbox.settled_all(None).await;
+        if settled.is_err() {
+            tracing::warn!("a lock is given up before changes of names under it have taken effect");
+        }
         self.lock_ends();
         let mut closed: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
         closed.retain(|inode| {
