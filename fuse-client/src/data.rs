@@ -6,7 +6,7 @@ pub(crate) mod handle;
 pub mod read;
 pub mod write;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -21,11 +21,14 @@ use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
 use self::write::staging::Staging;
 use crate::context::Context;
-use crate::inode::Inode;
+use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 
 /// Full segments built and uploaded at once; more wait with their bytes where they are.
 const UPLOADS_MAX: usize = 16;
+
+/// Files in [`Data::dropped`], which each open looks through. They are needed until the leader has heard that they are closed.
+const DROPPED_MAX: usize = 4096;
 
 /// See the module.
 pub(crate) struct Data {
@@ -42,6 +45,8 @@ pub(crate) struct Data {
     pub(crate) room: AtomicU64,
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
+    /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
+    dropped: Mutex<VecDeque<u64>>,
     /// Data of some file was given up: see [`crate::inode::InodeTable::lost`].
     pub(crate) has_lost: AtomicBool,
     /// With writeback, or when an earlier mount has left something there.
@@ -69,6 +74,7 @@ impl Data {
             upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
             room: AtomicU64::new(0),
             dirty: Mutex::default(),
+            dropped: Mutex::default(),
             has_lost: AtomicBool::new(false),
             staging,
         })
@@ -105,11 +111,27 @@ impl Data {
                     state.unlinked = true;
                     return;
                 }
-                state.pieces.clear();
-                state.batches.clear();
+                self.drop_unstored(ino, &mut state);
             }
             self.settle(&inode);
         }
+    }
+
+    /// Of a file without names that nobody has open; nobody can open it afterwards.
+    pub(crate) fn drop_unstored(&self, ino: u64, state: &mut InodeState) {
+        if !state.pieces.is_empty() {
+            let mut dropped = self.dropped.lock();
+            if dropped.len() == DROPPED_MAX {
+                dropped.pop_front();
+            }
+            dropped.push_back(ino);
+        }
+        state.pieces.clear();
+        state.batches.clear();
+    }
+
+    pub(crate) fn has_dropped(&self, ino: u64) -> bool {
+        self.dropped.lock().contains(&ino)
     }
 
     /// Whether it has data of this file that is not stored and may yet be.

@@ -182,6 +182,9 @@ impl Kernel {
         again: Option<&Again>,
     ) -> FsResult<bool> {
         let ino = inode.ino;
+        if self.data.has_dropped(ino) {
+            return Err(Errno::STALE);
+        }
         let (failed, lost) = {
             let state = inode.lock();
             (state.failure().is_some(), state.lost())
@@ -334,8 +337,7 @@ impl Kernel {
                 && state.handles == 1
                 && self.cx.session.load().holds_write_lease(Ino(inode.ino));
             if forgotten {
-                state.pieces.clear();
-                state.batches.clear();
+                self.data.drop_unstored(inode.ino, &mut state);
             }
             forgotten
         };

@@ -204,6 +204,11 @@ impl Mount {
         }
     }
 
+    /// The rest of an open for reading, by a program in another PID namespace: the mount can't tell whether it comes again.
+    pub(crate) async fn open_found(&self, ino: u64) -> FsResult<File> {
+        Ok(self.file(ino, self.fs.open(ino, how(false), ANYBODY).await?.handle))
+    }
+
     /// The rest of an open with O_CREAT, after the name was not found.
     pub(crate) async fn create(&self, parent: u64, name: &str) -> FsResult<File> {
         let made = self.fs.create(

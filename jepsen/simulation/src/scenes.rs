@@ -54,6 +54,8 @@ pub(crate) enum Scene {
     CutAfterClose,
     /// The answer to a chmod is taken in after that to a later commit of the file.
     ChmodBesideCommit,
+    /// A file is written, closed and removed, while a program that has found it before is slow to open it.
+    OpenBesideRemoval,
     /// Two mounts hold a file each, and cut the other's short.
     Crossed,
     /// What a mount has written to a new file is refused. Then it renames that over another file.
@@ -87,6 +89,7 @@ impl Scene {
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::ChmodBesideCommit => order::chmod_beside_commit(&a, &b).await,
+            Self::OpenBesideRemoval => order::open_beside_removal(&a, &b).await,
             Self::Crossed => order::crossed(&a, &b).await,
             Self::RefusedSave => order::refused_save(&a, &b).await,
             Self::LostLock => locks::lost_lock(&a, &b).await,

@@ -92,6 +92,11 @@ fn a_file_that_was_closed_without_its_lease_covers_no_later_write() {
 }
 
 #[test]
+fn a_removed_file_is_opened_whole_or_not_at_all() {
+    holds("open-beside-removal", 100);
+}
+
+#[test]
 fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
     holds("quick-save", 20);
 }

@@ -2,9 +2,9 @@
 
 use std::pin::pin;
 
-use fuse_client::FsResult;
 use fuse_client::fs::Caller;
 use fuse_client::fs::attr::AttrChange;
+use fuse_client::{Errno, FsResult};
 use futures::FutureExt;
 
 use super::{content, save};
@@ -40,6 +40,22 @@ pub(super) async fn chmod_beside_commit(a: &Mount, b: &Mount) -> FsResult<()> {
     };
     if size != 7 {
         broken("histories", format!("the kernel is told of {size} bytes"));
+    }
+    Ok(())
+}
+
+pub(super) async fn open_beside_removal(a: &Mount, b: &Mount) -> FsResult<()> {
+    let maker = [a, b][rand::random_range(0..2)];
+    let place = maker.directory("place").await?;
+    let ino = save(a, place, "file", b"written").await?;
+    a.unlink(place, "file").await?;
+    pause(0..40).await;
+    let found = match a.open_found(ino).await {
+        Err(Errno::STALE) => return Ok(()),
+        opened => opened?.read_all().await?,
+    };
+    if found != b"written" {
+        broken("histories", format!("the file has {found:?}"));
     }
     Ok(())
 }
