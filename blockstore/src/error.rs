@@ -15,13 +15,21 @@ pub enum Kind {
     AlreadyExists,
     /// The store refuses these credentials or this operation: a person must look.
     Denied,
-    /// The bytes are not what was written: EIO.
+    /// The bytes are not what was written: refresh extents once, then EIO.
     Corrupt,
     /// The store did not answer, or only with errors, until the deadline: EIO now; may work later. A put may or may not have
     /// taken effect.
     Unavailable,
     /// The settings or the arguments are wrong.
     Invalid,
+}
+
+impl Kind {
+    /// Whether newer extents may help a read, since compaction or a repair has moved the bytes. A missing object is refused to a key
+    /// that may not list.
+    pub fn may_have_moved(self) -> bool {
+        matches!(self, Self::NotFound | Self::Denied | Self::Corrupt)
+    }
 }
 
 /// A failure of the block store. Cheap to clone, since several readers may share one fetch.

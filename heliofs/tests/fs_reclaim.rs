@@ -252,6 +252,78 @@ fn fsck_finds_what_is_missing_or_damaged_names_the_files_and_saves_what_it_can()
     mount.unmount();
 }
 
+/// Writes a file into a segment of its own and flips a bit of that object.
+fn write_and_damage(cluster: &Cluster, volume: &str, mount: &Mount, name: &str, data: &[u8]) {
+    let file = fs::File::create(mount.join(name)).unwrap();
+    file.write_all_at(data, 0).unwrap();
+    file.sync_all().unwrap();
+    let segments = segments_of(cluster, volume, &format!("/{name}"));
+    let object = object_path(&cluster.directory.join("bucket").join(volume), segments[0]);
+    let mut bytes = fs::read(&object).unwrap();
+    bytes[data.len() / 2] ^= 1;
+    fs::write(object, bytes).unwrap();
+}
+
+#[test]
+fn a_repair_uses_the_cache_of_each_mount_however_old() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("shared", &[]);
+    let cache = cluster.directory.join("cache");
+    let mounts = [0, 1].map(|_| Mount::with_cache(&cluster, "shared", Some(&cache), &[]));
+    for (seed, mount) in (0..).zip(mounts) {
+        let data = content(300_000, seed);
+        write_and_damage(&cluster, "shared", &mount, &format!("f{seed}"), &data);
+        mount.unmount();
+    }
+    let aged = std::process::Command::new("find")
+        .arg(&cache)
+        .args(["-exec", "touch", "-d", "30 days ago", "{}", "+"])
+        .status();
+    assert!(aged.unwrap().success());
+
+    let repair = |cache: &Path| {
+        let cache = cache.to_str().unwrap();
+        let flags = ["--level", "data", "--repair", "--cache-dir", cache];
+        fsck(&cluster, "shared", &flags)
+    };
+    let mistyped = repair(&cache.join("mistyped"));
+    repair(&cache).success();
+    assert_eq!(mistyped.code, 4);
+    assert!(mistyped.err.contains("has no cache of this volume"));
+    let mount = Mount::of(&cluster, "shared", &[]);
+    for seed in 0..2 {
+        assert!(fs::read(mount.join(format!("f{seed}"))).unwrap() == content(300_000, seed));
+    }
+    mount.unmount();
+}
+
+#[test]
+fn a_file_that_stays_open_is_whole_after_its_repair() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("mended", &[]);
+    let cache = cluster.directory.join("cache");
+    let data = content(300_000, 1);
+    let writer = Mount::with_cache(&cluster, "mended", Some(&cache), &[]);
+    write_and_damage(&cluster, "mended", &writer, "file", &data);
+    let reader = Mount::of(&cluster, "mended", &[]);
+    let file = fs::File::open(reader.join("file")).unwrap();
+    let mut found = vec![0; data.len()];
+    let damaged = file.read_exact_at(&mut found, 0).unwrap_err();
+    assert_eq!(damaged.raw_os_error(), Some(libc::EIO));
+
+    let cache = cache.to_str().unwrap();
+    let repair = ["--level", "data", "--repair", "--cache-dir", cache];
+    let early = fsck(&cluster, "mended", &repair);
+    writer.unmount();
+    fsck(&cluster, "mended", &repair).success();
+    file.read_exact_at(&mut found, 0).unwrap();
+    assert!(found == data);
+    assert_eq!(early.code, 4);
+    assert!(early.err.contains("unmount its mount first"));
+    drop(file);
+    reader.unmount();
+}
+
 #[test]
 fn sparse_segments_are_compacted_under_readers_and_writers() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

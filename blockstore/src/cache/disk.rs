@@ -4,16 +4,15 @@
 //! pages come from the bucket. Only the writer thread adds and evicts, so budgets have one owner.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs::{DirBuilder, File, TryLockError};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
@@ -21,6 +20,7 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
 use super::disk_file::{self, Found, RunKey};
+use super::slots;
 use super::two_lists::TwoLists;
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
@@ -29,12 +29,6 @@ use crate::{FrameNumber, StoreError};
 
 /// Bytes that wait for the writer; what exceeds them is not cached. A slow disk must not cost memory or delay readers.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
-
-/// Mounts that may share one cache directory.
-const SLOTS_MAX: u32 = 64;
-
-/// The cache of a mount is emptied when none has begun to use it for so long, and none does.
-const SLOT_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Files evicted at most per file written when the disk is short of space: the cache gives way, but not at a reader's cost.
 const EVICTIONS_PER_WRITE_MAX: usize = 8;
@@ -99,8 +93,8 @@ impl DiskTier {
                 options.directory.display()
             ))
         };
-        let (directory, lock) = take_slot(&options.directory, volume_name).map_err(invalid)?;
-        empty_old_slots(&options.directory, volume_name);
+        let (directory, lock) = slots::take(&options.directory, volume_name).map_err(invalid)?;
+        slots::empty_old(&options.directory, volume_name);
         let inner = Arc::new(Inner {
             directory,
             volume,
@@ -459,62 +453,4 @@ impl Inner {
         }
         Ok(())
     }
-}
-
-/// When something was last written to a slot.
-fn last_used(slot: &Path) -> io::Result<SystemTime> {
-    let mut last = std::fs::metadata(slot.join("lock"))?.modified()?;
-    for group in std::fs::read_dir(slot)? {
-        last = last.max(group?.metadata()?.modified()?);
-    }
-    Ok(last)
-}
-
-/// Empties slots that nobody has used for long: say of a mount that began while the one before it was still ending.
-fn empty_old_slots(directory: &Path, volume_name: &str) {
-    for slot in 0..SLOTS_MAX {
-        let path = directory.join(format!("{volume_name}.{slot}"));
-        // Without a lock there is no slot.
-        let Ok(last) = last_used(&path) else { continue };
-        if last.elapsed().is_ok_and(|age| age > SLOT_KEPT)
-            && let Ok(lock) = File::open(path.join("lock"))
-            && lock.try_lock().is_ok()
-            && let Err(error) = empty_slot(&path)
-        {
-            tracing::warn!(path = %path.display(), %error, "an old cache stays");
-        }
-    }
-}
-
-/// Removes all but the lock, which is held.
-fn empty_slot(path: &Path) -> io::Result<()> {
-    for group in std::fs::read_dir(path)? {
-        let group = group?;
-        if group.file_type()?.is_dir() {
-            std::fs::remove_dir_all(group.path())?;
-        }
-    }
-    Ok(())
-}
-
-/// The first free slot below `directory`, created if need be, and the lock that keeps it ours.
-fn take_slot(directory: &Path, volume_name: &str) -> io::Result<(PathBuf, File)> {
-    for slot in 0..SLOTS_MAX {
-        let path = directory.join(format!("{volume_name}.{slot}"));
-        std::fs::create_dir_all(directory)?;
-        // It holds what is in the volume's files, whoever may read those.
-        DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&path)?;
-        let lock = File::create(path.join("lock"))?;
-        match lock.try_lock() {
-            Ok(()) => return Ok((path, lock)),
-            Err(TryLockError::WouldBlock) => {}
-            Err(TryLockError::Error(error)) => return Err(error),
-        }
-    }
-    Err(io::Error::other(format!(
-        "all {SLOTS_MAX} slots of volume {volume_name} are in use"
-    )))
 }

@@ -5,9 +5,12 @@
 //! what was deleted in between is no damage.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::File;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::cache::slots;
 use blockstore::segment::object::{FrameEntry, check_object};
 use blockstore::{Bucket, DiskCacheOptions, Kind, SegmentStore, StoreOptions};
 use clap::{Args, ValueEnum};
@@ -673,14 +676,69 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Lets files follow what can still be read.
+    /// Lets files follow what can still be read: of the bucket, with the cache of one mount after the other.
     async fn repair(&self, volume: &str, damaged: &BTreeSet<u64>, report: &mut Report) -> Outcome {
+        let mut caches = self.caches(volume)?.into_iter();
+        // Each keeps its slot from the next one.
+        let mut stores = Vec::new();
+        loop {
+            let cache = caches.next().map(|(cache, _lock)| cache);
+            let store = self.store_with(volume, cache).await?;
+            let compactor = Compactor {
+                session: self.session,
+                store: &store,
+                ids: &SegmentIds::default(),
+                segment_bytes: self.storage.segment_bytes,
+                bytes_per_second: self.options.limit,
+                leased: None,
+            };
+            let damaged_ids: Vec<u64> = damaged.iter().copied().collect();
+            let done = compactor.compact(&damaged_ids).await;
+            let done = done.map_err(Failure::new)?;
+            report.repaired_bytes += done.moved_bytes;
+            if done.unreadable.is_empty() || caches.len() == 0 {
+                break;
+            }
+            stores.push(store);
+        }
+        // What is still named could not be read.
+        report.users = segments::users(self.session, damaged).await?;
+        Ok(())
+    }
+
+    /// Those that mounts have left in `--cache-dir`, each locked until its turn comes.
+    fn caches(&self, volume: &str) -> Outcome<Vec<(DiskCacheOptions, File)>> {
+        let Some(given) = &self.options.cache_dir else {
+            return Ok(Vec::new());
+        };
+        // As a mount of this volume names it. Nothing is evicted: it may be the last copy.
+        let cache = DiskCacheOptions {
+            free_space_ratio: 0.0,
+            ..DiskCacheOptions::new(given.join(&self.storage.uuid), u64::MAX)
+        };
+        let given = given.display();
+        let locks = slots::lock_all(&cache.directory, volume)
+            .map_err(|error| Failure::new(format!("the cache `{given}` can't be used: {error}")))?;
+        if locks.is_empty() {
+            eprintln!("warning: `{given}` has no cache of this volume");
+        } else if locks.iter().any(Option::is_none) {
+            eprintln!(
+                "warning: a cache in `{given}` is in use and not read: unmount its mount first"
+            );
+        }
+        Ok(std::iter::repeat(cache)
+            .zip(locks.into_iter().flatten())
+            .collect())
+    }
+
+    async fn store_with(
+        &self,
+        volume: &str,
+        disk_cache: Option<DiskCacheOptions>,
+    ) -> Outcome<Arc<SegmentStore>> {
         let options = StoreOptions {
             cache_uploads: false,
-            disk_cache: self.options.cache_dir.as_ref().map(|directory| {
-                // As a mount of this volume names it. Nothing is added to it that was not asked for.
-                DiskCacheOptions::new(directory.join(&self.storage.uuid), u64::MAX)
-            }),
+            disk_cache,
             opener: match self.storage.encryption {
                 Some(_) => Some(self.options.passphrase.required()?),
                 None => None,
@@ -690,23 +748,7 @@ impl Check<'_> {
         let store = SegmentStore::open(&self.storage, volume, self.volume, options)?;
         // The cache's index is read in the background.
         store.flush_cache().await;
-        let compactor = Compactor {
-            session: self.session,
-            store: &store,
-            ids: &SegmentIds::default(),
-            segment_bytes: self.storage.segment_bytes,
-            bytes_per_second: self.options.limit,
-            leased: None,
-        };
-        let damaged_ids: Vec<u64> = damaged.iter().copied().collect();
-        let done = compactor
-            .compact(&damaged_ids)
-            .await
-            .map_err(Failure::new)?;
-        report.repaired_bytes += done.moved_bytes;
-        // What is still named could not be read.
-        report.users = segments::users(self.session, damaged).await?;
-        Ok(())
+        Ok(store)
     }
 
     async fn show(&self, volume: &str, report: &Report) -> Outcome {

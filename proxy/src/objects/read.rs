@@ -111,9 +111,8 @@ impl Reader {
         let (mut from, mut missed_at) = (0, None);
         loop {
             match self.send(&page, from).await {
-                // Compaction has moved the bytes, perhaps.
-                Err(Stop::Store(StoreError::NotFound { .. }))
-                    if missed_at != Some(self.left.start) =>
+                Err(Stop::Store(error))
+                    if error.kind().may_have_moved() && missed_at != Some(self.left.start) =>
                 {
                     missed_at = Some(self.left.start);
                 }

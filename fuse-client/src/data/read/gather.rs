@@ -109,11 +109,7 @@ impl Data {
                 Err(error) => Err(error),
             };
             match gathered {
-                // A missing object is refused to a key that may not list.
-                Err(error)
-                    if matches!(error.kind(), Kind::NotFound | Kind::Denied) && !refreshed =>
-                {
-                    // Compaction may have moved the bytes; what we know may be outdated.
+                Err(error) if error.kind().may_have_moved() && !refreshed => {
                     refreshed = true;
                     file.inode.lock().forget();
                 }
