@@ -201,6 +201,10 @@ pub struct State {
 /// Blocks of records, and partitions of indexes and filters, before compression.
 const BLOCK_BYTES: usize = 8 << 10;
 
+/// The memtable remembers where it last put a key that began with the same six bytes: volume and tag, and of a sum all. A group's
+/// records are sorted and each sum follows its older versions, so the next place is near.
+const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.6";
+
 fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
@@ -218,7 +222,9 @@ fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     table.set_optimize_filters_for_memory(true);
     table.set_block_size(BLOCK_BYTES);
     table.set_format_version(5);
-    let mut options = Options::default();
+    let mut options = Options::default()
+        .get_options_from_string(INSERT_HINTS)
+        .expect("RocksDB has this option");
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(sizes.write_buffer_bytes);
     options.set_max_write_buffer_number(2);
