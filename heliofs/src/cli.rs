@@ -140,6 +140,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
             return fuse_client::mount::guard::stand(&mount_point, parent)
                 .while_("guard the mount");
         }
+        _ if json => log::start(Role::Json, verbose, None)?,
         _ => log::start(Role::Command, verbose, None)?,
     }
     match command {

@@ -111,7 +111,8 @@ fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
     fs::write(mount.join("file"), "text").unwrap();
     mount.unmount();
     // What is left of a cluster that is gone can be taken over, on request.
-    format(&other, &["--force"]).success();
+    let warned = format(&other, &["--force"]).success().err;
+    assert!(warned.contains("taking over the prefix"), "{warned}");
 }
 
 #[test]

@@ -264,6 +264,12 @@ fn write_and_damage(cluster: &Cluster, volume: &str, mount: &Mount, name: &str, 
     fs::write(object, bytes).unwrap();
 }
 
+fn repair(cluster: &Cluster, volume: &str, cache: &Path) -> Ran {
+    let (url, cache) = (cluster.volume_url(volume), cache.to_str().unwrap());
+    let repair = ["fsck", &url, "--level", "data", "--repair"];
+    cluster.run(&[&repair[..], &["--cache-dir", cache]].concat())
+}
+
 #[test]
 fn a_repair_uses_the_cache_of_each_mount_however_old() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -281,15 +287,8 @@ fn a_repair_uses_the_cache_of_each_mount_however_old() {
         .status();
     assert!(aged.unwrap().success());
 
-    let repair = |cache: &Path| {
-        let cache = cache.to_str().unwrap();
-        let flags = ["--level", "data", "--repair", "--cache-dir", cache];
-        fsck(&cluster, "shared", &flags)
-    };
-    let mistyped = repair(&cache.join("mistyped"));
-    repair(&cache).success();
-    assert_eq!(mistyped.code, 4);
-    assert!(mistyped.err.contains("has no cache of this volume"));
+    repair(&cluster, "shared", &cache.join("mistyped")).failure(4, "has no cache of this volume");
+    repair(&cluster, "shared", &cache).success();
     let mount = Mount::of(&cluster, "shared", &[]);
     for seed in 0..2 {
         assert!(fs::read(mount.join(format!("f{seed}"))).unwrap() == content(300_000, seed));
@@ -311,15 +310,11 @@ fn a_file_that_stays_open_is_whole_after_its_repair() {
     let damaged = file.read_exact_at(&mut found, 0).unwrap_err();
     assert_eq!(damaged.raw_os_error(), Some(libc::EIO));
 
-    let cache = cache.to_str().unwrap();
-    let repair = ["--level", "data", "--repair", "--cache-dir", cache];
-    let early = fsck(&cluster, "mended", &repair);
+    repair(&cluster, "mended", &cache).failure(4, "unmount its mount first");
     writer.unmount();
-    fsck(&cluster, "mended", &repair).success();
+    repair(&cluster, "mended", &cache).success();
     file.read_exact_at(&mut found, 0).unwrap();
     assert!(found == data);
-    assert_eq!(early.code, 4);
-    assert!(early.err.contains("unmount its mount first"));
     drop(file);
     reader.unmount();
 }

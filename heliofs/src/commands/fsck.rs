@@ -720,11 +720,9 @@ impl Check<'_> {
         let locks = slots::lock_all(&cache.directory, volume)
             .map_err(|error| Failure::new(format!("the cache `{given}` can't be used: {error}")))?;
         if locks.is_empty() {
-            eprintln!("warning: `{given}` has no cache of this volume");
+            tracing::warn!("`{given}` has no cache of this volume");
         } else if locks.iter().any(Option::is_none) {
-            eprintln!(
-                "warning: a cache in `{given}` is in use and not read: unmount its mount first"
-            );
+            tracing::warn!("a cache in `{given}` is in use and not read: unmount its mount first");
         }
         Ok(std::iter::repeat(cache)
             .zip(locks.into_iter().flatten())

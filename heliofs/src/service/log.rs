@@ -21,8 +21,10 @@ use crate::show::failure::{Outcome, While};
 pub(crate) enum Role {
     /// Runs for long: changes of state are worth a line.
     Service,
-    /// Answers by its output and exit code.
+    /// Answers by its output and exit code, and warns of what it left undone.
     Command,
+    /// The same with `--json`: a program reads the error, and expects nothing beside it.
+    Json,
 }
 
 /// The volume that this process serves, if that is one.
@@ -114,16 +116,17 @@ impl Write for LogFile {
 
 /// Starts logging. RUST_LOG, else -v, else what suits the role.
 pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
-    let ours = match (role, verbose) {
-        (Role::Command, 0) => "error",
-        (Role::Service, 0) | (Role::Command, 1) => "info",
-        (Role::Service, 1) | (Role::Command, 2) => "debug",
-        (_, _) => "trace",
+    let (own, ours) = match (role, verbose) {
+        (Role::Json, 0) => ("error", "error"),
+        (Role::Command, 0) => ("warn", "error"),
+        (Role::Service, 0) | (Role::Command | Role::Json, 1) => ("info", "info"),
+        (Role::Service, 1) | (Role::Command | Role::Json, 2) => ("debug", "debug"),
+        (_, _) => ("trace", "trace"),
     };
     // Libraries only when something is odd; openraft reports each refused connection as a warning or error, and fuser each program
     // that was killed while it waited for an answer. The SDK logs in debug form what it also returns.
     let default = format!(
-        "warn,heliofs={ours},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
+        "warn,heliofs={own},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
     );
     let filter = match std::env::var("RUST_LOG") {
         Ok(wanted) if !wanted.is_empty() => EnvFilter::try_new(&wanted).while_("use RUST_LOG")?,
