@@ -18,10 +18,12 @@ pub(crate) const PLAN: &str = "plan.json";
 const INSIDE: &str = "HELIOFS_JEPSEN_INSIDE";
 
 /// Runs its arguments. A process that waits for a frozen disk can't be killed, and would keep the namespaces for ever.
+/// No signal ends the shell itself: Ctrl-C brings two, and the second would break the thawing off.
 const SHELL: &str = r#"
 ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
 trap 'findmnt -nlo TARGET -t ext4 | grep -F "$TMPDIR/" | xargs -rd "\n" -n1 fsfreeze --unfreeze 2>/dev/null' EXIT
 setpriv --pdeathsig KILL "$0" "$@" &
+trap 'kill -KILL $! 2>/dev/null' INT TERM HUP
 wait $!
 "#;
 
