@@ -125,10 +125,7 @@ impl Told {
 
     fn take(&mut self, now: Instant) -> [Span; 2] {
         self.turn(now);
-        [
-            std::mem::take(&mut self.before),
-            std::mem::take(&mut self.now),
-        ]
+        [&mut self.before, &mut self.now].map(std::mem::take)
     }
 
     /// Whether the kernel was told of the inode lately, and has not said since that it dropped it.
@@ -288,11 +285,9 @@ impl Coherence {
 
     /// A directory was opened here: its buffered entries must follow changes.
     pub fn dir_opened(&self, handle: &Arc<DirHandle>) {
-        self.open_dirs
-            .lock()
-            .entry(handle.ino)
-            .or_default()
-            .push(Arc::downgrade(handle));
+        let mut dirs = self.open_dirs.lock();
+        let handles = dirs.entry(handle.ino).or_default();
+        handles.push(Arc::downgrade(handle));
     }
 
     /// A directory handle is about to go.
@@ -406,24 +401,15 @@ impl Coherence {
         notifier: &Notifier,
         device: BorrowedFd<'_>,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
-        let start = |of_names: bool, number: usize| {
-            let (coherence, notifier) = (self.clone(), notifier.clone());
-            let device = Device::of(device)?;
-            let kind = if of_names { 'n' } else { 'f' };
-            std::thread::Builder::new()
-                .name(format!("heliofs-tell-{kind}{number}"))
-                .spawn(move || {
-                    let notices = if of_names {
-                        &coherence.names
-                    } else {
-                        &coherence.files
-                    };
-                    notices
-                        .run(|ino, outdated| coherence.tell((&notifier, &device), ino, &outdated));
-                })
+        let start = |name: String, notices: fn(&Self) -> &Notices| {
+            let (this, notifier, device) = (self.clone(), notifier.clone(), Device::of(device)?);
+            let thread = std::thread::Builder::new().name(format!("heliofs-tell-{name}"));
+            thread.spawn(move || {
+                notices(&this).run(|ino, outdated| this.tell((&notifier, &device), ino, &outdated));
+            })
         };
-        let files = (0..FILE_NOTIFIERS).map(|number| start(false, number));
-        let names = (0..NAME_NOTIFIERS).map(|number| start(true, number));
+        let files = (0..FILE_NOTIFIERS).map(|number| start(format!("f{number}"), |it| &it.files));
+        let names = (0..NAME_NOTIFIERS).map(|number| start(format!("n{number}"), |it| &it.names));
         files.chain(names).collect()
     }
 
@@ -612,13 +598,7 @@ mod tests {
         let left = told.take(at(9100));
         assert_eq!(left.iter().flat_map(attrs).collect::<Vec<_>>(), [4]);
         told.push(5, None, at(9200));
-        assert!(
-            told.take(at(12_000))
-                .iter()
-                .flat_map(attrs)
-                .next()
-                .is_none()
-        );
+        assert_eq!(told.take(at(12_000)).iter().flat_map(attrs).count(), 0);
     }
 
     #[test]

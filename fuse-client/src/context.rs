@@ -4,7 +4,7 @@ pub(crate) mod paths;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use heliofs_proto::ids::{Position, VolumeId};
@@ -114,13 +114,6 @@ impl Context {
         changed.generation == self.coherence.cache.generation()
     }
 
-    /// What a change that was asked for at `begun` has made has the server's time.
-    pub(crate) fn saw_made(&self, reply: &v1::Reply, begun: Instant) {
-        if let Some(made) = reply.attr.as_ref().filter(|_| reply.created) {
-            self.clock.saw_now(made.ctime, begun.elapsed());
-        }
-    }
-
     /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.
     pub(crate) fn show(&self, mut attr: v1::Attr) -> v1::Attr {
         if let Some(ahead) = self.coherence.ahead.lock().known(attr.ino) {
@@ -137,38 +130,16 @@ impl Context {
     /// [`Context::show`], with what it is as of. A commit of this mount may have come since: then its data is in no buffer any more,
     /// and only the cache has the file's length.
     pub(crate) fn entry(&self, mut attr: v1::Attr, at: Position, generation: Generation) -> Entry {
-        loop {
+        let attr = loop {
             // In this order: a commit fills the cache before it empties the buffer.
             let shown = self.show(attr);
             match self.coherence.cache.newer_attr(attr.ino, at) {
                 Ok(Some(newer)) if newer.data_seq > attr.data_seq => attr = newer,
-                _ => {
-                    let attr = shown;
-                    return Entry {
-                        attr,
-                        at,
-                        generation,
-                    };
-                }
+                _ => break shown,
             }
-        }
-    }
-
-    /// Keeps every attribute that a reply tells.
-    pub(crate) fn absorb(
-        &self,
-        generation: Generation,
-        reply: v1::Reply,
-        own_content: bool,
-    ) -> Changed {
-        let at = reply.position.map(Position::from).unwrap_or_default();
-        for attr in attrs_of(&reply) {
-            self.saw_as(generation, attr, at, own_content);
-        }
-        self.coherence.ahead.lock().saw(at);
-        self.forget_told(&reply);
-        Changed {
-            reply,
+        };
+        Entry {
+            attr,
             at,
             generation,
         }
@@ -176,14 +147,8 @@ impl Context {
 
     /// What a change did beside what its reply says is as if somebody else had changed it.
     pub(crate) fn forget_told(&self, reply: &v1::Reply) {
-        for ino in &reply.forget {
-            self.coherence.invalidated(&v1::Invalidation {
-                position: reply.position,
-                ino: *ino,
-                attr: true,
-                all_names: true,
-                ..v1::Invalidation::default()
-            });
+        for &ino in &reply.forget {
+            self.coherence.invalidated(&all_of(ino, reply.position));
         }
     }
 
@@ -260,10 +225,21 @@ impl Context {
     }
 }
 
-/// The attributes that a reply tells.
-pub(crate) fn attrs_of(reply: &v1::Reply) -> impl Iterator<Item = &v1::Attr> {
-    let parents = reply.parent.iter().chain(&reply.new_parent);
-    reply.attr.iter().chain(parents).chain(&reply.replaced)
+/// Says that the attributes of `ino` and all names in it have changed.
+pub(crate) fn all_of(ino: u64, position: Option<v1::Position>) -> v1::Invalidation {
+    v1::Invalidation {
+        position,
+        ino,
+        attr: true,
+        all_names: true,
+        ..v1::Invalidation::default()
+    }
+}
+
+/// The cookie that the next page is asked for after; `None`: this is the last one.
+pub(crate) fn next_cookie(page: &v1::DirPage) -> Option<u64> {
+    let last = page.entries.last().filter(|_| !page.end);
+    last.map(|last| last.cookie)
 }
 
 /// A change that took effect.

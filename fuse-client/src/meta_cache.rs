@@ -15,7 +15,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use lru::LruCache;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Locks are per shard of inodes, so that event loops don't wait for each other.
 const SHARDS: usize = 16;
@@ -47,17 +47,12 @@ pub enum Found {
     },
 }
 
-/// Attributes with the position that they reflect.
-#[derive(Clone, Copy, Debug)]
-struct Stamped {
-    attr: v1::Attr,
-    at: Position,
-}
-
+#[derive(Default)]
 struct Node {
     /// What was known when the node was made: nothing older may be kept here.
     base: Position,
-    attr: Option<Stamped>,
+    /// With the position that they reflect.
+    attr: Option<(v1::Attr, Position)>,
     /// Answers about attributes older than this are stale.
     attr_floor: Position,
     /// Names and values of extended attributes: `None` is absence.
@@ -111,23 +106,20 @@ impl MetaCache {
     /// A cache of at most `inodes_max` inodes and `dentries_max` names.
     pub fn new(inodes_max: usize, dentries_max: usize) -> Self {
         let each = NonZeroUsize::new((inodes_max / SHARDS).max(64)).expect("at least 64");
+        let shard = || Shard {
+            nodes: LruCache::new(each),
+            floor: Position::START,
+        };
         Self {
-            shards: (0..SHARDS)
-                .map(|_| {
-                    Mutex::new(Shard {
-                        nodes: LruCache::new(each),
-                        floor: Position::START,
-                    })
-                })
-                .collect(),
+            shards: (0..SHARDS).map(|_| Mutex::new(shard())).collect(),
             generation: AtomicU64::new(0),
             dentries: AtomicUsize::new(0),
             dentries_max,
         }
     }
 
-    fn shard(&self, ino: u64) -> &Mutex<Shard> {
-        &self.shards[(ino % SHARDS as u64) as usize]
+    fn shard(&self, ino: u64) -> MutexGuard<'_, Shard> {
+        self.shards[(ino % SHARDS as u64) as usize].lock()
     }
 
     /// To be taken before a question is sent.
@@ -141,46 +133,33 @@ impl MetaCache {
 
     /// Attributes of `ino` and their position.
     pub fn attr(&self, ino: u64) -> Option<(v1::Attr, Position)> {
-        let mut shard = self.shard(ino).lock();
-        let stamped = shard.nodes.get(&ino)?.attr?;
-        Some((stamped.attr, stamped.at))
+        self.shard(ino).nodes.get(&ino)?.attr
     }
 
     /// Attributes of `ino` if they are newer than `at`, else `Ok(None)`; `Err` when those at `at` are known to be stale.
     pub fn newer_attr(&self, ino: u64, at: Position) -> Result<Option<v1::Attr>, Stale> {
-        let shard = self.shard(ino).lock();
-        let Some(node) = shard.nodes.peek(&ino) else {
-            return if at < shard.floor {
-                Err(Stale)
-            } else {
-                Ok(None)
-            };
-        };
-        match node.attr {
-            Some(stamped) if stamped.at >= at => Ok(Some(stamped.attr)),
-            _ if at < node.attr_floor => Err(Stale),
+        let shard = self.shard(ino);
+        match shard.nodes.peek(&ino).and_then(|node| node.attr) {
+            Some((attr, known)) if known >= at => Ok(Some(attr)),
+            _ if at < shard.attr_floor(ino) => Err(Stale),
             _ => Ok(None),
         }
     }
 
     /// Keeps attributes that an answer at `at` gave.
     pub fn put_attr(&self, generation: Generation, attr: &v1::Attr, at: Position) {
-        let mut shard = self.shard(attr.ino).lock();
+        let mut shard = self.shard(attr.ino);
         if !self.is_current(generation) {
             let known = shard.nodes.peek(&attr.ino).and_then(|node| node.attr);
-            if known.is_none_or(|known| known.at < at) {
-                invalidate_attr(&mut shard, attr.ino, at);
+            if known.is_none_or(|(_, known)| known < at) {
+                shard.invalidate_attr(attr.ino, at);
             }
-            return;
+        } else if let Some(node) = self.node(&mut shard, attr.ino, at)
+            && at >= node.attr_floor
+            && node.attr.is_none_or(|(_, known)| known <= at)
+        {
+            node.attr = Some((*attr, at));
         }
-        let node = match self.node(&mut shard, attr.ino, at) {
-            Some(node) => node,
-            None => return,
-        };
-        if at < node.attr_floor || node.attr.is_some_and(|known| known.at > at) {
-            return;
-        }
-        node.attr = Some(Stamped { attr: *attr, at });
     }
 
     /// The node, made if it is missing and an answer at `at` is certainly not older than what was evicted.
@@ -189,25 +168,24 @@ impl MetaCache {
             if at < shard.floor {
                 return None;
             }
-            let node = Node::new(shard.floor);
-            self.push(shard, ino, node);
+            let node = Node {
+                base: shard.floor,
+                attr_floor: shard.floor,
+                xattr_floor: shard.floor,
+                ..Node::default()
+            };
+            if let Some((_, evicted)) = shard.nodes.push(ino, node) {
+                self.bury(shard, &evicted);
+            }
         }
         shard.nodes.get_mut(&ino)
-    }
-
-    fn push(&self, shard: &mut Shard, ino: u64, node: Node) {
-        if let Some((evicted, old)) = shard.nodes.push(ino, node)
-            && evicted != ino
-        {
-            self.bury(shard, &old);
-        }
     }
 
     /// Remembers how new an evicted node's knowledge was.
     fn bury(&self, shard: &mut Shard, node: &Node) {
         let mut floor = shard.floor.max(node.attr_floor).max(node.xattr_floor);
-        if let Some(stamped) = node.attr {
-            floor = floor.max(stamped.at);
+        if let Some((_, at)) = node.attr {
+            floor = floor.max(at);
         }
         if let Some(dir) = &node.dir {
             floor = floor.max(dir.newest());
@@ -219,33 +197,26 @@ impl MetaCache {
 
     /// What is known about `name` in `parent`.
     pub fn lookup(&self, parent: u64, name: &[u8]) -> Found {
-        let ino = {
-            let mut shard = self.shard(parent).lock();
-            let Some(dir) = shard
-                .nodes
-                .get_mut(&parent)
-                .and_then(|node| node.dir.as_mut())
-            else {
+        let Dentry { ino, at, .. } = {
+            let mut shard = self.shard(parent);
+            let Some(dir) = shard.dir(parent) else {
                 return Found::Unknown { prefetch: None };
             };
-            match dir.entries.get(name) {
-                Some(dentry) if dentry.valid && dentry.ino == 0 => return Found::Absent(dentry.at),
-                Some(dentry) if dentry.valid => {
-                    let (ino, at) = (dentry.ino, dentry.at);
+            match dir.entries.get(name).copied() {
+                Some(dentry) if !dentry.valid => return Found::Unknown { prefetch: None },
+                Some(dentry) if dentry.ino == 0 => return Found::Absent(dentry.at),
+                Some(dentry) => {
                     dir.misses = 0;
                     dir.hits += 1;
-                    (ino, at)
+                    dentry
                 }
-                Some(_) => return Found::Unknown { prefetch: None },
                 None if dir.complete => return Found::Absent(dir.floor),
                 None => {
-                    return Found::Unknown {
-                        prefetch: dir.missed(),
-                    };
+                    let prefetch = dir.missed();
+                    return Found::Unknown { prefetch };
                 }
             }
         };
-        let (ino, at) = ino;
         match self.attr(ino) {
             Some((attr, attr_at)) => Found::Attr(attr, at.min(attr_at)),
             None => Found::Unknown { prefetch: None },
@@ -261,39 +232,28 @@ impl MetaCache {
         ino: u64,
         at: Position,
     ) {
-        let mut shard = self.shard(parent).lock();
+        let mut shard = self.shard(parent);
         if !self.is_current(generation) {
             drop(shard);
             return self.name_changed(parent, name, at);
         }
-        self.put_name_locked(&mut shard, parent, name, ino, at);
+        if let Some(dir) = self.node(&mut shard, parent, at).map(Node::directory)
+            && at >= dir.floor
+        {
+            self.put_dentry(dir, name, Some(ino), at);
+        }
         drop(shard);
         self.shrink();
     }
 
-    fn put_name_locked(
-        &self,
-        shard: &mut Shard,
-        parent: u64,
-        name: &Bytes,
-        ino: u64,
-        at: Position,
-    ) {
-        let Some(node) = self.node(shard, parent, at) else {
-            return;
-        };
-        let dir = node.directory();
-        if at < dir.floor {
-            return;
-        }
-        let dentry = Dentry {
-            ino,
-            at,
-            valid: true,
-        };
+    /// Keeps what `name` is as of `at` (`None`: changed, not known how), unless something newer is known. Of one position, an answer
+    /// counts more than an invalidation.
+    fn put_dentry(&self, dir: &mut Dir, name: &Bytes, ino: Option<u64>, at: Position) {
+        let (valid, ino) = (ino.is_some(), ino.unwrap_or(0));
+        let dentry = Dentry { ino, at, valid };
         match dir.entries.get_mut(name) {
-            Some(known) if known.at > at => {}
-            Some(known) => *known = dentry,
+            Some(known) if known.at < at || known.at == at && valid => *known = dentry,
+            Some(_) => {}
             None => {
                 dir.entries.insert(name.clone(), dentry);
                 self.dentries.fetch_add(1, Ordering::Relaxed);
@@ -326,11 +286,9 @@ impl MetaCache {
 
     /// This mount created `ino` as an empty directory at `at`: every name in it is known to be absent.
     pub fn put_new_directory(&self, generation: Generation, ino: u64, at: Position) {
-        let mut shard = self.shard(ino).lock();
-        if !self.is_current(generation) {
-            return;
-        }
-        if let Some(node) = self.node(&mut shard, ino, at)
+        let mut shard = self.shard(ino);
+        if self.is_current(generation)
+            && let Some(node) = self.node(&mut shard, ino, at)
             && node.dir.is_none()
         {
             node.dir = Some(Box::new(Dir {
@@ -342,22 +300,17 @@ impl MetaCache {
 
     /// Begins a listing of `ino` from its start; give the result to [`MetaCache::listed`] at its end.
     pub fn listing(&self, ino: u64) -> u64 {
-        let mut shard = self.shard(ino).lock();
-        if !shard.nodes.contains(&ino) {
-            let node = Node::new(shard.floor);
-            self.push(&mut shard, ino, node);
-        }
-        let node = shard.nodes.get_mut(&ino).expect("pushed above");
-        node.directory().losses
+        let mut shard = self.shard(ino);
+        let floor = shard.floor;
+        let node = self.node(&mut shard, ino, floor);
+        node.expect("it is made as of the floor").directory().losses
     }
 
     /// Every page of a listing was put here: names that are not known don't exist, unless knowledge was lost meanwhile.
     pub fn listed(&self, generation: Generation, ino: u64, listing: u64) {
-        let mut shard = self.shard(ino).lock();
-        if !self.is_current(generation) {
-            return;
-        }
-        if let Some(dir) = shard.nodes.get_mut(&ino).and_then(|node| node.dir.as_mut())
+        let mut shard = self.shard(ino);
+        if self.is_current(generation)
+            && let Some(dir) = shard.dir(ino)
             && dir.losses == listing
         {
             dir.complete = true;
@@ -366,8 +319,7 @@ impl MetaCache {
 
     /// A prefetch of `ino` ended; go on after `after` when misses ask for it, or never (`None`).
     pub fn prefetched(&self, ino: u64, after: Option<u64>) {
-        let mut shard = self.shard(ino).lock();
-        if let Some(dir) = shard.nodes.get_mut(&ino).and_then(|node| node.dir.as_mut()) {
+        if let Some(dir) = self.shard(ino).dir(ino) {
             dir.prefetch_after = after;
             dir.hits = 0;
             dir.misses = 0;
@@ -376,8 +328,7 @@ impl MetaCache {
 
     /// The value of an extended attribute (`Some(None)`: it isn't set), if known.
     pub fn xattr(&self, ino: u64, name: &[u8]) -> Option<Option<Bytes>> {
-        let mut shard = self.shard(ino).lock();
-        shard.nodes.get(&ino)?.xattrs.get(name).cloned()
+        self.shard(ino).nodes.get(&ino)?.xattrs.get(name).cloned()
     }
 
     /// Keeps the value of an extended attribute as of `at`.
@@ -389,11 +340,9 @@ impl MetaCache {
         value: Option<Bytes>,
         at: Position,
     ) {
-        let mut shard = self.shard(ino).lock();
-        if !self.is_current(generation) {
-            return;
-        }
-        if let Some(node) = self.node(&mut shard, ino, at)
+        let mut shard = self.shard(ino);
+        if self.is_current(generation)
+            && let Some(node) = self.node(&mut shard, ino, at)
             && at >= node.xattr_floor
         {
             node.xattrs.insert(name.clone(), value);
@@ -402,10 +351,9 @@ impl MetaCache {
 
     /// This mount changed extended attributes of `ino` at `at`.
     pub fn xattrs_changed(&self, ino: u64, at: Position) {
-        let mut shard = self.shard(ino).lock();
+        let mut shard = self.shard(ino);
         if let Some(node) = shard.nodes.get_mut(&ino) {
-            node.xattrs.clear();
-            node.xattr_floor = node.xattr_floor.max(at);
+            node.forget_xattrs(at);
         } else {
             shard.floor = shard.floor.max(at);
         }
@@ -413,46 +361,33 @@ impl MetaCache {
 
     /// The attributes of `ino` were changed by this mount at `at` in a way that the reply didn't tell.
     pub fn attr_changed(&self, ino: u64, at: Position) {
-        let mut shard = self.shard(ino).lock();
-        invalidate_attr(&mut shard, ino, at);
+        self.shard(ino).invalidate_attr(ino, at);
     }
 
     /// A file is opened at `data_seq`: whether the kernel's pages are still good. From now on they are of `data_seq`.
     pub fn keep_pages(&self, ino: u64, data_seq: u64) -> bool {
-        let mut shard = self.shard(ino).lock();
-        let Some(node) = shard.nodes.get_mut(&ino) else {
-            return false;
-        };
-        node.pages.replace(data_seq) == Some(data_seq)
+        let mut shard = self.shard(ino);
+        let node = shard.nodes.get_mut(&ino);
+        node.is_some_and(|node| node.pages.replace(data_seq) == Some(data_seq))
     }
 
     /// A change by this mount took the content from `before` to `after`; the kernel's pages followed it.
     pub fn pages_moved(&self, ino: u64, before: u64, after: u64) {
-        let mut shard = self.shard(ino).lock();
-        if let Some(node) = shard.nodes.get_mut(&ino) {
-            node.pages = match node.pages {
-                Some(seq) if seq == before => Some(after),
-                _ => None,
-            };
+        if let Some(node) = self.shard(ino).nodes.get_mut(&ino) {
+            node.pages = (node.pages == Some(before)).then_some(after);
         }
     }
 
     /// Whether an answer about `ino` (and `name` in `parent`) at `at` is still the newest that is known: what it says may be
     /// given to the kernel with a lifetime.
     pub fn is_fresh(&self, ino: u64, at: Position, name: Option<(u64, &[u8])>) -> bool {
-        if ino != 0 {
-            let shard = self.shard(ino).lock();
-            match shard.nodes.peek(&ino) {
-                Some(node) if at < node.attr_floor => return false,
-                Some(_) => {}
-                None if at < shard.floor => return false,
-                None => {}
-            }
+        if ino != 0 && at < self.shard(ino).attr_floor(ino) {
+            return false;
         }
         let Some((parent, name)) = name else {
             return true;
         };
-        let shard = self.shard(parent).lock();
+        let shard = self.shard(parent);
         match shard.nodes.peek(&parent).map(|node| &node.dir) {
             Some(Some(dir)) => {
                 at >= dir.floor && dir.entries.get(name).is_none_or(|known| at >= known.at)
@@ -464,7 +399,7 @@ impl MetaCache {
 
     /// Whether `name` in `parent` is known to be `ino`.
     pub(crate) fn has_name(&self, parent: u64, name: &[u8], ino: u64) -> bool {
-        let shard = self.shard(parent).lock();
+        let shard = self.shard(parent);
         let dir = shard.nodes.peek(&parent).and_then(|node| node.dir.as_ref());
         let dentry = dir.and_then(|dir| dir.entries.get(name));
         dentry.is_some_and(|known| known.valid && known.ino == ino)
@@ -477,17 +412,16 @@ impl MetaCache {
             .map(Position::from)
             .unwrap_or_default();
         let ino = invalidation.ino;
-        let mut shard = self.shard(ino).lock();
+        let mut shard = self.shard(ino);
         if invalidation.attr || invalidation.content {
-            invalidate_attr(&mut shard, ino, at);
+            shard.invalidate_attr(ino, at);
         }
         let Some(node) = shard.nodes.get_mut(&ino) else {
             shard.floor = shard.floor.max(at);
             return;
         };
         if invalidation.xattr {
-            node.xattrs.clear();
-            node.xattr_floor = node.xattr_floor.max(at);
+            node.forget_xattrs(at);
         }
         if invalidation.all_names || !invalidation.names.is_empty() {
             let dir = node.directory();
@@ -497,19 +431,7 @@ impl MetaCache {
                 dir.forget(at);
             }
             for name in &invalidation.names {
-                let unknown = Dentry {
-                    ino: 0,
-                    at,
-                    valid: false,
-                };
-                match dir.entries.get_mut(name) {
-                    Some(known) if known.at < at => *known = unknown,
-                    Some(_) => {}
-                    None => {
-                        dir.entries.insert(name.clone(), unknown);
-                        self.dentries.fetch_add(1, Ordering::Relaxed);
-                    }
-                }
+                self.put_dentry(dir, name, None, at);
             }
         }
         if invalidation.content {
@@ -540,28 +462,15 @@ impl MetaCache {
         for shard in &self.shards {
             let mut shard = shard.lock();
             let mut freed = 0;
-            let wanted = self
-                .dentries
-                .load(Ordering::Relaxed)
-                .saturating_sub(self.dentries_max * 7 / 8);
-            let victims: Vec<u64> = shard
-                .nodes
-                .iter()
-                .rev()
-                .filter(|(_, node)| node.dir.is_some())
-                .map(|(&ino, _)| ino)
-                .collect();
-            for ino in victims {
+            let dentries = self.dentries.load(Ordering::Relaxed);
+            let wanted = dentries.saturating_sub(self.dentries_max * 7 / 8);
+            let oldest_first = shard.nodes.iter_mut().rev();
+            for dir in oldest_first.filter_map(|(_, node)| node.dir.as_mut()) {
                 if freed >= wanted {
                     break;
                 }
-                if let Some(node) = shard.nodes.peek_mut(&ino)
-                    && let Some(dir) = &mut node.dir
-                {
-                    freed += dir.entries.len();
-                    let at = dir.newest();
-                    dir.forget(at);
-                }
+                freed += dir.entries.len();
+                dir.forget(dir.newest());
             }
             self.dentries.fetch_sub(freed, Ordering::Relaxed);
             if self.dentries.load(Ordering::Relaxed) <= self.dentries_max {
@@ -575,28 +484,33 @@ impl MetaCache {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stale;
 
-fn invalidate_attr(shard: &mut Shard, ino: u64, at: Position) {
-    match shard.nodes.get_mut(&ino) {
-        Some(node) => {
-            node.attr_floor = node.attr_floor.max(at);
-            // Even if it is newer: the server no longer remembers that we know.
-            node.attr = None;
+impl Shard {
+    fn dir(&mut self, ino: u64) -> Option<&mut Dir> {
+        self.nodes.get_mut(&ino)?.dir.as_deref_mut()
+    }
+
+    /// Answers about the attributes of `ino` that are older than this are stale.
+    fn attr_floor(&self, ino: u64) -> Position {
+        let node = self.nodes.peek(&ino);
+        node.map_or(self.floor, |node| node.attr_floor)
+    }
+
+    fn invalidate_attr(&mut self, ino: u64, at: Position) {
+        match self.nodes.get_mut(&ino) {
+            Some(node) => {
+                node.attr_floor = node.attr_floor.max(at);
+                // Even if it is newer: the server no longer remembers that we know.
+                node.attr = None;
+            }
+            None => self.floor = self.floor.max(at),
         }
-        None => shard.floor = shard.floor.max(at),
     }
 }
 
 impl Node {
-    fn new(base: Position) -> Self {
-        Self {
-            base,
-            attr: None,
-            attr_floor: base,
-            xattrs: HashMap::new(),
-            xattr_floor: base,
-            pages: None,
-            dir: None,
-        }
+    fn forget_xattrs(&mut self, at: Position) {
+        self.xattrs.clear();
+        self.xattr_floor = self.xattr_floor.max(at);
     }
 
     fn directory(&mut self) -> &mut Dir {

@@ -11,6 +11,7 @@ mod send;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
@@ -18,9 +19,10 @@ use meta_client::{ClientError, Session};
 
 use self::ahead::{Plan, State};
 use self::holding::Proposing;
-use crate::context::{Changed, Context, attrs_of};
+use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
+use crate::meta_cache::{Found, Generation};
 
 /// Changes that travel together.
 const BATCH: usize = 64;
@@ -127,10 +129,8 @@ impl Outbox {
     pub(crate) async fn settled_all(&self, ino: Option<u64>) -> FsResult<()> {
         let mark = self.cx.coherence.ahead.lock().mark();
         self.settle_soon(mark).await?;
-        match ino.and_then(|ino| self.cx.coherence.ahead.lock().failure(ino)) {
-            Some(errno) => Err(errno),
-            None => Ok(()),
-        }
+        let failure = ino.and_then(|ino| self.cx.coherence.ahead.lock().failure(ino));
+        failure.map_or(Ok(()), Err)
     }
 
     /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
@@ -149,11 +149,7 @@ impl Outbox {
             if state.is_idle() {
                 return Ok(proposing);
             }
-            let removes =
-                matches!(op, Op::Rename(_)) || matches!(op, Op::Unlink(op) if op.directory);
-            if removes {
-                directories.extend(self.moved_directories(op));
-            }
+            directories.extend(self.moved_directories(op));
             // Changes of names take effect in the order in which they are answered, wherever they are. Data has its own order.
             match op {
                 Op::Commit(_) => state.mark_of(&inos),
@@ -176,27 +172,47 @@ impl Outbox {
 
     /// Inodes that the names of a rename or a rmdir stand for, as far as known.
     fn moved_directories(&self, op: &Op) -> Vec<u64> {
-        let names: Vec<(u64, &[u8])> = match op {
-            Op::Unlink(op) => vec![(op.parent, &op.name)],
+        let names = match op {
+            Op::Unlink(op) if op.directory => vec![(op.parent, &op.name)],
             Op::Rename(op) => vec![(op.parent, &op.name), (op.new_parent, &op.new_name)],
             _ => Vec::new(),
         };
-        let known = names
-            .into_iter()
-            .map(|(parent, name)| self.cx.coherence.cache.lookup(parent, name));
-        known
-            .filter_map(|found| match found {
-                crate::meta_cache::Found::Attr(attr, _) => Some(attr.ino),
+        let known =
+            |(parent, name): (u64, &Bytes)| match self.cx.coherence.cache.lookup(parent, name) {
+                Found::Attr(attr, _) => Some(attr.ino),
                 _ => None,
-            })
-            .collect()
+            };
+        names.into_iter().filter_map(known).collect()
     }
 
-    /// After a change in the usual way: what it changed of leased directories is not known ahead.
-    pub(crate) async fn made_way(&self, reply: &v1::Reply) {
-        let inos: Vec<u64> = attrs_of(reply).map(|attr| attr.ino).collect();
+    /// Takes in the reply to a change that was asked for at `begun`, in the usual way. What it changed of leased directories is not
+    /// known ahead.
+    pub(crate) async fn replied(
+        &self,
+        (generation, begun): (Generation, Instant),
+        reply: v1::Reply,
+        own_content: bool,
+    ) -> Changed {
+        // What it made has the server's time.
+        if let Some(made) = reply.attr.as_ref().filter(|_| reply.created) {
+            self.cx.clock.saw_now(made.ctime, begun.elapsed());
+        }
+        let parents = reply.parent.iter().chain(&reply.new_parent);
+        let attrs = reply.attr.iter().chain(parents).chain(&reply.replaced);
+        let inos: Vec<u64> = attrs.clone().map(|attr| attr.ino).collect();
         if let Err(error) = self.give_back(&inos).await {
             tracing::warn!(%error, "a changed directory could not be given back");
+        }
+        let at = reply.position.map(Position::from).unwrap_or_default();
+        for attr in attrs {
+            self.cx.saw_as(generation, attr, at, own_content);
+        }
+        self.cx.coherence.ahead.lock().saw(at);
+        self.cx.forget_told(&reply);
+        Changed {
+            reply,
+            at,
+            generation,
         }
     }
 
@@ -251,7 +267,7 @@ impl Outbox {
     }
 
     /// Proposes a change and keeps every attribute that the reply tells.
-    pub(crate) async fn mutate(&self, caller: Caller, op: v1::command::Op) -> FsResult<Changed> {
+    pub(crate) async fn mutate(&self, caller: Caller, op: Op) -> FsResult<Changed> {
         self.cx.writable()?;
         let generation = self.cx.coherence.cache.generation();
         let own_content = match &op {
@@ -268,17 +284,12 @@ impl Outbox {
         {
             inode.lock().forget();
         }
-        let reply = answer?;
-        self.cx.saw_made(&reply, begun);
-        self.made_way(&reply).await;
-        Ok(self.cx.absorb(generation, reply, own_content.is_some()))
+        let asked = (generation, begun);
+        Ok(self.replied(asked, answer?, own_content.is_some()).await)
     }
 
     /// Proposes a commit. What it says about each file is in the reply, unless it is refused as a whole.
-    pub(crate) async fn commit(
-        &self,
-        op: v1::command::Op,
-    ) -> Result<(v1::Reply, Position), ClientError> {
+    pub(crate) async fn commit(&self, op: Op) -> Result<(v1::Reply, Position), ClientError> {
         let generation = self.cx.coherence.cache.generation();
         let caller = Caller::default().into();
         let _proposing = self.make_way(&op).await.map_err(unsettled)?;

@@ -82,16 +82,8 @@ impl Context {
             tracing::debug!("the cluster does not tell all names in time");
         }
         let found = climbed.into_iter().filter_map(|(ino, (top, below))| {
-            let top = tops.get(&top)?;
-            let path = format!("{top}{below}");
-            Some((
-                ino,
-                if path.is_empty() {
-                    "/".to_owned()
-                } else {
-                    path
-                },
-            ))
+            let path = format!("{}{below}", tops.get(&top)?);
+            Some((ino, if path.is_empty() { "/".into() } else { path }))
         });
         found.collect()
     }

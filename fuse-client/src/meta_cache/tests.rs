@@ -23,22 +23,26 @@ fn name(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn cache() -> MetaCache {
-    MetaCache::new(10_000, 10_000)
+fn cache() -> (MetaCache, Generation) {
+    let cache = MetaCache::new(10_000, 10_000);
+    let generation = cache.generation();
+    (cache, generation)
 }
 
-fn invalidation(ino: u64, seq: u64) -> v1::Invalidation {
-    v1::Invalidation {
-        position: Some(at(seq).into()),
-        ino,
-        ..Default::default()
-    }
+fn invalidate(cache: &MetaCache, ino: u64, seq: u64, what: impl FnOnce(&mut v1::Invalidation)) {
+    let mut invalidation = v1::Invalidation::default();
+    (invalidation.ino, invalidation.position) = (ino, Some(at(seq).into()));
+    what(&mut invalidation);
+    cache.invalidate(&invalidation);
+}
+
+fn unknown(prefetch: Option<u64>) -> Found {
+    Found::Unknown { prefetch }
 }
 
 #[test]
 fn a_newer_answer_is_not_replaced_by_an_older_one() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_attr(now, &attr(5, 100), at(7));
     cache.put_attr(now, &attr(5, 50), at(6));
     assert_eq!(cache.attr(5).unwrap().0.size, 100);
@@ -49,13 +53,9 @@ fn a_newer_answer_is_not_replaced_by_an_older_one() {
 
 #[test]
 fn an_answer_older_than_an_invalidation_is_not_kept() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_attr(now, &attr(5, 1), at(3));
-    cache.invalidate(&v1::Invalidation {
-        attr: true,
-        ..invalidation(5, 10)
-    });
+    invalidate(&cache, 5, 10, |it| it.attr = true);
     assert!(cache.attr(5).is_none());
     assert!(!cache.is_fresh(5, at(9), None));
     cache.put_attr(now, &attr(5, 2), at(9));
@@ -66,13 +66,9 @@ fn an_answer_older_than_an_invalidation_is_not_kept() {
 
 #[test]
 fn an_answer_that_overtook_its_invalidation_goes_too() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_attr(now, &attr(5, 3), at(12));
-    cache.invalidate(&v1::Invalidation {
-        attr: true,
-        ..invalidation(5, 10)
-    });
+    invalidate(&cache, 5, 10, |it| it.attr = true);
     // The server forgets that it told us when it sends an invalidation.
     assert!(cache.attr(5).is_none());
     assert!(cache.is_fresh(5, at(12), None));
@@ -80,29 +76,21 @@ fn an_answer_that_overtook_its_invalidation_goes_too() {
 
 #[test]
 fn a_new_directory_answers_absent_names_until_another_mount_touches_them() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_new_directory(now, 9, at(4));
     assert!(matches!(cache.lookup(9, b"x"), Found::Absent(_)));
-    cache.invalidate(&v1::Invalidation {
-        names: vec![name("x")],
-        ..invalidation(9, 6)
-    });
+    invalidate(&cache, 9, 6, |it| it.names = vec![name("x")]);
     assert!(matches!(cache.lookup(9, b"x"), Found::Unknown { .. }));
     assert!(matches!(cache.lookup(9, b"y"), Found::Absent(_)));
     cache.put_name(now, 9, &name("x"), 0, at(5));
     assert!(matches!(cache.lookup(9, b"x"), Found::Unknown { .. }));
-    cache.invalidate(&v1::Invalidation {
-        all_names: true,
-        ..invalidation(9, 7)
-    });
+    invalidate(&cache, 9, 7, |it| it.all_names = true);
     assert!(matches!(cache.lookup(9, b"y"), Found::Unknown { .. }));
 }
 
 #[test]
 fn a_listing_makes_a_directory_complete_unless_knowledge_was_lost() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     let listing = cache.listing(9);
     cache.put_name(now, 9, &name("a"), 5, at(2));
     cache.put_attr(now, &attr(5, 0), at(2));
@@ -111,18 +99,14 @@ fn a_listing_makes_a_directory_complete_unless_knowledge_was_lost() {
     assert!(matches!(cache.lookup(9, b"a"), Found::Attr(..)));
 
     let listing = cache.listing(10);
-    cache.invalidate(&v1::Invalidation {
-        all_names: true,
-        ..invalidation(10, 3)
-    });
+    invalidate(&cache, 10, 3, |it| it.all_names = true);
     cache.listed(now, 10, listing);
     assert!(matches!(cache.lookup(10, b"b"), Found::Unknown { .. }));
 }
 
 #[test]
 fn forgetting_refuses_answers_to_older_questions() {
-    let cache = cache();
-    let before = cache.generation();
+    let (cache, before) = cache();
     cache.put_attr(before, &attr(5, 1), at(3));
     cache.keep_pages(5, 3);
     cache.forget_all();
@@ -150,8 +134,7 @@ fn what_was_evicted_is_not_replaced_by_something_older() {
 
 #[test]
 fn pages_are_kept_only_while_the_content_is_what_they_were_read_from() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_attr(now, &attr(5, 1), at(3));
     assert!(!cache.keep_pages(5, 3));
     assert!(cache.keep_pages(5, 3));
@@ -159,32 +142,23 @@ fn pages_are_kept_only_while_the_content_is_what_they_were_read_from() {
     assert!(cache.keep_pages(5, 8));
     cache.pages_moved(5, 7, 9);
     assert!(!cache.keep_pages(5, 9));
-    cache.invalidate(&v1::Invalidation {
-        content: true,
-        ..invalidation(5, 11)
-    });
+    invalidate(&cache, 5, 11, |it| it.content = true);
     assert!(!cache.keep_pages(5, 9));
 }
 
 #[test]
 fn misses_ask_for_a_prefetch_once_and_again_when_it_paid() {
-    let cache = cache();
-    let now = cache.generation();
+    let (cache, now) = cache();
     cache.put_name(now, 1, &name("a"), 5, at(1));
-    assert_eq!(cache.lookup(1, b"x"), Found::Unknown { prefetch: None });
-    assert_eq!(cache.lookup(1, b"y"), Found::Unknown { prefetch: Some(0) });
-    assert_eq!(cache.lookup(1, b"z"), Found::Unknown { prefetch: None });
+    assert_eq!(cache.lookup(1, b"x"), unknown(None));
+    assert_eq!(cache.lookup(1, b"y"), unknown(Some(0)));
+    assert_eq!(cache.lookup(1, b"z"), unknown(None));
     cache.prefetched(1, Some(600));
     for _ in 0..PREFETCH_HITS {
         cache.lookup(1, b"a");
     }
-    assert_eq!(cache.lookup(1, b"x"), Found::Unknown { prefetch: None });
-    assert_eq!(
-        cache.lookup(1, b"y"),
-        Found::Unknown {
-            prefetch: Some(600)
-        }
-    );
+    assert_eq!(cache.lookup(1, b"x"), unknown(None));
+    assert_eq!(cache.lookup(1, b"y"), unknown(Some(600)));
 }
 
 #[test]
@@ -203,8 +177,7 @@ fn too_many_names_drop_the_oldest_directories() {
 /// The change was asked for before the stream broke; the new leader answered a look first.
 #[test]
 fn a_change_of_an_older_generation_outdates_what_was_seen_before_it() {
-    let cache = cache();
-    let asked = cache.generation();
+    let (cache, asked) = cache();
     cache.forget_all();
     let now = cache.generation();
     cache.put_attr(now, &attr(5, 69), at(10));
@@ -214,10 +187,7 @@ fn a_change_of_an_older_generation_outdates_what_was_seen_before_it() {
     cache.put_attr(asked, &attr(5, 70), at(11));
     cache.put_name(asked, 1, &name("removed"), 0, at(12));
     assert_eq!(cache.attr(5), None);
-    assert_eq!(
-        cache.lookup(1, b"removed"),
-        Found::Unknown { prefetch: None }
-    );
+    assert_eq!(cache.lookup(1, b"removed"), unknown(None));
     // Nor is a look kept that is slower than the change's answer.
     cache.put_attr(now, &attr(5, 69), at(10));
     assert_eq!(cache.attr(5), None);

@@ -7,9 +7,10 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
-use meta_client::ClientError;
+use meta_client::{ClientError, Session};
 
 use super::Names;
+use super::xattr::CAPABILITY;
 use crate::context::Changed;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
@@ -31,12 +32,11 @@ pub enum SetTime {
 
 impl SetTime {
     fn to_wire(self) -> v1::SetTime {
-        v1::SetTime {
-            to: Some(match self {
-                Self::Now => v1::set_time::To::Now(true),
-                Self::At(nanos) => v1::set_time::To::Nanos(nanos),
-            }),
-        }
+        let to = match self {
+            Self::Now => v1::set_time::To::Now(true),
+            Self::At(nanos) => v1::set_time::To::Nanos(nanos),
+        };
+        v1::SetTime { to: Some(to) }
     }
 }
 
@@ -92,11 +92,8 @@ impl Names {
             return Ok(self.cx.entry(attr, at, generation));
         }
         self.cx.metrics.cache_misses.inc();
-        let asked = self
-            .cx
-            .ask(|session| async move { session.get_attr(Ino(ino)).await })
-            .await;
-        let (attr, at) = match asked {
+        let question = |session: Session| async move { session.get_attr(Ino(ino)).await };
+        let (attr, at) = match self.cx.ask(question).await {
             Err(ClientError::Verdict(FsError::Stale)) => {
                 let attr = self.nameless(ino).ok_or(Errno::STALE)?;
                 return Ok(Entry {
@@ -142,10 +139,8 @@ impl Names {
             return changed.entry(&self.cx);
         };
         if change.size.is_none() && change.mtime.is_none() {
-            return self
-                .propose_attr(ino, &change, caller)
-                .await?
-                .entry(&self.cx);
+            let changed = self.propose_attr(ino, &change, caller).await?;
+            return changed.entry(&self.cx);
         }
         // A commit under way would bring back a time or a length that this replaces.
         let changing = inode.changing.lock().await;
@@ -157,18 +152,16 @@ impl Names {
         if let Some(lost) = inode.lock().lost() {
             return Err(lost);
         }
-        let (is_dirty, is_staged, may_be_overtaken) = {
+        let (is_dirty, is_at_risk) = {
             let state = inode.lock();
+            let is_dirty = !state.pieces.is_empty();
             let may_be_overtaken = state.is_late || state.is_held_back() || state.content.is_none();
-            (
-                !state.pieces.is_empty(),
-                !state.records.is_empty(),
-                may_be_overtaken,
-            )
+            let is_staged = !state.records.is_empty();
+            (is_dirty, is_staged || is_dirty && may_be_overtaken)
         };
         // Of data that goes nothing needs to be stored, and perhaps it can't be.
         let stays = change.size != Some(0);
-        if (is_staged || is_dirty && may_be_overtaken) && stays && change.size.is_some() {
+        if is_at_risk && stays && change.size.is_some() {
             // A crash must not bring back what is cut off; and after this change nothing tells any more whether others have written
             // since.
             self.data.flush_locked(&inode).await?;
@@ -226,23 +219,18 @@ impl Names {
                 return Ok(None);
             }
         }
-        let changed = self
-            .outbox
-            .ahead(|ahead| {
-                // One that is under way would bring back the time of before.
-                let changing = match timed.map(|inode| inode.changing.try_lock()) {
-                    Some(Err(_)) => return Plan::Usual,
-                    Some(Ok(changing)) => Some(changing),
-                    None => None,
-                };
-                match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
-                    Plan::Answered(changed) => Plan::Answered((changed, changing)),
-                    Plan::Wait => Plan::Wait,
-                    Plan::Usual => Plan::Usual,
-                }
-            })
-            .await?;
-        let Some(((changed, _changing), at)) = changed else {
+        let changed = self.outbox.ahead(|ahead| {
+            // One that is under way would bring back the time of before.
+            let Ok(changing) = timed.map(|inode| inode.changing.try_lock()).transpose() else {
+                return Plan::Usual;
+            };
+            match ahead.set_attr(ino, change, (caller, self.cx.clock.now())) {
+                Plan::Answered(changed) => Plan::Answered((changed, changing)),
+                Plan::Wait => Plan::Wait,
+                Plan::Usual => Plan::Usual,
+            }
+        });
+        let Some(((changed, _changing), at)) = changed.await? else {
             return Ok(None);
         };
         let attr = changed?;
@@ -304,10 +292,7 @@ impl Names {
             self.cx.coherence.tell_attr(inode.ino);
         }
         if attr.flags & v1::AttrFlag::Capability as u32 != 0 {
-            match self
-                .remove_xattr(inode.ino, b"security.capability", caller)
-                .await
-            {
+            match self.remove_xattr(inode.ino, CAPABILITY, caller).await {
                 Ok(()) | Err(Errno::NODATA) => {}
                 Err(error) => return Err(error),
             }
@@ -326,26 +311,20 @@ impl Names {
         }
         let names = self.clone();
         self.cx.runtime.spawn(async move {
-            let due = match names.cx.options.atime {
-                AtimePolicy::Off => false,
-                AtimePolicy::Strict => true,
-                AtimePolicy::Relative => match names.get_attr(ino).await {
-                    Ok(Entry { attr, .. }) => {
-                        attr.atime <= attr.mtime
-                            || attr.atime <= attr.ctime
-                            || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS
-                    }
-                    Err(_) => false,
-                },
+            let is_due = |Entry { attr, .. }| {
+                attr.atime <= attr.mtime.max(attr.ctime)
+                    || names.cx.clock.now().saturating_sub(attr.atime) > RELATIME_NANOS
             };
+            if names.cx.options.atime == AtimePolicy::Relative
+                && !names.get_attr(ino).await.is_ok_and(is_due)
+            {
+                return;
+            }
             let change = AttrChange {
                 atime: Some(SetTime::Now),
                 keep_ctime: true,
                 ..AttrChange::default()
             };
-            if !due {
-                return;
-            }
             // The kernel asks for it anew within a second. Told to forget the file now, it would not take the length that it may be
             // asking for.
             if let Err(error) = names.set_attr(ino, change, Caller::default()).await {

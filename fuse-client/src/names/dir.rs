@@ -13,7 +13,7 @@ use futures::StreamExt;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
-use meta_client::ClientError;
+use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 
 use super::Names;
@@ -207,11 +207,8 @@ impl Names {
                 return Ok(listed);
             }
             // Nothing of the buffer could be used.
-            let from = if next == 0 {
-                listing.before
-            } else {
-                listing.buffer[next - 1].cookie
-            };
+            let last = next.checked_sub(1);
+            let from = last.map_or(listing.before, |last| listing.buffer[last].cookie);
             self.fetch(&handle, &mut listing, from, plus).await?;
             fetches += 1;
             next = 0;
@@ -263,11 +260,8 @@ impl Names {
         let generation = cache.generation();
         handle.changes.lock().forgotten = false;
         let (ino, entries) = (Ino(handle.ino), listing.page_entries);
-        let asked = self
-            .cx
-            .ask(|session| async move { session.read_dir(ino, from, entries, plus).await })
-            .await;
-        let (mut page, at) = match asked {
+        let question = |it: Session| async move { it.read_dir(ino, from, entries, plus).await };
+        let (mut page, at) = match self.cx.ask(question).await {
             // It was removed while it is open.
             Err(ClientError::Verdict(FsError::Stale)) if self.nameless(handle.ino).is_some() => {
                 let page = v1::DirPage {
@@ -282,11 +276,7 @@ impl Names {
             self.ask_writers(&mut page).await?;
         }
         self.cx.keep_page(generation, handle.ino, &page, at);
-        handle
-            .changes
-            .lock()
-            .names
-            .retain(|_, changed| *changed > at);
+        handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
         listing.buffer = page.entries.into();
         listing.before = from;
@@ -305,18 +295,11 @@ impl Names {
     /// A page has no attributes of files that another mount holds back data of: asking for one makes it come forth. Those of files that
     /// are gone by then stay missing.
     async fn ask_writers(&self, page: &mut v1::DirPage) -> FsResult<()> {
-        let session = self.cx.session();
-        let missing: Vec<u64> = page
-            .entries
-            .iter()
-            .filter(|entry| entry.attr.is_none())
-            .map(|entry| entry.ino)
-            .collect();
+        let session = &self.cx.session();
+        let missing = page.entries.iter().filter(|entry| entry.attr.is_none());
+        let missing: Vec<u64> = missing.map(|entry| entry.ino).collect();
         let mut asked = futures::stream::iter(missing)
-            .map(|ino| {
-                let session = session.clone();
-                async move { (ino, session.get_attr(Ino(ino)).await) }
-            })
+            .map(|ino| async move { (ino, session.get_attr(Ino(ino)).await) })
             .buffer_unordered(ASKED_AT_ONCE);
         let mut answers = HashMap::new();
         while let Some((ino, answer)) = asked.next().await {
@@ -361,9 +344,8 @@ impl Names {
             match self.cx.coherence.cache.newer_attr(entry.ino, listing.at) {
                 Ok(Some(newer)) => shown.attr = self.cx.show(newer),
                 // Not for the kernel to keep: changes of it may be under way.
-                Ok(None) if known.is_some() => shown.at = Position::START,
+                Ok(None) | Err(_) if known.is_some() => shown.at = Position::START,
                 Ok(None) => {}
-                Err(_) if known.is_some() => shown.at = Position::START,
                 Err(_) => return Current::Outdated,
             }
         }

@@ -13,7 +13,7 @@ use heliofs_proto::v1::{self, FileKind};
 use meta_client::ClientError;
 
 use super::Names;
-use crate::context::Changed;
+use crate::context::{Changed, next_cookie};
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
 use crate::meta_cache::{Found, PREFETCH_ENTRIES};
@@ -59,11 +59,11 @@ impl NewNode {
     }
 }
 
-pub(super) fn check_name(name: &[u8]) -> FsResult<()> {
-    if name.len() > NAME_BYTES_MAX {
-        return Err(Errno::NAMETOOLONG);
+fn check_name(name: &[u8]) -> FsResult<&[u8]> {
+    match name.len() {
+        0..=NAME_BYTES_MAX => Ok(name),
+        _ => Err(Errno::NAMETOOLONG),
     }
-    Ok(())
 }
 
 impl Names {
@@ -71,11 +71,8 @@ impl Names {
         check_name(name)?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
-        let known = self
-            .outbox
-            .ahead(|ahead| ahead.lookup(parent, name))
-            .await?;
-        match known {
+        let known = self.outbox.ahead(|ahead| ahead.lookup(parent, name));
+        match known.await? {
             Some((None, _)) => return Ok(Looked::Absent),
             Some((Some((_, Some(attr))), at)) => {
                 return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
@@ -105,14 +102,11 @@ impl Names {
         }
         self.cx.metrics.cache_misses.inc();
         let name = Bytes::copy_from_slice(name);
-        let found = self
-            .cx
-            .ask(|session| {
-                let name = name.clone();
-                async move { session.try_lookup(Ino(parent), name).await }
-            })
-            .await;
-        let (attr, at) = match found {
+        let found = self.cx.ask(|session| {
+            let name = name.clone();
+            async move { session.try_lookup(Ino(parent), name).await }
+        });
+        let (attr, at) = match found.await {
             // Nothing is in a directory that was removed while a program works there.
             Err(ClientError::Verdict(FsError::Stale)) if self.nameless(parent).is_some() => {
                 return Ok(Looked::Absent);
@@ -134,18 +128,12 @@ impl Names {
         self.cx.runtime.spawn(async move {
             let cache = &names.cx.coherence.cache;
             let generation = cache.generation();
-            let page = names
-                .cx
-                .session()
-                .read_dir(Ino(parent), after, PREFETCH_ENTRIES, true)
-                .await;
-            let next = match page {
+            let session = names.cx.session();
+            let page = session.read_dir(Ino(parent), after, PREFETCH_ENTRIES, true);
+            let next = match page.await {
                 Ok((page, at)) => {
                     names.cx.keep_page(generation, parent, &page, at);
-                    match page.entries.last() {
-                        Some(last) if !page.end => Some(last.cookie),
-                        _ => None,
-                    }
+                    next_cookie(&page)
                 }
                 Err(error) => {
                     tracing::debug!(parent, %error, "a directory could not be fetched ahead");
@@ -158,13 +146,10 @@ impl Names {
 
     /// This mount made `name` in `parent` be `ino` (0: nothing).
     fn named(&self, changed: &Changed, parent: u64, name: &Bytes, ino: u64) {
-        self.cx
-            .coherence
-            .cache
-            .put_name(changed.generation, parent, name, ino, changed.at);
-        self.cx
-            .coherence
-            .name_changed(parent, Some(name), changed.at);
+        let (coherence, at) = (&self.cx.coherence, changed.at);
+        let cache = &coherence.cache;
+        cache.put_name(changed.generation, parent, name, ino, at);
+        coherence.name_changed(parent, Some(name), at);
     }
 
     /// Makes an inode; `exclusive`: an existing name is refused, otherwise an existing regular file is returned. Second part:
@@ -179,26 +164,21 @@ impl Names {
         caller: Caller,
     ) -> FsResult<(Entry, bool, Option<u64>)> {
         self.cx.writable()?;
-        check_name(name)?;
-        let name = Bytes::copy_from_slice(name);
+        let name = Bytes::copy_from_slice(check_name(name)?);
         self.outbox.hold_if_busy(&[parent]).await;
         let generation = self.cx.coherence.cache.generation();
-        let made = self
-            .outbox
-            .ahead(|ahead| {
-                let by = (caller, self.cx.clock.now());
-                let made = ahead.create((parent, &name), &node, exclusive, by);
-                if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
-                    // Under the lock, so that it is known when the answer comes.
-                    self.cx.session().expect_open(Ino(attr.ino));
-                }
-                made
-            })
-            .await?;
-        if let Some((made, at)) = made {
-            let attr = made?;
+        let made = self.outbox.ahead(|ahead| {
+            let by = (caller, self.cx.clock.now());
+            let made = ahead.create((parent, &name), &node, exclusive, by);
+            if let (Plan::Answered(Ok(attr)), true) = (&made, open) {
+                // Under the lock, so that it is known when the answer comes.
+                self.cx.session().expect_open(Ino(attr.ino));
+            }
+            made
+        });
+        if let Some((made, at)) = made.await? {
             let entry = Entry {
-                attr,
+                attr: made?,
                 at,
                 generation,
             };
@@ -211,25 +191,18 @@ impl Names {
         let session = self.cx.session();
         let changed = if open {
             let _proposing = self.outbox.make_way(&Op::Create(create.clone())).await?;
-            let generation = self.cx.coherence.cache.generation();
-            let begun = Instant::now();
+            let asked = (self.cx.coherence.cache.generation(), Instant::now());
             let reply = self.cx.session().create_open(caller.into(), create).await?;
-            self.cx.saw_made(&reply, begun);
-            self.outbox.made_way(&reply).await;
-            self.cx.absorb(generation, reply, false)
+            self.outbox.replied(asked, reply, false).await
         } else {
             self.outbox.mutate(caller, Op::Create(create)).await?
         };
         let entry = changed.entry(&self.cx)?;
         self.named(&changed, parent, &name, entry.attr.ino);
         if node.kind == FileKind::Directory {
-            self.cx.coherence.cache.put_new_directory(
-                changed.generation,
-                entry.attr.ino,
-                changed.at,
-            );
-            self.outbox
-                .directory_made(&session, &entry.attr, changed.at);
+            let (cache, at) = (&self.cx.coherence.cache, changed.at);
+            cache.put_new_directory(changed.generation, entry.attr.ino, at);
+            self.outbox.directory_made(&session, &entry.attr, at);
         }
         Ok((entry, changed.reply.created, changed.reply.quota_room))
     }
@@ -252,17 +225,13 @@ impl Names {
         caller: Caller,
     ) -> FsResult<()> {
         self.cx.writable()?;
-        check_name(name)?;
-        let name = Bytes::copy_from_slice(name);
+        let name = Bytes::copy_from_slice(check_name(name)?);
         self.outbox.hold_if_busy(&[parent]).await;
-        let gone = self
-            .outbox
-            .ahead(|ahead| {
-                self.loses_name(ahead, parent, &name);
-                ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
-            })
-            .await?;
-        if let Some((gone, _)) = gone {
+        let gone = self.outbox.ahead(|ahead| {
+            self.loses_name(ahead, parent, &name);
+            ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
+        });
+        if let Some((gone, _)) = gone.await? {
             return gone.map(drop);
         }
         let op = Op::Unlink(v1::Unlink {
@@ -298,12 +267,8 @@ impl Names {
         caller: Caller,
     ) -> FsResult<()> {
         self.cx.writable()?;
-        check_name(name)?;
-        check_name(new_name)?;
-        let (name, new_name) = (
-            Bytes::copy_from_slice(name),
-            Bytes::copy_from_slice(new_name),
-        );
+        let name = Bytes::copy_from_slice(check_name(name)?);
+        let new_name = Bytes::copy_from_slice(check_name(new_name)?);
         match parent == new_parent {
             true => self.outbox.hold_if_busy(&[parent]).await,
             false => self.outbox.hold_if_busy(&[parent, new_parent]).await,
@@ -314,19 +279,12 @@ impl Names {
             self.store_before_renaming(to, from).await?;
         }
         let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
-        let moved = match exchange {
-            true => None,
-            false => {
-                let (from, to) = ((parent, &name), (new_parent, &new_name));
-                self.outbox
-                    .ahead(|ahead| {
-                        self.loses_name(ahead, new_parent, &new_name);
-                        ahead.rename(from, to, no_replace, (caller, self.cx.clock.now()))
-                    })
-                    .await?
-            }
-        };
-        if let Some((moved, _)) = moved {
+        let moved = self.outbox.ahead(|ahead| {
+            self.loses_name(ahead, new_parent, &new_name);
+            let by = (caller, self.cx.clock.now());
+            ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
+        });
+        if !exchange && let Some((moved, _)) = moved.await? {
             return moved.map(|_| told());
         }
         let op = Op::Rename(v1::Rename {
@@ -347,13 +305,9 @@ impl Names {
             (None, true) => self.named(&changed, parent, &name, moved.ino),
             // It may have been a rename between two names of one inode, which does nothing.
             (None, false) if moved.kind() != FileKind::Directory && moved.nlink > 1 => {
-                self.cx
-                    .coherence
-                    .cache
-                    .name_changed(parent, &name, changed.at);
-                self.cx
-                    .coherence
-                    .name_changed(parent, Some(&name), changed.at);
+                let coherence = &self.cx.coherence;
+                coherence.cache.name_changed(parent, &name, changed.at);
+                coherence.name_changed(parent, Some(&name), changed.at);
             }
             (_, false) => self.named(&changed, parent, &name, 0),
         }
@@ -409,8 +363,7 @@ impl Names {
         name: &[u8],
         caller: Caller,
     ) -> FsResult<Entry> {
-        check_name(name)?;
-        let name = Bytes::copy_from_slice(name);
+        let name = Bytes::copy_from_slice(check_name(name)?);
         let op = Op::Link(v1::Link {
             ino,
             parent,

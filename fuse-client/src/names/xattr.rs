@@ -15,7 +15,7 @@ use crate::fs::Caller;
 
 const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
-const CAPABILITY: &[u8] = b"security.capability";
+pub(super) const CAPABILITY: &[u8] = b"security.capability";
 
 /// Flags of setxattr.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -80,11 +80,8 @@ impl Names {
         self.outbox.settled(&[ino]).await?;
         let generation = cache.generation();
         let name = Bytes::copy_from_slice(name);
-        let (value, at) = self
-            .cx
-            .session()
-            .try_get_xattr(Ino(ino), name.clone())
-            .await?;
+        let session = self.cx.session();
+        let (value, at) = session.try_get_xattr(Ino(ino), name.clone()).await?;
         cache.put_xattr(generation, ino, &name, value.clone(), at);
         value.ok_or(Errno::NODATA)
     }

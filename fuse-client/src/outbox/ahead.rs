@@ -264,9 +264,8 @@ impl State {
 
     fn use_directory(&mut self, ino: u64) {
         self.uses += 1;
-        let uses = self.uses;
         if let Some(directory) = self.directories.get_mut(&ino) {
-            directory.used = uses;
+            directory.used = self.uses;
         }
     }
 
@@ -304,13 +303,10 @@ impl State {
         };
         self.names -= directory.names.len();
         for entry in directory.names.values() {
-            match self.directories.contains_key(&entry.ino) {
-                true => {
-                    if let Some(node) = self.nodes.get_mut(&entry.ino) {
-                        node.parent = 0;
-                    }
-                }
-                false => drop(self.nodes.remove(&entry.ino)),
+            if !self.is_leased(entry.ino) {
+                self.nodes.remove(&entry.ino);
+            } else if let Some(node) = self.nodes.get_mut(&entry.ino) {
+                node.parent = 0;
             }
         }
         match self.nodes.get_mut(&ino) {
@@ -329,11 +325,8 @@ impl State {
         if self.directories.len() <= DIRECTORIES_MAX && self.names <= NAMES_MAX {
             return Vec::new();
         }
-        let mut all: Vec<_> = self
-            .directories
-            .iter()
-            .map(|(ino, d)| (d.used, *ino))
-            .collect();
+        let directories = self.directories.iter();
+        let mut all: Vec<_> = directories.map(|(ino, it)| (it.used, *ino)).collect();
         all.sort_unstable();
         let (mut directories, mut names) = (all.len(), self.names);
         let mut surplus = Vec::new();
@@ -380,9 +373,6 @@ impl State {
 
     /// As [`State::mark`], for what concerns these inodes; 0: nothing does.
     pub fn mark_of(&self, inos: &[u64]) -> u64 {
-        if self.pending.is_empty() {
-            return 0;
-        }
         let marks = inos.iter().filter_map(|ino| self.pending.get(ino));
         marks.max().copied().unwrap_or(0)
     }
@@ -437,8 +427,7 @@ impl State {
             for ino in queued.all_inos() {
                 if self.pending.get(&ino) == Some(&queued.number) {
                     self.pending.remove(&ino);
-                    let node = self.nodes.get(&ino).filter(|_| !self.suspended);
-                    known.extend(node.and_then(|node| node.attr));
+                    known.extend(self.known(ino).filter(|_| !self.suspended));
                 }
             }
         }
@@ -487,10 +476,8 @@ impl State {
 
     /// Nothing is under way: all before the first change that waits has its outcome.
     pub fn settle_before_queue(&mut self) {
-        self.settled = self
-            .queue
-            .front()
-            .map_or(self.answered, |next| next.number - 1);
+        let next = self.queue.front();
+        self.settled = next.map_or(self.answered, |next| next.number - 1);
     }
 
     /// Inodes and directories of which answered changes were lost, and those of which it isn't known yet.
@@ -532,10 +519,7 @@ impl State {
     pub fn attr(&self, ino: u64) -> Plan<v1::Attr> {
         match self.nodes.get(&ino) {
             Some(_) if self.is_frozen() => Plan::Wait,
-            Some(Node {
-                attr: Some(attr), ..
-            }) => Plan::Answered(*attr),
-            _ => Plan::Usual,
+            _ => self.known(ino).map_or(Plan::Usual, Plan::Answered),
         }
     }
 
@@ -563,10 +547,7 @@ impl State {
         }
         let found = directory.names.get(name).map(|entry| entry.ino);
         self.use_directory(parent);
-        Plan::Answered(found.map(|ino| {
-            let node = self.nodes.get(&ino);
-            (ino, node.and_then(|node| node.attr))
-        }))
+        Plan::Answered(found.map(|ino| (ino, self.known(ino))))
     }
 
     /// Of an entry of a leased directory's listing: what became of it, and its attributes as far as they are known here. `None`:

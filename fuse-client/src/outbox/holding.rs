@@ -7,6 +7,7 @@ use meta_client::Session;
 
 use super::Outbox;
 use super::ahead::holding::ENTRIES_MAX;
+use crate::context::next_cookie;
 use crate::errno::FsResult;
 
 /// A directory is being asked for while this lives. Unless it is held by then, whatever was granted goes back.
@@ -90,11 +91,7 @@ impl Outbox {
             };
             self.cx.keep_page(generation, ino, &page, at);
             entries += page.entries.len();
-            let next = page
-                .entries
-                .last()
-                .filter(|_| !page.end)
-                .map(|last| last.cookie);
+            let next = next_cookie(&page);
             pages.push((page, at));
             match next {
                 _ if entries > ENTRIES_MAX => return Ok(()),

@@ -13,7 +13,7 @@ use tokio::time::sleep_until;
 
 use super::ahead::Queued;
 use super::{BATCH, Outbox};
-use crate::context::paths;
+use crate::context::{all_of, paths};
 use crate::data::write::conflict::Base;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
@@ -122,15 +122,13 @@ impl Outbox {
         self.cx.forget_told(&reply);
         let known = {
             let mut state = self.cx.coherence.ahead.lock();
-            let (known, made) = state.took_effect(done, at);
+            let (known, mut made) = state.took_effect(done, at);
             if refused.is_empty() {
                 state.settle_before_queue();
             }
             // Without a lease of its own it is this mount's only as long as the directory that names it is.
-            state.give_back(
-                made.into_iter()
-                    .filter(|ino| !session.holds_directory(Ino(*ino))),
-            );
+            made.retain(|ino| !session.holds_directory(Ino(*ino)));
+            state.give_back(made);
             let surplus = state.surplus();
             state.give_back(surplus);
             known
@@ -173,13 +171,7 @@ impl Outbox {
         directories.sort_unstable();
         directories.dedup();
         for ino in directories {
-            cache.invalidate(&v1::Invalidation {
-                position: Some(at.into()),
-                ino,
-                attr: true,
-                all_names: true,
-                ..v1::Invalidation::default()
-            });
+            cache.invalidate(&all_of(ino, Some(at.into())));
             self.cx.coherence.name_changed(ino, None, at);
         }
         for queued in changes {

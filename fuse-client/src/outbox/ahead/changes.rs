@@ -28,14 +28,9 @@ impl State {
 
     /// The time of a change that is answered now: not before any time that a program here has seen.
     fn stamp(&mut self, now: i64, others: &[u64]) -> i64 {
-        let mut time = now.max(self.time);
-        for ino in others {
-            if let Some(attr) = self.attr_mut(*ino) {
-                time = time.max(attr.ctime);
-            }
-        }
-        self.time = time;
-        time
+        let seen = others.iter().filter_map(|ino| self.known(*ino));
+        self.time = seen.fold(now.max(self.time), |time, attr| time.max(attr.ctime));
+        self.time
     }
 
     /// `inos`: what it is about beside the directories that it names; first what the name stands for, of a rename then what is
@@ -115,52 +110,48 @@ impl State {
         if let Err(plan) = self.may_change(parent) {
             return plan;
         }
+        let kind = node.kind;
         if self.entry(parent, name).is_some() {
-            return match exclusive || node.kind != FileKind::File {
+            return match exclusive || kind != FileKind::File {
                 true => Plan::Answered(Err(Errno::EXIST)),
                 false => Plan::Usual,
             };
         }
         let target = node.target.len();
-        if node.kind == FileKind::Symlink && !(1..=SYMLINK_BYTES_MAX).contains(&target) {
+        if kind == FileKind::Symlink && !(1..=SYMLINK_BYTES_MAX).contains(&target) {
             return Plan::Usual;
         }
-        let Some(dir) = self.attr_mut(parent).copied() else {
+        let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
         let Some(ino) = self.next_ino() else {
             return Plan::Wait;
         };
         let time = self.stamp(now, &[parent]);
-        let is_directory = node.kind == FileKind::Directory;
+        let is_directory = kind == FileKind::Directory;
         let mut attr = v1::Attr {
             ino,
-            kind: node.kind as i32,
+            kind: kind as i32,
             mode: node.mode & 0o7777,
             nlink: if is_directory { 2 } else { 1 },
             uid: caller.uid,
             gid: caller.gid,
-            size: 0,
-            allocated: 0,
             atime: time,
             mtime: time,
             ctime: time,
             btime: time,
-            rdev: 0,
-            data_seq: 0,
             parent,
-            flags: 0,
-            held: false,
+            ..v1::Attr::default()
         };
         if dir.mode & SETGID != 0 {
             attr.gid = dir.gid;
         }
-        match node.kind {
+        match kind {
             FileKind::Directory => attr.mode |= dir.mode & SETGID,
             FileKind::CharDevice | FileKind::BlockDevice => attr.rdev = node.rdev,
             _ => {}
         }
-        match node.kind {
+        match kind {
             FileKind::Symlink => (attr.mode, attr.size) = (0o777, target as u64),
             _ => attr.mode &= !(node.umask & 0o777),
         }
@@ -170,11 +161,7 @@ impl State {
             ..node.to_wire(parent, name)
         });
         self.push(caller, time, op, vec![ino]);
-        let entry = Entry {
-            ino,
-            kind: node.kind,
-        };
-        self.insert(parent, name, entry);
+        self.insert(parent, name, Entry { ino, kind });
         let subdirectories = i32::from(is_directory);
         self.change_directory(parent, time, name.len() as i64, subdirectories);
         let made = Node {
@@ -209,7 +196,7 @@ impl State {
         if let Err(plan) = self.may_change(parent) {
             return plan;
         }
-        let Some(dir) = self.attr_mut(parent).copied() else {
+        let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
         let Some(entry) = self.entry(parent, name) else {
@@ -259,7 +246,7 @@ impl State {
                 return plan;
             }
         }
-        let Some(dir) = self.attr_mut(parent).copied() else {
+        let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
         let Some(moved) = self.entry(parent, name) else {
@@ -297,10 +284,7 @@ impl State {
         self.push(caller, time, op, inos);
         self.take_entry(parent, name);
         self.insert(new_parent, new_name, moved);
-        let added = match target {
-            Some(_) => 0,
-            None => new_name.len() as i64,
-        };
+        let added = target.map_or(new_name.len() as i64, |_| 0);
         self.change_directory(parent, time, -(name.len() as i64), 0);
         self.change_directory(new_parent, time, added, 0);
         if let Some(target) = target {
@@ -324,13 +308,9 @@ impl State {
         change: &AttrChange,
         (caller, now): (Caller, i64),
     ) -> Plan<Result<v1::Attr, Errno>> {
-        let Some(Node {
-            attr: Some(attr), ..
-        }) = self.nodes.get(&ino)
-        else {
+        let Some(mut attr) = self.known(ino) else {
             return Plan::Usual;
         };
-        let mut attr = *attr;
         let symlink = attr.kind() == FileKind::Symlink;
         if change.size.is_some() || change.mode.is_some() && symlink {
             return Plan::Usual;

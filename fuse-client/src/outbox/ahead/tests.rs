@@ -52,25 +52,24 @@ const BY: (Caller, i64) = (
     60,
 );
 
-fn create(state: &mut State, parent: u64, of: &'static str, kind: FileKind) -> v1::Attr {
-    match state.create((parent, &name(of)), &node(kind), true, BY) {
-        Plan::Answered(Ok(attr)) => attr,
+#[track_caller]
+fn answered<T: std::fmt::Debug>(plan: Plan<T>) -> T {
+    match plan {
+        Plan::Answered(answer) => answer,
         plan => panic!("{plan:?}"),
     }
+}
+
+fn create(state: &mut State, parent: u64, of: &'static str, kind: FileKind) -> v1::Attr {
+    answered(state.create((parent, &name(of)), &node(kind), true, BY)).unwrap()
 }
 
 fn attr(state: &State, ino: u64) -> v1::Attr {
-    match state.attr(ino) {
-        Plan::Answered(attr) => attr,
-        plan => panic!("{plan:?}"),
-    }
+    answered(state.attr(ino))
 }
 
 fn refused(plan: Plan<Result<v1::Attr, Errno>>) -> Errno {
-    match plan {
-        Plan::Answered(Err(errno)) => errno,
-        plan => panic!("{plan:?}"),
-    }
+    answered(plan).unwrap_err()
 }
 
 #[test]
@@ -85,9 +84,8 @@ fn a_leased_directory_knows_what_becomes_of_its_names() {
     create(&mut state, sub.ino, "inner", FileKind::Symlink);
     let top = attr(&state, 10);
     assert_eq!((top.nlink, top.size, top.mtime), (3, 7, 60));
-    let by_name = |state: &mut State, parent, name: &[u8]| match state.lookup(parent, name) {
-        Plan::Answered(found) => found.map(|(ino, _)| ino),
-        plan => panic!("{plan:?}"),
+    let by_name = |state: &mut State, parent, name: &[u8]| {
+        answered(state.lookup(parent, name)).map(|(ino, _)| ino)
     };
     assert_eq!(by_name(&mut state, 10, b"file"), Some(100));
     assert_eq!(by_name(&mut state, 10, b"other"), None);
@@ -99,16 +97,11 @@ fn a_leased_directory_knows_what_becomes_of_its_names() {
     assert_eq!(refused(not_empty), FsError::NotEmpty.into());
     let directory = state.unlink((10, &name("sub")), false, BY);
     assert_eq!(refused(directory), FsError::IsDirectory.into());
-    assert_eq!(
-        refused(state.unlink((10, &name("x")), false, BY)),
-        Errno::NOENT
-    );
+    let absent = state.unlink((10, &name("x")), false, BY);
+    assert_eq!(refused(absent), Errno::NOENT);
 
     let (from, to) = ((10, &name("file")), (sub.ino, &name("moved")));
-    assert!(matches!(
-        state.rename(from, to, false, BY),
-        Plan::Answered(Ok(_))
-    ));
+    answered(state.rename(from, to, false, BY)).unwrap();
     assert_eq!(by_name(&mut state, sub.ino, b"moved"), Some(100));
     assert_eq!((attr(&state, 10).size, attr(&state, sub.ino).size), (3, 10));
     assert_eq!(attr(&state, 100).parent, sub.ino);
@@ -121,14 +114,8 @@ fn a_leased_directory_knows_what_becomes_of_its_names() {
     // What others have put in their places is not hit.
     let (from, to) = ((10, &name("moved too")), (sub.ino, &name("moved")));
     let other = create(&mut state, 10, "moved too", FileKind::File);
-    assert!(matches!(
-        state.rename(from, to, false, BY),
-        Plan::Answered(Ok(_))
-    ));
-    assert!(matches!(
-        state.unlink((sub.ino, &name("moved")), false, BY),
-        Plan::Answered(Ok(_))
-    ));
+    answered(state.rename(from, to, false, BY)).unwrap();
+    answered(state.unlink((sub.ino, &name("moved")), false, BY)).unwrap();
     let expects = |queued: &Queued| (queued.change.ino, queued.change.replaces);
     let expected: Vec<_> = state.queue.iter().map(expects).skip(3).collect();
     assert_eq!(
@@ -157,10 +144,7 @@ fn times_never_go_back_behind_what_was_seen() {
         mtime: Some(SetTime::At(3)),
         ..AttrChange::default()
     };
-    assert!(matches!(
-        state.set_attr(100, &change, (caller, 80)),
-        Plan::Answered(Ok(_))
-    ));
+    answered(state.set_attr(100, &change, (caller, 80))).unwrap();
     let changed = attr(&state, 100);
     assert_eq!((changed.mode, changed.uid), (0o711, 9));
     assert_eq!((changed.mtime, changed.ctime), (3, 80));
@@ -222,7 +206,7 @@ fn a_refusal_takes_along_just_the_changes_that_build_on_it() {
     create(&mut state, x, "refused", FileKind::File);
     let before = create(&mut state, y, "before", FileKind::File).ino;
     let moved = state.rename((x, &name("refused")), (y, &name("moved")), false, BY);
-    assert!(matches!(moved, Plan::Answered(Ok(_))));
+    answered(moved).unwrap();
     create(&mut state, y, "behind", FileKind::File);
     let apart = create(&mut state, z, "apart", FileKind::File).ino;
 
@@ -259,14 +243,8 @@ fn nothing_is_answered_while_a_lease_is_given_back() {
     assert_eq!(state.parent_of(sub), None);
     state.ask_about(&[102]);
     assert!(matches!(state.attr(102), Plan::Usual));
-    assert!(matches!(
-        state.lookup(sub, b"b"),
-        Plan::Answered(Some((102, None)))
-    ));
-    assert!(matches!(
-        state.unlink((sub, &name("b")), false, BY),
-        Plan::Answered(Ok(_))
-    ));
+    assert_eq!(answered(state.lookup(sub, b"b")), Some((102, None)));
+    answered(state.unlink((sub, &name("b")), false, BY)).unwrap();
 }
 
 #[test]
