@@ -6,7 +6,8 @@ pub(crate) mod handle;
 pub mod read;
 pub mod write;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque, btree_map};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
@@ -170,4 +171,10 @@ impl Data {
         });
         held.map(|inode| inode.ino).collect()
     }
+}
+
+/// Of disjoint runs by their first offset, those that may reach into `range`: the first one may end before it.
+fn reaching<V>(runs: &BTreeMap<u64, V>, range: Range<u64>) -> btree_map::Range<'_, u64, V> {
+    let first = runs.range(..=range.start).next_back();
+    runs.range(first.map_or(range.start, |(&start, _)| start)..range.end)
 }

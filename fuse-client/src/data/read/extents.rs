@@ -7,6 +7,8 @@ use blockstore::FrameRange;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
+use crate::data::reaching;
+
 /// Extents kept per file; beyond that all are forgotten, since they can be fetched again.
 const EXTENTS_MAX: usize = 1 << 16;
 
@@ -99,40 +101,29 @@ impl ExtentMap {
     }
 
     fn learn(&mut self, range: Range<u64>) {
-        if range.start >= range.end {
+        if range.is_empty() {
             return;
         }
         let (mut start, mut end) = (range.start, range.end);
-        let touching: Vec<u64> = self
-            .known
-            .range(..=range.end)
-            .filter(|&(_, &to)| to >= range.start)
-            .map(|(&from, _)| from)
-            .collect();
-        for from in touching {
-            if let Some(to) = self.known.remove(&from) {
-                start = start.min(from);
-                end = end.max(to);
-            }
+        let touches = |_: &u64, to: &mut u64| *to >= range.start;
+        for (from, to) in self.known.extract_if(..=range.end, touches) {
+            start = start.min(from);
+            end = end.max(to);
         }
         self.known.insert(start, end);
     }
 
     fn remove(&mut self, range: &Range<u64>) {
-        if range.start >= range.end {
+        if range.is_empty() {
             return;
         }
-        if let Some((_, before)) = self.extents.range(..range.start).next_back() {
-            let before = before.clone();
-            if before.offset + before.length > range.start {
-                self.replace(&before, range);
-            }
+        if let Some((_, before)) = self.extents.range(..range.start).next_back()
+            && before.offset + before.length > range.start
+        {
+            self.replace(&before.clone(), range);
         }
-        let inside: Vec<v1::Extent> = self
-            .extents
-            .range(range.clone())
-            .map(|(_, extent)| extent.clone())
-            .collect();
+        let inside = self.extents.range(range.clone());
+        let inside: Vec<_> = inside.map(|(_, extent)| extent.clone()).collect();
         for extent in inside {
             self.replace(&extent, range);
         }
@@ -141,24 +132,17 @@ impl ExtentMap {
     /// Puts what is left of `extent` outside `range` in its place.
     fn replace(&mut self, extent: &v1::Extent, range: &Range<u64>) {
         self.extents.remove(&extent.offset);
-        for part in [
-            clip(extent, &(0..range.start)),
-            clip(extent, &(range.end..u64::MAX)),
-        ]
-        .into_iter()
-        .flatten()
-        {
-            self.extents.insert(part.offset, part);
+        for outside in [0..range.start, range.end..u64::MAX] {
+            if let Some(part) = clip(extent, &outside) {
+                self.extents.insert(part.offset, part);
+            }
         }
     }
 
     /// The parts of `range`, in file order and without gaps. Error: the first offset that is not known.
     pub fn plan(&self, range: Range<u64>) -> Result<Vec<Part>, u64> {
-        let known_to = self
-            .known
-            .range(..=range.start)
-            .next_back()
-            .map_or(0, |(_, &to)| to);
+        let known = self.known.range(..=range.start).next_back();
+        let known_to = known.map_or(0, |(_, &to)| to);
         if known_to <= range.start && range.start < range.end {
             return Err(range.start);
         }
@@ -167,12 +151,7 @@ impl ExtentMap {
         }
         let mut parts = Vec::new();
         let mut at = range.start;
-        let first = self
-            .extents
-            .range(..=range.start)
-            .next_back()
-            .map_or(range.start, |(&from, _)| from);
-        for (_, extent) in self.extents.range(first..range.end) {
+        for (_, extent) in reaching(&self.extents, range.clone()) {
             let Some(part) = clip(extent, &range) else {
                 continue;
             };
@@ -212,10 +191,7 @@ mod tests {
             offset,
             length,
             segment,
-            frame: 0,
-            frame_offset: 0,
-            inline_bytes: Bytes::new(),
-            seq: 0,
+            ..v1::Extent::default()
         }
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::pieces::{Frame, Pieces, Sent, SentPiece};
+use crate::data::reaching;
 use crate::inode::Uploaded;
 
 /// Where a batch's bytes go.
@@ -57,18 +58,15 @@ impl Batches {
         self.last
     }
 
-    /// `frames` are sealed as batch `number`.
+    /// `pieces` are sealed as batch `number`.
     pub fn seal(&mut self, number: u64, pieces: Vec<SentPiece>, upload: Upload) {
         self.sealed.insert(number, Batch { upload, pieces });
     }
 
     /// The last of the batches that can be committed without waiting, and how many these are.
     pub fn uploaded(&self) -> Option<(u64, usize)> {
-        let mut done = self.sealed.iter().take_while(|(_, b)| b.upload.is_done());
-        let first = done.next()?;
-        Some(done.fold((*first.0, 1), |(_, count), (&number, _)| {
-            (number, count + 1)
-        }))
+        let done = self.sealed.iter().take_while(|(_, b)| b.upload.is_done());
+        done.map(|(&number, _)| number).zip(1..).last()
     }
 
     /// Everything up to batch `last` is about to be committed: leaves each byte to the newest of these batches that brings it.
@@ -149,11 +147,7 @@ fn beside(piece: &SentPiece, ranges: &BTreeMap<u64, u64>) -> Vec<SentPiece> {
     };
     let mut parts = Vec::new();
     let mut at = piece.offset;
-    let before = ranges
-        .range(..=at)
-        .next_back()
-        .map_or(at, |(&from, _)| from);
-    for (&from, &to) in ranges.range(before..piece.end()) {
+    for (&from, &to) in reaching(ranges, piece.offset..piece.end()) {
         if from > at {
             parts.push(part(at, from));
         }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
 use super::staging::{RecordFile, StagedRecord};
+use crate::data::reaching;
 
 /// What the kernel reads at least, and from multiples of it.
 pub const FILE_PAGE_BYTES: u64 = 4096;
@@ -89,15 +90,6 @@ impl From<Bytes> for Held {
 }
 
 impl Held {
-    /// Bytes that are in a record only.
-    fn staged(at: StagedAt, length: usize) -> Self {
-        Self {
-            bytes: None,
-            length,
-            staged: Some(at),
-        }
-    }
-
     /// Their number.
     pub fn len(&self) -> usize {
         self.length
@@ -134,9 +126,7 @@ impl Held {
 
     /// They are in a record that survives a crash.
     fn is_safe(&self) -> bool {
-        self.staged
-            .as_ref()
-            .is_some_and(|at| at.record.is_written())
+        matches!(&self.staged, Some(at) if at.record.is_written())
     }
 
     fn memory(&self) -> u64 {
@@ -193,9 +183,14 @@ impl Content {
     }
 
     fn is_safe(&self) -> bool {
+        matches!(self, Self::Frozen { held, .. } if held.is_safe())
+    }
+
+    /// The upload that it is part of.
+    fn batch(&self) -> Option<u64> {
         match self {
-            Self::Open(_) => false,
-            Self::Frozen { held, .. } => held.is_safe(),
+            Self::Open(_) => None,
+            Self::Frozen { sent, .. } => sent.map(|sent| sent.batch),
         }
     }
 
@@ -227,11 +222,8 @@ pub struct Frame {
 
 /// Pieces that are in memory, end to end. Those that are not are left out: ask [`Frame::is_in_memory`].
 pub fn concat(pieces: &[Held]) -> Vec<u8> {
-    let bytes: Vec<&[u8]> = pieces
-        .iter()
-        .filter_map(|held| held.bytes().map(|b| &b[..]))
-        .collect();
-    bytes.concat()
+    let in_memory = pieces.iter().filter_map(|held| held.bytes.as_deref());
+    in_memory.collect::<Vec<_>>().concat()
 }
 
 impl Frame {
@@ -406,40 +398,31 @@ impl Pieces {
 
     /// Drops what lies in `range`.
     pub fn cut(&mut self, range: Range<u64>) {
-        if range.start >= range.end {
+        if range.is_empty() {
             return;
         }
         // A piece that begins before the range and reaches into it: keep its head, and its tail if it reaches beyond.
-        if let Some((&start, content)) = self.map.range_mut(..range.start).next_back() {
-            let end = start + content.len();
-            if end > range.start {
-                let mut rest = content.split_off((range.start - start) as usize);
-                if end > range.end {
-                    let tail = rest.split_off((range.end - range.start) as usize);
-                    self.map.insert(range.end, tail);
-                }
-                self.gone(&rest);
-            }
+        if let Some((&start, content)) = self.map.range_mut(..range.start).next_back()
+            && start + content.len() > range.start
+        {
+            let rest = content.split_off((range.start - start) as usize);
+            self.cut_out(range.start, rest, range.end);
         }
-        let inside: Vec<u64> = self.map.range(range.clone()).map(|(&at, _)| at).collect();
-        for start in inside {
-            let Some(mut content) = self.map.remove(&start) else {
-                continue;
-            };
-            let end = start + content.len();
-            if end > range.end {
-                let tail = content.split_off((range.end - start) as usize);
-                self.map.insert(range.end, tail);
-            }
-            self.gone(&content);
+        let inside: Vec<_> = self.map.extract_if(range.clone(), |_, _| true).collect();
+        for (start, content) in inside {
+            self.cut_out(start, content, range.end);
         }
     }
 
-    /// `content` was cut out.
-    fn gone(&mut self, content: &Content) {
+    /// `content` was taken from `start`: what lies before `end` is gone, the rest is put back.
+    fn cut_out(&mut self, start: u64, mut content: Content, end: u64) {
+        if start + content.len() > end {
+            let tail = content.split_off((end - start) as usize);
+            self.map.insert(end, tail);
+        }
         self.bytes -= content.len();
         self.memory -= content.memory();
-        let Content::Frozen { held, sent } = content else {
+        let Content::Frozen { held, sent } = &content else {
             return;
         };
         self.overwrites += 1;
@@ -458,7 +441,11 @@ impl Pieces {
     pub fn put_staged(&mut self, offset: u64, at: StagedAt, length: u64) {
         self.cut(offset..offset + length);
         self.bytes += length;
-        let held = Held::staged(at, length as usize);
+        let held = Held {
+            bytes: None,
+            length: length as usize,
+            staged: Some(at),
+        };
         self.map
             .insert(offset, Content::Frozen { held, sent: None });
     }
@@ -508,13 +495,8 @@ impl Pieces {
     /// `record` could not be written: what was to be in it is in none.
     pub fn unassign(&mut self, record: &Arc<StagedRecord>) {
         for content in self.map.values_mut() {
-            if let Content::Frozen { held, .. } = content
-                && held
-                    .staged
-                    .as_ref()
-                    .is_some_and(|at| Arc::ptr_eq(&at.record, record))
-            {
-                held.staged = None;
+            if let Content::Frozen { held, .. } = content {
+                held.staged.take_if(|at| Arc::ptr_eq(&at.record, record));
             }
         }
         self.hidden.retain(|hidden| !Arc::ptr_eq(hidden, record));
@@ -561,15 +543,10 @@ impl Pieces {
 
     /// The parts of pieces in `range`, in file order.
     pub fn visit(&self, range: Range<u64>, mut see: impl FnMut(u64, Seen<'_>)) {
-        if range.start >= range.end {
+        if range.is_empty() {
             return;
         }
-        let first = self
-            .map
-            .range(..=range.start)
-            .next_back()
-            .map_or(range.start, |(&at, _)| at);
-        for (&start, content) in self.map.range(first..range.end) {
+        for (&start, content) in reaching(&self.map, range.clone()) {
             let from = range.start.max(start);
             let to = range.end.min(start + content.len());
             if from >= to {
@@ -600,7 +577,7 @@ impl Pieces {
         let mut room = 0;
         let mut splits = Vec::new();
         for (&start, content) in &mut self.map {
-            let held = match content {
+            let mut left = match content {
                 Content::Open(open) if full_only && (open.len() as u64) < batch_bytes_max => {
                     continue;
                 }
@@ -609,27 +586,21 @@ impl Pieces {
                 Content::Frozen { .. } => continue,
             };
             let mut at = start;
-            let mut left = held;
-            let mut parts = Vec::new();
             while !left.is_empty() {
-                let continues = batches
-                    .last()
-                    .and_then(|(_, frames)| frames.last())
-                    .is_some_and(|frame| frame.offset + frame.length == at);
+                let ends_here = |frame: &Frame| frame.offset + frame.length == at;
+                let continues = |frames: &[Frame]| frames.last().is_some_and(ends_here);
                 let full = batches
                     .last()
-                    .is_none_or(|(_, frames)| frames.len() >= frames_max && !continues);
+                    .is_none_or(|(_, frames)| frames.len() >= frames_max && !continues(frames));
                 if room == 0 || full {
                     batches.push((next_batch(), Vec::new()));
                     room = batch_bytes_max;
                 }
-                let part = left.split_to(left.len().min(room as usize));
-                room -= part.len() as u64;
+                let held = left.split_to(left.len().min(room as usize));
+                let length = held.len() as u64;
+                room -= length;
                 let (batch, frames) = batches.last_mut().expect("one was pushed above");
-                let extends = frames
-                    .last()
-                    .is_some_and(|frame| frame.offset + frame.length == at);
-                if !extends {
+                if !continues(frames) {
                     frames.push(Frame {
                         offset: at,
                         pieces: Vec::new(),
@@ -638,34 +609,22 @@ impl Pieces {
                 }
                 let index = frames.len() - 1;
                 let frame = &mut frames[index];
-                let sent = Sent {
+                let sent = Some(Sent {
                     batch: *batch,
                     frame: index,
                     frame_offset: frame.length as u32,
-                };
-                frame.length += part.len() as u64;
-                frame.pieces.push(part.clone());
-                at += part.len() as u64;
-                parts.push((at - part.len() as u64, part, sent));
+                });
+                frame.length += length;
+                frame.pieces.push(held.clone());
+                let part = Content::Frozen { held, sent };
+                match at == start {
+                    true => *content = part,
+                    false => splits.push((at, part)),
+                }
+                at += length;
             }
-            let mut parts = parts.into_iter();
-            if let Some((_, held, sent)) = parts.next() {
-                *content = Content::Frozen {
-                    held,
-                    sent: Some(sent),
-                };
-            }
-            splits.extend(parts);
         }
-        for (at, held, sent) in splits {
-            self.map.insert(
-                at,
-                Content::Frozen {
-                    held,
-                    sent: Some(sent),
-                },
-            );
-        }
+        self.map.extend(splits);
         batches
     }
 
@@ -680,34 +639,26 @@ impl Pieces {
         }
     }
 
-    /// Something will not be committed with its batch, and others may have left bytes to it: until the next flush nothing is behind us.
-    fn hide_passing(&mut self) {
-        let passing = self.passing.values_mut();
-        let records = passing.flat_map(|passing| std::mem::take(&mut passing.records));
-        let records = records.collect();
-        self.hide(records);
-    }
-
     /// The upload failed: its pieces wait for the next one.
     pub fn unsend(&mut self, batch: u64) {
-        self.hide_passing();
-        self.passing.remove(&batch);
-        for content in self.map.values_mut() {
-            if let Content::Frozen { sent, .. } = content
-                && sent.is_some_and(|sent| sent.batch == batch)
-            {
-                *sent = None;
-            }
-        }
+        self.unsend_if(|sent| sent == batch);
     }
 
     /// All uploads are of no use: every piece waits for another one.
     pub fn unsend_all(&mut self) {
-        self.hide_passing();
-        self.passing.clear();
+        self.unsend_if(|_| true);
+    }
+
+    fn unsend_if(&mut self, has_failed: impl Fn(u64) -> bool) {
+        // Something will not be committed with its batch, and others may have left bytes to it: until the next flush nothing is behind us.
+        let passing = self.passing.values_mut();
+        let records = passing.flat_map(|passing| std::mem::take(&mut passing.records));
+        let records = records.collect();
+        self.hide(records);
+        self.passing.retain(|batch, _| !has_failed(*batch));
         for content in self.map.values_mut() {
             if let Content::Frozen { sent, .. } = content {
-                *sent = None;
+                sent.take_if(|sent| has_failed(sent.batch));
             }
         }
     }
@@ -717,22 +668,12 @@ impl Pieces {
     pub fn commit(&mut self, batch: u64, pieces: &[SentPiece]) -> bool {
         let passing = self.passing.get(&batch);
         let mut beside = passing.is_some_and(|passing| passing.bare);
+        let is_of_batch = |_: &u64, content: &mut Content| content.batch() == Some(batch);
         for piece in pieces {
-            let range = piece.offset..piece.end();
-            let gone: Vec<u64> = self
-                .map
-                .range(range)
-                .filter(|(_, content)| {
-                    matches!(content, Content::Frozen { sent: Some(sent), .. } if sent.batch == batch)
-                })
-                .map(|(&at, _)| at)
-                .collect();
-            for at in gone {
-                if let Some(content) = self.map.remove(&at) {
-                    self.bytes -= content.len();
-                    self.memory -= content.memory();
-                    beside |= !content.is_safe();
-                }
+            for (_, content) in self.map.extract_if(piece.offset..piece.end(), is_of_batch) {
+                self.bytes -= content.len();
+                self.memory -= content.memory();
+                beside |= !content.is_safe();
             }
         }
         beside
@@ -745,12 +686,7 @@ impl Pieces {
 
     /// Something belongs to no upload yet.
     pub fn has_unsent(&self) -> bool {
-        self.map.values().any(|content| {
-            matches!(
-                content,
-                Content::Open(_) | Content::Frozen { sent: None, .. }
-            )
-        })
+        self.map.values().any(|content| content.batch().is_none())
     }
 
     /// Forgets everything; the data is lost.
