@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use blockstore::{Kind, StoreError};
+use blockstore::{FrameRange, Kind, StoreError};
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use heliofs_proto::ids::Ino;
@@ -21,23 +21,19 @@ const PAGE_EXTENTS: u32 = 1024;
 /// Attempts to get an answer that is not older than what is known already; every one waits for the newest position.
 const FETCHES_MAX: usize = 16;
 
-/// What a read needs.
-enum Plan {
-    /// Fetch extents from this offset on.
-    Fetch(u64),
-    /// These parts, over which the buffered bytes lie.
-    Read {
-        range: Range<u64>,
-        size: u64,
-        parts: Vec<Part>,
-        buffered: Vec<(u64, Lent)>,
-    },
+/// Where the bytes of a read are.
+struct Plan {
+    range: Range<u64>,
+    /// The file's.
+    size: u64,
+    parts: Vec<Part>,
+    /// They lie over the parts.
+    buffered: Vec<(u64, Lent)>,
 }
 
-fn plan(state: &InodeState, offset: u64, length: u64) -> Plan {
-    let Some(content) = &state.content else {
-        return Plan::Fetch(offset);
-    };
+/// Error: the offset from which extents must be fetched.
+fn plan(state: &InodeState, offset: u64, length: u64) -> Result<Plan, u64> {
+    let content = state.content.as_ref().ok_or(offset)?;
     let size = content.size.max(state.pieces.end());
     let end = offset.saturating_add(length).min(size);
     let range = offset..end.max(offset);
@@ -62,27 +58,26 @@ fn plan(state: &InodeState, offset: u64, length: u64) -> Plan {
     for bare in bare {
         // Behind the committed end there is only what is buffered, and zeros.
         let committed = bare.start.min(content.size)..bare.end.min(content.size);
-        match content.extents.plan(committed) {
-            Ok(found) => parts.extend(found),
-            Err(unknown) => return Plan::Fetch(unknown),
-        }
+        parts.extend(content.extents.plan(committed)?);
     }
-    Plan::Read {
+    Ok(Plan {
         range,
         size,
         parts,
         buffered,
+    })
+}
+
+impl Source {
+    fn frame(&self) -> Option<FrameRange> {
+        match self {
+            Self::Frame(frame) => Some(*frame),
+            Self::Hole | Self::Inline(_) => None,
+        }
     }
 }
 
 impl Data {
-    fn report_unreadable(&self, ino: u64, offset: u64, error: &StoreError) {
-        let error = error.clone();
-        self.cx.log_of(ino, move |path| {
-            tracing::error!(ino, path, offset, %error, "read failed");
-        });
-    }
-
     pub(crate) async fn read(
         self: &Arc<Self>,
         file: &FileHandle,
@@ -92,18 +87,17 @@ impl Data {
         let mut refreshed = false;
         loop {
             let (session, store) = (self.cx.session(), self.store());
-            let planned = self.plan_read(&file.inode, offset, length).await;
-            let (range, size, parts, buffered) = match planned {
-                Ok(planned) => planned,
+            let plan = match self.plan_read(&file.inode, offset, length).await {
+                Ok(plan) => plan,
                 Err(_) if self.cx.renewed(&session).await => continue,
                 Err(error) => return Err(error),
             };
-            self.read_ahead(file, &range, size);
-            let loaded = buffered.into_iter().map(|(offset, lent)| async move {
+            self.read_ahead(file, &plan.range, plan.size);
+            let loaded = plan.buffered.into_iter().map(|(offset, lent)| async move {
                 Ok::<_, StoreError>((offset, self.load(lent).await?))
             });
             let gathered = match try_join_all(loaded).await {
-                Ok(buffered) => self.gather(&range, &parts, &buffered).await,
+                Ok(buffered) => self.gather(&plan.range, &plan.parts, &buffered).await,
                 // It was staged, and is committed by now.
                 Err(error) if error.kind() == Kind::NotFound => continue,
                 Err(error) => Err(error),
@@ -116,7 +110,10 @@ impl Data {
                 // The volume has moved to another region meanwhile, and this one's bucket may be gone.
                 Err(_) if !Arc::ptr_eq(&store, &self.store()) => file.inode.lock().forget(),
                 Err(error) => {
-                    self.report_unreadable(file.inode.ino, offset, &error);
+                    let (ino, why) = (file.inode.ino, error.clone());
+                    self.cx.log_of(ino, move |path| {
+                        tracing::error!(ino, path, offset, error = %why, "read failed");
+                    });
                     return Err(error.into());
                 }
                 Ok(bytes) => {
@@ -128,33 +125,18 @@ impl Data {
         }
     }
 
-    async fn plan_read(
-        &self,
-        inode: &Inode,
-        offset: u64,
-        length: u64,
-    ) -> FsResult<(Range<u64>, u64, Vec<Part>, Vec<(u64, Lent)>)> {
+    async fn plan_read(&self, inode: &Inode, offset: u64, length: u64) -> FsResult<Plan> {
         // A read over many small extents takes many pages; only those that bring nothing new are counted.
         let mut unknown_from = 0;
         let mut in_vain = 0;
         while in_vain < FETCHES_MAX {
-            let planned = plan(&inode.lock(), offset, length);
-            match planned {
-                Plan::Read {
-                    range,
-                    size,
-                    parts,
-                    buffered,
-                } => return Ok((range, size, parts, buffered)),
-                Plan::Fetch(from) => {
-                    match from > unknown_from {
-                        true => in_vain = 0,
-                        false => in_vain += 1,
-                    }
-                    unknown_from = unknown_from.max(from);
-                    self.fetch_extents(inode, from).await?;
-                }
-            }
+            let from = match plan(&inode.lock(), offset, length) {
+                Ok(plan) => return Ok(plan),
+                Err(from) => from,
+            };
+            in_vain = if from > unknown_from { 0 } else { in_vain + 1 };
+            unknown_from = unknown_from.max(from);
+            self.fetch_extents(inode, from).await?;
         }
         self.cx.log_of(inode.ino, move |path| {
             tracing::error!(
@@ -197,10 +179,9 @@ impl Data {
             },
             _ => {}
         }
-        let frames = parts.iter().filter_map(|part| match &part.source {
-            Source::Frame(frame) => Some((part.offset, *frame)),
-            Source::Hole | Source::Inline(_) => None,
-        });
+        let frames = parts
+            .iter()
+            .filter_map(|part| Some((part.offset, part.source.frame()?)));
         let fetched = try_join_all(frames.map(|(offset, frame)| async move {
             Ok::<_, StoreError>((offset, self.store().read(frame).await?))
         }))
@@ -240,10 +221,7 @@ impl Data {
                     let end = ahead.end.min(content.size).max(ahead.start);
                     content.extents.plan(ahead.start..end).unwrap_or_default()
                 })
-                .filter_map(|part| match part.source {
-                    Source::Frame(frame) => Some(frame),
-                    Source::Hole | Source::Inline(_) => None,
-                })
+                .filter_map(|part| part.source.frame())
                 .collect(),
             None => return,
         };
