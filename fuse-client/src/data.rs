@@ -101,21 +101,21 @@ impl Data {
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it
     /// open, and wait for what can be stored.
     pub(crate) fn orphaned(&self, ino: u64) {
-        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
-            {
-                let mut state = inode.lock();
-                if !self.cx.session.load().holds_write_lease(Ino(ino)) && !state.is_refused() {
-                    return;
-                }
-                if state.handles > 0 {
-                    // `Kernel::release` does it.
-                    state.unlinked = true;
-                    return;
-                }
-                self.drop_unstored(ino, &mut state);
-            }
-            self.settle(&inode);
+        let Some(inode) = self.cx.coherence.inodes.get(ino) else {
+            return;
+        };
+        let mut state = inode.lock();
+        if !self.cx.session.load().holds_write_lease(Ino(ino)) && !state.is_refused() {
+            return;
         }
+        if state.handles > 0 {
+            // `Kernel::release` does it.
+            state.unlinked = true;
+            return;
+        }
+        self.drop_unstored(ino, &mut state);
+        drop(state);
+        self.settle(&inode);
     }
 
     /// Of a file without names that nobody has open; nobody can open it afterwards.
@@ -142,14 +142,6 @@ impl Data {
             let state = inode.lock();
             state.lost().is_none() && !state.pieces.is_empty()
         })
-    }
-
-    /// Stages these files. Returns those of which data is in memory alone.
-    pub(crate) async fn left_unstaged(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
-        let mut left = self.stage_all(inos).await;
-        // What the flusher has stored meanwhile can't be staged.
-        left.retain(|ino| self.holds(*ino));
-        left
     }
 
     /// Files of which the next mount would find records that are older than what is stored.

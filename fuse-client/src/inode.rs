@@ -319,14 +319,8 @@ impl InodeState {
             return;
         }
         self.size_hint = attr.size;
-        if own_content {
-            return;
-        }
-        if self
-            .content
-            .as_ref()
-            .is_some_and(|content| content.data_seq < attr.data_seq)
-        {
+        let is_older = |content: &Content| content.data_seq < attr.data_seq;
+        if !own_content && self.content.as_ref().is_some_and(is_older) {
             self.content = None;
             self.content_floor = at;
         }
@@ -344,14 +338,12 @@ impl InodeState {
             return false;
         }
         self.size_hint = attr.size;
-        match &mut self.content {
-            Some(content) if content.data_seq == attr.data_seq => {}
+        let content = match &mut self.content {
+            Some(content) if content.data_seq == attr.data_seq => content,
             Some(content) if content.data_seq > attr.data_seq => return false,
-            _ => self.content = Some(Content::of(attr)),
-        }
-        if let Some(content) = &mut self.content {
-            content.extents.insert_page(range, extents);
-        }
+            outdated => outdated.insert(Content::of(attr)),
+        };
+        content.extents.insert_page(range, extents);
         true
     }
 

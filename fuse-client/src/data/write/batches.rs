@@ -13,11 +13,14 @@ use super::pieces::{Frame, Pieces, Sent, SentPiece};
 use crate::data::reaching;
 use crate::inode::Uploaded;
 
+/// An upload's result; `None` while it is on its way.
+pub(super) type Awaited = watch::Receiver<Option<Arc<Uploaded>>>;
+
 /// Where a batch's bytes go.
 #[derive(Debug, Clone)]
 pub enum Upload {
-    /// Into a segment; `None` while that is on its way.
-    Segment(watch::Receiver<Option<Arc<Uploaded>>>),
+    /// Into a segment.
+    Segment(Awaited),
     /// Into the metadata, since the file is small: nothing to upload.
     Inline(Arc<Vec<Frame>>),
 }

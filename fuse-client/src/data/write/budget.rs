@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Budget {
     used: AtomicU64,
     refused: AtomicU64,
@@ -33,13 +33,8 @@ impl Budget {
     /// A budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Self {
         Self {
-            used: AtomicU64::new(0),
-            refused: AtomicU64::new(0),
-            uploading: AtomicU64::new(0),
             bytes_max,
-            given_back: AtomicU64::new(0),
-            freed: Notify::new(),
-            pressed: Notify::new(),
+            ..Self::default()
         }
     }
 
@@ -137,10 +132,9 @@ pub struct Uploading {
 
 impl Drop for Uploading {
     fn drop(&mut self) {
-        self.budget
-            .uploading
-            .fetch_sub(self.bytes, Ordering::AcqRel);
-        self.budget.freed.notify_waiters();
+        let budget = &self.budget;
+        budget.uploading.fetch_sub(self.bytes, Ordering::AcqRel);
+        budget.freed.notify_waiters();
     }
 }
 

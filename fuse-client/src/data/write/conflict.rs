@@ -78,7 +78,7 @@ impl Data {
                     return Refused::Again;
                 }
                 Ok(_) => {}
-                Err(error) => return self.refused(inode, &[], &error),
+                Err(error) => return self.refused(inode, None, &error),
             }
         }
         self.give_over(inode, Overtaken::Changed);

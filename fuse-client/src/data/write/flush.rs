@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
@@ -61,10 +62,7 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     fn has_room(&self, inode: &Inode, extents: usize, inline_bytes: usize) -> bool {
-        let joins = self
-            .files
-            .last()
-            .is_some_and(|file| file.inode.ino == inode.ino);
+        let joins = matches!(self.files.last(), Some(file) if file.inode.ino == inode.ino);
         self.extents + extents <= COMMIT_EXTENTS_MAX
             && self.inline_bytes + inline_bytes <= COMMIT_INLINE_BYTES_MAX
             && (joins || self.files.len() < COMMIT_FILES_MAX)
@@ -78,10 +76,7 @@ impl<'a> Group<'a> {
         }
         let extents: Vec<_> = part.iter().map(|piece| placed.extent(piece)).collect();
         self.extents += extents.len();
-        self.inline_bytes += extents
-            .iter()
-            .map(|extent| extent.inline_bytes.len())
-            .sum::<usize>();
+        self.inline_bytes += placed.inline_bytes(part);
         match self.files.last_mut() {
             Some(file) if file.inode.ino == inode.ino => {
                 file.extents.extend(extents);
@@ -120,8 +115,7 @@ impl Placed {
             Self::Inline(frames) => {
                 let bytes = concat(&frames[piece.sent.frame].pieces);
                 let from = piece.sent.frame_offset as usize;
-                extent.inline_bytes =
-                    bytes::Bytes::from(bytes).slice(from..from + piece.length as usize);
+                extent.inline_bytes = Bytes::from(bytes).slice(from..from + piece.length as usize);
             }
         }
         extent
@@ -318,7 +312,7 @@ impl Data {
                 state.pieces.begin_commit(files[at].last);
                 state.batches.begin_commit(files[at].last)
             };
-            for (number, upload) in sealed {
+            'batches: for (number, upload) in sealed {
                 let placed = match placed(upload).await {
                     Ok(placed) => placed,
                     Err(error) => {
@@ -341,12 +335,9 @@ impl Data {
                         first = at;
                     }
                     if files[at].outcome.is_err() {
-                        break;
+                        break 'batches;
                     }
                     group.add(inode, number, &placed, part);
-                }
-                if files[at].outcome.is_err() {
-                    break;
                 }
             }
         }
@@ -366,10 +357,7 @@ impl Data {
         let commits = group.files.iter_mut().map(|file| {
             let leased = session.owes_write_lease(Ino(file.inode.ino));
             file.extents.sort_unstable_by_key(|extent| extent.offset);
-            let ends = file
-                .extents
-                .iter()
-                .map(|extent| extent.offset + extent.length);
+            let ends = file.extents.iter().map(|it| it.offset + it.length);
             let state = file.inode.lock();
             let base = state.condition(leased);
             v1::FileCommit {
@@ -400,12 +388,8 @@ impl Data {
             // Refused as a whole, say for lack of room or quota: one by one, what can be committed is.
             for file in group.files {
                 // Not those of the others: what a commit brings and nothing names is freed at once.
-                let named = |segment: &v1::Segment| {
-                    file.extents
-                        .iter()
-                        .any(|extent| extent.segment == segment.id)
-                };
-                let segments = group.segments.iter().filter(|one| named(one));
+                let is_named = |id| file.extents.iter().any(|extent| extent.segment == id);
+                let segments = group.segments.iter().filter(|it| is_named(it.id));
                 let mut alone = Group {
                     segments: segments.copied().collect(),
                     files: vec![file],
@@ -416,11 +400,12 @@ impl Data {
             return;
         }
         for (at, part) in group.files.iter().enumerate() {
+            let inode = part.inode;
             let verdict = match &committed {
                 Err(error) => Err(error.clone()),
                 Ok((reply, position)) => match reply.files.get(at) {
                     Some(file) if file.error() == FsError::None => {
-                        part.inode.lock().quota_room = file.quota_room.unwrap_or(u64::MAX);
+                        inode.lock().quota_room = file.quota_room.unwrap_or(u64::MAX);
                         file.attr.map(|attr| (attr, *position)).ok_or_else(|| {
                             ClientError::Invalid("a committed file without attributes".to_owned())
                         })
@@ -429,27 +414,23 @@ impl Data {
                     None => Err(ClientError::Verdict(reply.error())),
                 },
             };
-            let outcome = match verdict {
+            let refused = match verdict {
                 Ok((attr, position)) => {
                     self.committed(part, &attr, (position, generation));
                     continue;
                 }
-                Err(ClientError::Verdict(FsError::Changed)) => {
-                    Err(self.overtaken(part.inode).await)
-                }
+                Err(ClientError::Verdict(FsError::Changed)) => self.overtaken(inode).await,
                 Err(error) => {
-                    let refused = self.refused(part.inode, &part.pieces, &error);
+                    let first = part.pieces.first().map(|(batch, _)| *batch);
+                    let refused = self.refused(inode, first, &error);
                     if let ClientError::Verdict(FsError::NoSpace | FsError::QuotaExceeded) = error {
-                        self.forget_refused(part.inode).await;
+                        self.forget_refused(inode).await;
                     }
-                    Err(refused)
+                    refused
                 }
             };
-            let file = files
-                .iter_mut()
-                .find(|file| file.inode.ino == part.inode.ino);
-            if let Some(file) = file {
-                file.outcome = outcome;
+            if let Some(file) = files.iter_mut().find(|file| file.inode.ino == inode.ino) {
+                file.outcome = Err(refused);
             }
         }
     }
@@ -461,9 +442,9 @@ impl Data {
         attr: &v1::Attr,
         (at, generation): (Position, Generation),
     ) {
-        let inode = part.inode;
+        let (inode, cache) = (part.inode, &self.cx.coherence.cache);
         let mut state = inode.lock();
-        let current = generation == self.cx.coherence.cache.generation();
+        let current = generation == cache.generation();
 
         let before = state.moved(attr, at, current, |content| {
             for extent in &part.extents {
@@ -485,23 +466,21 @@ impl Data {
         }
         self.remove_loose_records(&mut state);
         drop(state);
-        self.cx
-            .coherence
-            .cache
-            .pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
+        cache.pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
     }
 
+    /// A commit of the batches from `first` on has failed.
     pub(super) fn refused(
         &self,
         inode: &Inode,
-        pieces: &[(u64, Vec<SentPiece>)],
+        first: Option<u64>,
         error: &ClientError,
     ) -> Refused {
         let mut state = inode.lock();
         match error {
             ClientError::Verdict(FsError::SegmentFenced) => {
-                if let Some((first, _)) = pieces.first() {
-                    state.take_back(*first);
+                if let Some(first) = first {
+                    state.take_back(first);
                 }
                 Refused::Fenced
             }

@@ -135,11 +135,8 @@ impl Data {
         waiting.sort_by_key(|(age, _, inode)| (*age, inode.ino));
         let budget = &self.cx.coherence.budget;
         // With a staging folder memory is freed by staging.
-        let mut excess = if budget.is_pressed() && !stages {
-            budget.used() / 2
-        } else {
-            0
-        };
+        let frees_memory = budget.is_pressed() && !stages;
+        let mut excess = if frees_memory { budget.used() / 2 } else { 0 };
         let mut too_many = waiting.len().saturating_sub(DIRTY_FILES_MAX);
         waiting
             .into_iter()
@@ -155,10 +152,8 @@ impl Data {
 
     /// Whether something would not survive a crash, and it is time to stage it.
     fn is_to_be_staged(&self, state: &InodeState, now: Instant) -> bool {
-        state
-            .staged_at
-            .is_none_or(|at| now - at >= self.cx.options.flush_age)
-            && state.is_unsafe()
+        let flush_age = self.cx.options.flush_age;
+        state.staged_at.is_none_or(|at| now - at >= flush_age) && state.is_unsafe()
     }
 
     /// Whether data of this age is to be stored, whatever its file's flush age says: staged data may wait longer.
@@ -177,8 +172,7 @@ impl Data {
         if self.stages() {
             for inode in &inodes {
                 // What can't be staged is stored.
-                let staged = self.stage(inode, Stage::Private).await;
-                if let Err(error) = staged {
+                if let Err(error) = self.stage(inode, Stage::Private).await {
                     tracing::debug!(ino = inode.ino, %error, "not staged");
                 }
             }
@@ -213,11 +207,8 @@ impl Data {
         work: impl Future<Output = T>,
     ) -> Option<T> {
         let mut work = std::pin::pin!(work);
-        let longest = longest
-            + self
-                .store()
-                .bucket()
-                .held_back(self.cx.options.segment_bytes);
+        let segment_bytes = self.cx.options.segment_bytes;
+        let longest = longest + self.store().bucket().held_back(segment_bytes);
         let (mut taken, mut since) = (self.taken_bytes(), Instant::now());
         while let Some(left) = longest.checked_sub(since.elapsed()) {
             tokio::select! {
@@ -232,22 +223,18 @@ impl Data {
         None
     }
 
-    /// The mount ends and these files' data is not in the bucket: stages it. Returns those whose data is lost.
-    pub(crate) async fn stage_all(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
-        let mut lost = Vec::new();
+    /// The mount ends and these files' data is not in the bucket: stages it. Returns those of which data is in memory alone.
+    pub(crate) async fn left_unstaged(self: &Arc<Self>, inos: Vec<u64>) -> Vec<u64> {
+        let mut left = Vec::new();
         let mut staged = 0;
         for ino in inos {
             let inode = self.dirty.lock().get(&ino).cloned();
-            let safe = match &inode {
-                Some(inode) => {
-                    let staged = self.stage(inode, Stage::All).await.unwrap_or(false);
-                    staged || !inode.lock().is_unsafe()
-                }
-                None => false,
-            };
-            match safe {
-                true => staged += 1,
-                false => lost.push(ino),
+            if let Some(inode) = &inode
+                && (self.stage(inode, Stage::All).await == Ok(true) || !inode.lock().is_unsafe())
+            {
+                staged += 1;
+            } else {
+                left.push(ino);
             }
         }
         if staged > 0
@@ -259,7 +246,9 @@ impl Data {
                 "the bucket has not taken everything; the next mount with this cache directory stores the rest"
             );
         }
-        lost
+        // What the flusher has stored meanwhile can't be staged.
+        left.retain(|ino| self.holds(*ino));
+        left
     }
 
     pub(crate) async fn flush_all(self: &Arc<Self>) -> Vec<u64> {
@@ -293,10 +282,8 @@ impl Data {
             return settled;
         }
         let data = self.clone();
-        let flush = self
-            .cx
-            .runtime
-            .spawn(async move { data.flush_files(closed).await });
+        let flush = async move { data.flush_files(closed).await };
+        let flush = self.cx.runtime.spawn(flush);
         match self.while_data_moves(RECALL_WAIT, flush).await {
             Some(Ok(failed)) if failed.is_empty() => settled,
             _ => {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::batches::Awaited;
 use super::budget::Uploading;
 use super::pieces::Frame;
 use crate::data::Data;
@@ -33,7 +34,6 @@ struct Part {
 #[derive(Default)]
 struct Waiting {
     parts: Vec<Part>,
-    bytes: u64,
     /// A packed segment that is not full is on its way, and not for long.
     under_way: bool,
     /// Somebody will look again when patience is over.
@@ -48,16 +48,10 @@ pub(crate) struct Packer {
 
 impl Packer {
     /// Puts a batch in line. It leaves with a later `Data::pack`.
-    pub(crate) fn add(
-        &self,
-        frames: Vec<Frame>,
-        memory: Uploading,
-    ) -> watch::Receiver<Option<Arc<Uploaded>>> {
+    pub(crate) fn add(&self, frames: Vec<Frame>, memory: Uploading) -> Awaited {
         let (done, receiver) = watch::channel(None);
         let bytes = frames.iter().map(|frame| frame.length).sum();
-        let mut waiting = self.waiting.lock();
-        waiting.bytes += bytes;
-        waiting.parts.push(Part {
+        self.waiting.lock().parts.push(Part {
             frames,
             bytes,
             done,
@@ -71,25 +65,17 @@ impl Packer {
         let mut waiting = self.waiting.lock();
         // What was removed or overwritten since is not wanted any more.
         waiting.parts.retain(|part| !part.done.is_closed());
-        waiting.bytes = waiting.parts.iter().map(|part| part.bytes).sum();
-        let full = waiting.bytes >= segment_bytes;
+        let (mut count, mut bytes) = (0, 0);
+        while count < waiting.parts.len() && bytes < segment_bytes {
+            bytes += waiting.parts[count].bytes;
+            count += 1;
+        }
+        let full = bytes >= segment_bytes;
         if waiting.parts.is_empty() || (!full && waiting.under_way) {
             return None;
         }
-        let mut bytes = 0;
-        let count = waiting
-            .parts
-            .iter()
-            .take_while(|part| {
-                let fits = bytes < segment_bytes;
-                bytes += part.bytes;
-                fits
-            })
-            .count();
-        let parts: Vec<Part> = waiting.parts.drain(..count).collect();
-        waiting.bytes -= parts.iter().map(|part| part.bytes).sum::<u64>();
         waiting.under_way |= !full;
-        Some((parts, full))
+        Some((waiting.parts.drain(..count).collect(), full))
     }
 
     /// Nobody needs to wait for the segment that is on its way: it arrived, or takes too long.
@@ -157,8 +143,7 @@ impl Data {
         let frames = parts
             .iter_mut()
             .flat_map(|part| std::mem::take(&mut part.frames));
-        let frames: Vec<Frame> = frames.collect();
-        let uploaded = self.upload(frames).await;
+        let uploaded = self.upload(frames.collect()).await;
         drop(turn);
         let mut at = 0;
         for (count, Part { done, .. }) in counts.into_iter().zip(parts) {
@@ -175,91 +160,83 @@ impl Data {
 
 #[cfg(test)]
 mod tests {
+    use super::super::budget::Budget;
     use super::*;
 
-    fn frame(length: u64) -> Vec<Frame> {
-        vec![Frame {
-            offset: 0,
-            pieces: Vec::new(),
-            length,
-        }]
-    }
-
-    /// A packer whose parts somebody waits for.
+    /// A packer for segments of 100 bytes, whose parts somebody waits for.
     #[derive(Default)]
     struct Tested {
         packer: Packer,
-        receivers: Mutex<Vec<watch::Receiver<Option<Arc<Uploaded>>>>>,
-    }
-
-    impl std::ops::Deref for Tested {
-        type Target = Packer;
-
-        fn deref(&self) -> &Packer {
-            &self.packer
-        }
+        receivers: Vec<Awaited>,
     }
 
     impl Tested {
-        fn add(&self, frames: Vec<Frame>) {
-            let memory = Arc::new(super::super::budget::Budget::new(1)).upload(1);
-            self.receivers.lock().push(self.packer.add(frames, memory));
+        fn add(&mut self, length: u64) {
+            let frame = Frame {
+                offset: 0,
+                pieces: Vec::new(),
+                length,
+            };
+            let memory = Arc::new(Budget::new(1)).upload(1);
+            self.receivers.push(self.packer.add(vec![frame], memory));
         }
-    }
 
-    fn lengths(next: Option<(Vec<Part>, bool)>) -> Option<(Vec<u64>, bool)> {
-        next.map(|(parts, full)| (parts.iter().map(|part| part.bytes).collect(), full))
+        /// The lengths of the next segment's parts, and whether it is full.
+        fn next(&self) -> Option<(Vec<u64>, bool)> {
+            let (parts, full) = self.packer.next(100)?;
+            Some((parts.iter().map(|part| part.bytes).collect(), full))
+        }
     }
 
     #[test]
     fn those_that_come_during_a_put_share_the_next() {
-        let packer = Tested::default();
-        packer.add(frame(10));
-        assert_eq!(lengths(packer.next(100)), Some((vec![10], false)));
-        packer.add(frame(20));
-        packer.add(frame(30));
-        assert_eq!(lengths(packer.next(100)), None);
-        packer.go_on();
-        assert_eq!(lengths(packer.next(100)), Some((vec![20, 30], false)));
-        packer.go_on();
-        assert_eq!(lengths(packer.next(100)), None);
+        let mut tested = Tested::default();
+        tested.add(10);
+        assert_eq!(tested.next(), Some((vec![10], false)));
+        tested.add(20);
+        tested.add(30);
+        assert_eq!(tested.next(), None);
+        tested.packer.go_on();
+        assert_eq!(tested.next(), Some((vec![20, 30], false)));
+        tested.packer.go_on();
+        assert_eq!(tested.next(), None);
     }
 
     #[test]
     fn what_nobody_waits_for_is_not_stored() {
-        let packer = Tested::default();
-        packer.add(frame(10));
-        packer.add(frame(20));
-        packer.receivers.lock().remove(0);
-        assert_eq!(lengths(packer.next(100)), Some((vec![20], false)));
-        assert!(packer.waiting.lock().parts.is_empty());
+        let mut tested = Tested::default();
+        tested.add(10);
+        tested.add(20);
+        tested.receivers.remove(0);
+        assert_eq!(tested.next(), Some((vec![20], false)));
+        assert!(tested.packer.waiting.lock().parts.is_empty());
     }
 
     #[test]
     fn nobody_waits_longer_than_patience_lasts() {
-        let packer = Tested::default();
-        packer.add(frame(10));
-        assert!(packer.next(100).is_some());
-        assert!(!packer.needs_timer(), "nobody waits");
-        packer.add(frame(20));
-        assert!(packer.next(100).is_none());
-        assert!(packer.needs_timer());
-        assert!(!packer.needs_timer(), "one timer is enough");
-        packer.timer_ended();
-        assert_eq!(lengths(packer.next(100)), Some((vec![20], false)));
+        let mut tested = Tested::default();
+        tested.add(10);
+        assert!(tested.next().is_some());
+        assert!(!tested.packer.needs_timer(), "nobody waits");
+        tested.add(20);
+        assert!(tested.next().is_none());
+        assert!(tested.packer.needs_timer());
+        assert!(!tested.packer.needs_timer(), "one timer is enough");
+        tested.packer.timer_ended();
+        assert_eq!(tested.next(), Some((vec![20], false)));
     }
 
     #[test]
     fn a_full_segment_waits_for_nobody() {
-        let packer = Tested::default();
-        packer.add(frame(10));
-        assert!(packer.next(100).is_some());
+        let mut tested = Tested::default();
+        tested.add(10);
+        assert!(tested.next().is_some());
         for length in [60, 30, 30, 70, 20] {
-            packer.add(frame(length));
+            tested.add(length);
         }
-        assert_eq!(lengths(packer.next(100)), Some((vec![60, 30, 30], true)));
-        assert_eq!(lengths(packer.next(100)), None, "90 bytes are left");
-        packer.add(frame(10));
-        assert_eq!(lengths(packer.next(100)), Some((vec![70, 20, 10], true)));
+        assert_eq!(tested.next(), Some((vec![60, 30, 30], true)));
+        assert_eq!(tested.next(), None, "90 bytes are left");
+        tested.add(10);
+        assert_eq!(tested.next(), Some((vec![70, 20, 10], true)));
     }
 }

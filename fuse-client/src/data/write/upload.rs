@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use blockstore::Kind;
 use bytes::Bytes;
-use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, INLINE_BYTES_MAX};
+use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use tokio::sync::watch;
 
-use super::batches::Upload;
+use super::batches::{Awaited, Upload};
 use super::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
 use super::stored::Stored;
 use crate::data::Data;
@@ -21,7 +21,7 @@ const COMMIT_BATCHES: usize = 8;
 static ZEROS: [u8; FILE_PAGE_BYTES as usize] = [0; FILE_PAGE_BYTES as usize];
 
 /// Waits for an upload. One that vanished without a word (a panic in it) counts as failed.
-pub(super) async fn uploaded(mut upload: watch::Receiver<Option<Arc<Uploaded>>>) -> Uploaded {
+pub(super) async fn uploaded(mut upload: Awaited) -> Uploaded {
     let done = upload.wait_for(Option::is_some).await;
     let done = done.ok().and_then(|done| done.as_deref().cloned());
     done.unwrap_or(Err(Errno::IO))
@@ -50,21 +50,15 @@ impl Data {
         if full_only && self.stages() {
             return;
         }
-        let inline = !full_only && state.size() <= INLINE_BYTES_MAX as u64;
-        let InodeState {
-            pieces, batches, ..
-        } = state;
-        let frozen = pieces.freeze(
-            self.cx.options.segment_bytes,
-            COMMIT_EXTENTS_MAX,
-            full_only,
-            || batches.next_number(),
-        );
+        let inline = !full_only && !state.needs_the_bucket();
+        let (segment_bytes, pieces) = (self.cx.options.segment_bytes, &mut state.pieces);
+        let next_batch = || state.batches.next_number();
+        let frozen = pieces.freeze(segment_bytes, COMMIT_EXTENTS_MAX, full_only, next_batch);
         for (number, mut frames) in frozen {
             let brings = SentPiece::of_frames(number, &frames);
             let bytes: u64 = frames.iter().map(|frame| frame.length).sum();
             let inline = inline && frames.iter().all(Frame::is_in_memory);
-            if bytes >= self.cx.options.segment_bytes {
+            if bytes >= segment_bytes {
                 // It may wait for long until it is its turn.
                 let pieces = frames.iter_mut().flat_map(|frame| &mut frame.pieces);
                 pieces.for_each(Held::release);
@@ -72,7 +66,7 @@ impl Data {
             let memory: u64 = frames.iter().map(Frame::memory).sum();
             let upload = if inline {
                 Upload::Inline(Arc::new(frames))
-            } else if bytes < self.cx.options.segment_bytes {
+            } else if bytes < segment_bytes {
                 let memory = self.cx.coherence.budget.upload(memory);
                 Upload::Segment(self.packer.add(frames, memory))
             } else {
@@ -85,9 +79,6 @@ impl Data {
                         turn = data.upload_turns.acquire() => turn,
                         () = sender.closed() => return,
                     };
-                    if turn.is_err() {
-                        return;
-                    }
                     let uploaded = data.upload(frames).await;
                     drop((turn, memory));
                     let stored = uploaded.is_ok();
@@ -142,15 +133,12 @@ impl Data {
             tracing::debug!(segment = id.0, %error, "upload failed");
             if error.kind() == Kind::Unavailable {
                 // Perhaps it is stored, and the answer did not come. The next attempt has another id. Without a receiver gc finds it.
-                self.abandoned.clone().send(id).ok();
+                self.abandoned.send(id).ok();
             }
             Errno::from(error)
         })?;
-        let frames = numbers.into_iter().zip(leads).collect();
-        Ok((
-            Arc::new(Stored::new(record, self.abandoned.clone())),
-            frames,
-        ))
+        let stored = Arc::new(Stored::new(record, self.abandoned.clone()));
+        Ok((stored, numbers.into_iter().zip(leads).collect()))
     }
 
     /// See [`blockstore::SegmentStore::taken_bytes`].
@@ -165,13 +153,11 @@ impl Data {
             if state.commit_scheduled {
                 return;
             }
-            match state.batches.uploaded() {
-                Some((last, count)) if count >= COMMIT_BATCHES => {
-                    state.commit_scheduled = true;
-                    last
-                }
-                _ => return,
-            }
+            let Some((last, COMMIT_BATCHES..)) = state.batches.uploaded() else {
+                return;
+            };
+            state.commit_scheduled = true;
+            last
         };
         let changing = inode.changing.lock().await;
         inode.lock().commit_scheduled = false;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use blockstore::FrameNumber;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
@@ -16,25 +15,13 @@ use crate::errno::{Errno, FsResult};
 #[derive(Clone, Debug)]
 pub struct Placed {
     segment: Arc<Stored>,
-    frame: FrameNumber,
-    lead: u32,
-    offset: u64,
-    length: u64,
+    extent: v1::Extent,
 }
 
 impl Placed {
     /// For a command that is about to be proposed.
     pub fn name(&self) -> (v1::Segment, v1::Extent) {
-        let segment = self.segment.name();
-        let extent = v1::Extent {
-            offset: self.offset,
-            length: self.length,
-            segment: segment.id,
-            frame: self.frame.0,
-            frame_offset: self.lead,
-            ..v1::Extent::default()
-        };
-        (segment, extent)
+        (self.segment.name(), self.extent.clone())
     }
 
     /// That command was refused, and will never take effect.
@@ -65,12 +52,14 @@ impl Data {
             uploaded(upload).await?
         };
         let (frame, lead) = *frames.first().ok_or(Errno::IO)?;
-        Ok(Placed {
-            segment,
-            frame,
-            lead,
+        let extent = v1::Extent {
             offset,
             length,
-        })
+            segment: segment.id(),
+            frame: frame.0,
+            frame_offset: lead,
+            ..v1::Extent::default()
+        };
+        Ok(Placed { segment, extent })
     }
 }
