@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::SegmentId;
 use meta_client::{Event, Session};
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::data::Data;
 use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::kernel::Kernel;
-use crate::names::Names;
 use crate::outbox::Outbox;
 
 /// How often the volume's room is asked for.
@@ -35,25 +35,17 @@ pub(crate) struct Upkeep {
     cx: Arc<Context>,
     outbox: Arc<Outbox>,
     data: Arc<Data>,
-    names: Arc<Names>,
     kernel: Arc<Kernel>,
 }
 
 impl Upkeep {
     /// `unnamed`: segments that were stored and that no commit will name.
     pub(crate) fn start(kernel: &Arc<Kernel>, unnamed: UnboundedReceiver<SegmentId>) {
-        let Kernel {
-            cx,
-            outbox,
-            data,
-            names,
-            ..
-        } = &**kernel;
+        let (cx, outbox, data) = (&kernel.cx, &kernel.outbox, &kernel.data);
         let upkeep = Arc::new(Self {
             cx: cx.clone(),
             outbox: outbox.clone(),
             data: data.clone(),
-            names: names.clone(),
             kernel: kernel.clone(),
         });
         let (runtime, options) = (&cx.runtime, &cx.options);
@@ -79,16 +71,20 @@ impl Upkeep {
         }
     }
 
+    /// Waits for `work`. `None`: the mount has ended first.
+    async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            () = self.cx.stop.cancelled() => None,
+            done = work => Some(done),
+        }
+    }
+
     /// Keeps in mind how full the volume is, while something is held back. Tells the server of what stays open.
     async fn run_room(self: Arc<Self>) {
         let mut tick = tokio::time::interval(ROOM_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut known, mut began) = (false, Instant::now());
-        loop {
-            tokio::select! {
-                () = self.cx.stop.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+        while self.unless_stopped(tick.tick()).await.is_some() {
             // A mount that is cut off loses its directories to others, who may remove what it reads.
             match self.cx.session().tell_opens(|_, since| since < began).await {
                 Ok(()) => began = Instant::now(),
@@ -105,7 +101,7 @@ impl Upkeep {
     fn forget_if_cut_off(self: Arc<Self>) {
         let runtime = self.cx.runtime.clone();
         runtime.spawn(async move {
-            tokio::time::sleep(KERNEL_LIFETIME_MAX).await;
+            sleep(KERNEL_LIFETIME_MAX).await;
             if !self.cx.trusted() {
                 self.cx.coherence.kernel_forgets_all();
             }
@@ -123,9 +119,8 @@ impl Upkeep {
                 return;
             };
             let why = loop {
-                let event = tokio::select! {
-                    () = self.cx.stop.cancelled() => return,
-                    event = events.recv() => event,
+                let Some(event) = self.unless_stopped(events.recv()).await else {
+                    return;
                 };
                 match event {
                     Some(Event::Gone(why)) => break why,
@@ -165,24 +160,17 @@ impl Upkeep {
 
     async fn renew(&self, session: &Session) -> Option<Session> {
         loop {
-            let renewed = tokio::select! {
-                () = self.cx.stop.cancelled() => return None,
-                renewed = session.renew() => renewed,
-            };
-            match renewed {
+            match self.unless_stopped(session.renew()).await? {
                 Ok(session) => return Some(session),
                 Err(error) => tracing::warn!(%error, "no new session yet"),
             }
-            tokio::select! {
-                () = self.cx.stop.cancelled() => return None,
-                () = tokio::time::sleep(RENEW_PAUSE) => {}
-            }
+            self.unless_stopped(sleep(RENEW_PAUSE)).await?;
         }
     }
 
     /// Asks how much the volume's limit leaves; false when there is no answer.
     async fn look_for_room(&self) -> bool {
-        match self.names.stat_fs(0).await {
+        match self.kernel.names.stat_fs(0).await {
             Ok(stat) => {
                 let room = match stat.capacity_bytes_max {
                     0 => u64::MAX,

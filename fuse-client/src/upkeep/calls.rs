@@ -9,17 +9,10 @@ use super::Upkeep;
 impl Upkeep {
     /// Stores everything whenever it is asked for, until the mount ends.
     pub(super) async fn run_calls(self: Arc<Self>) {
-        let stop = self.cx.stop.clone();
         let mut calls = self.cx.coherence.calls.subscribe();
         // One may have come already.
         calls.mark_changed();
-        loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                changed = calls.changed() => if changed.is_err() {
-                    return;
-                }
-            }
+        while let Some(Ok(())) = self.unless_stopped(calls.changed()).await {
             let call = *calls.borrow_and_update();
             if call != 0 {
                 let (files, why) = self.store_for_call().await;

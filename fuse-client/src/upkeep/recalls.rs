@@ -90,13 +90,8 @@ impl Upkeep {
                     session.return_lease(recall);
                 }
                 // Not before: the next grant would go back with them.
-                upkeep
-                    .cx
-                    .coherence
-                    .ahead
-                    .lock()
-                    .wishes
-                    .proposed(&directories);
+                let ahead = &upkeep.cx.coherence.ahead;
+                ahead.lock().wishes.proposed(&directories);
             });
         }
     }
@@ -126,17 +121,13 @@ impl Upkeep {
             let flushed = self.data.while_data_moves(RECALL_WAIT, flush).await;
             let flushed = flushed.and_then(Result::ok);
             let flushed = flushed.unwrap_or_else(|| vec![Err(Errno::IO); inodes.len()]);
-            join_all(
-                inodes
-                    .into_iter()
-                    .zip(flushed)
-                    .map(async |(inode, flushed)| {
-                        if let Err(error) = flushed {
-                            self.give_up(&inode, error).await;
-                        }
-                        give_back(inode.ino);
-                    }),
-            )
+            let outcomes = inodes.into_iter().zip(flushed);
+            join_all(outcomes.map(async |(inode, flushed)| {
+                if let Err(error) = flushed {
+                    self.give_up(&inode, error).await;
+                }
+                give_back(inode.ino);
+            }))
             .await;
         };
         let groups = groups(dirty, self.cx.options.segment_bytes);
@@ -196,12 +187,9 @@ impl Upkeep {
         };
         // What is uploaded gets nobody further while nothing can be committed.
         let is_read_only = inode.lock().waits_to_be_writable();
-        let stored = match self.data.staging.as_ref().filter(|_| !is_read_only) {
-            Some(staging) => {
-                self.data
-                    .while_data_moves(staging.recall_wait(), stored)
-                    .await
-            }
+        let data = &self.data;
+        let stored = match data.staging.as_ref().filter(|_| !is_read_only) {
+            Some(staging) => data.while_data_moves(staging.recall_wait(), stored).await,
             None => tokio::time::timeout(DRAIN_WAIT, stored).await.ok(),
         };
         stored == Some(true)

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use blockstore::Kind;
 use heliofs_proto::ids::SegmentId;
-use heliofs_proto::v1;
-use heliofs_proto::v1::maintain::Ask;
-use heliofs_proto::v1::maintained::Answer;
+use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::time::sleep;
 
 use super::Upkeep;
-use crate::compact::{CompactError, Compacted, Compactor, Sightings};
+use crate::compact::{CompactError, Compactor, Sightings};
 use crate::options::CompactionOptions;
 
 /// Dead segments leased at once.
@@ -67,11 +66,7 @@ impl Upkeep {
         let mut done: Vec<SegmentId> = Vec::new();
         let mut store = self.data.store();
         let mut pause = DELETION_PAUSE_MIN;
-        loop {
-            tokio::select! {
-                () = self.cx.stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
-            }
+        while self.unless_stopped(sleep(pause)).await.is_some() {
             if !Arc::ptr_eq(&store, &self.data.store()) {
                 // What was deleted in one region's bucket may be in the other's.
                 done.clear();
@@ -122,55 +117,34 @@ impl Upkeep {
     pub(super) async fn run_compaction(self: Arc<Self>, options: CompactionOptions) {
         let mut sightings = Sightings::new(options.pause);
         let mut wait = options.pause;
-        loop {
-            tokio::select! {
-                () = self.cx.stop.cancelled() => return,
-                () = tokio::time::sleep(wait) => {}
-            }
+        while self.unless_stopped(sleep(wait)).await.is_some() {
             if self.cx.session().welcome().mirror {
                 // Its objects are the source's, which compacts them.
                 continue;
             }
             let turn = self.compact_some(&options, &mut sightings);
-            let compacted = tokio::select! {
-                () = self.cx.stop.cancelled() => return,
-                compacted = turn => compacted,
-            };
-            wait = options.pause;
-            match compacted {
-                Ok(turn) => {
-                    let done = &turn.done;
-                    if done.written_segments > 0 {
-                        tracing::info!(
-                            segments = done.segments,
-                            moved_bytes = done.moved_bytes,
-                            written_bytes = done.written_bytes,
-                            "compacted sparse segments"
-                        );
-                    }
-                    // Each turn costs a pass over the extents: without a pause only as long as there is much to do.
-                    let only_met = done.segments == 0 && sightings.unsettled;
-                    let busy = done.moved_bytes > 0 || sightings.unsettled;
-                    if only_met || turn.urgent && busy {
-                        wait = sightings.settle;
-                    }
-                }
-                Err(error) => {
+            wait = match self.unless_stopped(turn).await {
+                None => return,
+                Some(Ok(true)) => sightings.settle,
+                Some(Ok(false)) => options.pause,
+                Some(Err(error)) => {
                     // Left for the next turn, perhaps another mount's.
                     tracing::debug!(%error, "compaction ended early");
                     if !matches!(error, CompactError::Store(_)) {
                         sightings.clear();
                     }
+                    options.pause
                 }
-            }
+            };
         }
     }
 
+    /// One turn at compacting. Whether the next one is to follow without a pause.
     async fn compact_some(
         &self,
         options: &CompactionOptions,
         sightings: &mut Sightings,
-    ) -> Result<Turn, CompactError> {
+    ) -> Result<bool, CompactError> {
         let session = self.cx.session();
         let ask = Ask::TakeSparse(v1::TakeSparse {
             segments_max: SPARSE,
@@ -182,34 +156,35 @@ impl Upkeep {
         };
         let ids = sparse.segments.iter().map(|segment| segment.id);
         let chosen = sightings.choose(Instant::now(), ids);
-        let mut turn = Turn {
-            urgent: u128::from(sparse.dead_bytes) * 100
-                > u128::from(sparse.live_bytes) * u128::from(options.urgent_dead_percent),
-            done: Compacted::default(),
-        };
         if chosen.is_empty() {
-            return Ok(turn);
+            return Ok(sightings.unsettled);
         }
+        let urgent = u128::from(sparse.dead_bytes) * 100
+            > u128::from(sparse.live_bytes) * u128::from(options.urgent_dead_percent);
         let store = self.data.store();
         let compactor = Compactor {
             session: &session,
             store: &store,
             ids: &self.data.segment_ids,
             segment_bytes: self.cx.options.segment_bytes,
-            bytes_per_second: match turn.urgent {
+            bytes_per_second: match urgent {
                 true => options.urgent_bytes_per_second,
                 false => options.bytes_per_second,
             },
             leased: Some(&|| Arc::ptr_eq(&store, &self.data.store())),
         };
-        turn.done = compactor.compact(&chosen).await?;
-        Ok(turn)
+        let done = compactor.compact(&chosen).await?;
+        if done.written_segments > 0 {
+            tracing::info!(
+                segments = done.segments,
+                moved_bytes = done.moved_bytes,
+                written_bytes = done.written_bytes,
+                "compacted sparse segments"
+            );
+        }
+        // Each turn costs a pass over the extents: without a pause only as long as there is much to do.
+        let only_met = done.segments == 0 && sightings.unsettled;
+        let busy = done.moved_bytes > 0 || sightings.unsettled;
+        Ok(only_met || urgent && busy)
     }
-}
-
-/// One turn at compacting.
-struct Turn {
-    done: Compacted,
-    /// There was much to do.
-    urgent: bool,
 }
