@@ -91,6 +91,13 @@ pub struct Compactor<'a> {
 /// A stored extent that names a segment.
 type Placed = (u64, v1::Extent);
 
+/// How far a compaction is.
+#[derive(Default)]
+struct Progress {
+    filling: Option<Filling>,
+    done: Compacted,
+}
+
 /// A new segment that is being filled.
 struct Filling {
     builder: SegmentBuilder,
@@ -110,7 +117,8 @@ enum Piece {
 
 /// What lives of a frame.
 struct Frame {
-    number: u32,
+    segment: SegmentId,
+    number: FrameNumber,
     /// In order of place.
     placed: Vec<Placed>,
     /// Parts of its data that live, merged.
@@ -179,14 +187,13 @@ impl Compactor<'_> {
     /// Cancelling it at any moment loses nothing: at worst a new segment that nothing refers to is left for gc.
     /// Errors: see [`CompactError`]; what was moved before stays moved.
     pub async fn compact(&self, segments: &[u64]) -> Result<Compacted, CompactError> {
-        let mut done = Compacted::default();
         let mut by_segment: BTreeMap<u64, BTreeMap<u32, Vec<Placed>>> = BTreeMap::new();
         for (ino, extent) in self.find(segments).await? {
             let frames = by_segment.entry(extent.segment).or_default();
             frames.entry(extent.frame).or_default().push((ino, extent));
         }
         let began = Instant::now();
-        let mut filling = None;
+        let mut progress = Progress::default();
         // A read holds its turn until it is used; none stands still in its middle while others are written.
         let turns = Semaphore::new(READ_AHEAD);
         let (sender, mut read) = mpsc::unbounded_channel();
@@ -205,23 +212,24 @@ impl Compactor<'_> {
             Ok(())
         };
         let consume = async {
-            while let Some(((segment, frames), turn)) = read.recv().await {
-                done.segments += 1;
+            while let Some((frames, turn)) = read.recv().await {
+                progress.done.segments += 1;
                 for frame in frames {
-                    self.frame(segment, frame, &mut filling, &mut done).await?;
+                    self.frame(frame, &mut progress).await?;
                 }
                 drop(turn);
-                if let Some(due) = (done.written_bytes * 1000).checked_div(self.bytes_per_second) {
+                let written = progress.done.written_bytes;
+                if let Some(due) = (written * 1000).checked_div(self.bytes_per_second) {
                     tokio::time::sleep_until((began + Duration::from_millis(due)).into()).await;
                 }
             }
-            if let Some(filling) = filling.take() {
-                self.finish(filling, &mut done).await?;
+            if let Some(filling) = progress.filling.take() {
+                self.finish(filling, &mut progress.done).await?;
             }
             Ok::<_, CompactError>(())
         };
         futures::future::try_join(produce, consume).await?;
-        Ok(done)
+        Ok(progress.done)
     }
 
     /// Reads those frames of a segment whole that are worth it.
@@ -229,22 +237,21 @@ impl Compactor<'_> {
         &self,
         segment: SegmentId,
         frames: BTreeMap<u32, Vec<Placed>>,
-    ) -> (SegmentId, Vec<Frame>) {
-        let table = match self.store.frame_table(segment).await {
-            Ok(table) => table,
-            Err(error) => {
-                // Its data may be sound all the same: it is copied by ranges.
-                tracing::debug!(segment = segment.0, %error, "no frame table");
-                Vec::new()
-            }
-        };
+    ) -> Vec<Frame> {
+        let table = self.store.frame_table(segment).await;
+        let table = table.unwrap_or_else(|error| {
+            // Its data may be sound all the same: it is copied by ranges.
+            tracing::debug!(segment = segment.0, %error, "no frame table");
+            Vec::new()
+        });
         let mut frames: Vec<Frame> = frames
             .into_iter()
             .map(|(number, mut placed)| {
                 placed.sort_unstable_by_key(|(_, extent)| (extent.frame_offset, extent.length));
-                let frame = |entry: &FrameEntry| entry.frame;
-                let at = table.binary_search_by_key(&FrameNumber(number), frame);
+                let number = FrameNumber(number);
+                let at = table.binary_search_by_key(&number, |entry| entry.frame);
                 Frame {
+                    segment,
                     number,
                     ranges: union(&placed),
                     placed,
@@ -267,50 +274,34 @@ impl Compactor<'_> {
                 Ok(encoded) => frame.encoded = Some(encoded),
                 // Page by page there may be more to save.
                 Err(error) => {
-                    let frame = frame.number;
+                    let frame = frame.number.0;
                     tracing::warn!(segment = segment.0, frame, %error, "a frame can't be read whole");
                 }
             }
         }
-        (segment, frames)
+        frames
     }
 
     /// Copies what lives of one frame.
-    async fn frame(
-        &self,
-        segment: SegmentId,
-        frame: Frame,
-        filling: &mut Option<Filling>,
-        done: &mut Compacted,
-    ) -> Result<(), CompactError> {
+    async fn frame(&self, frame: Frame, progress: &mut Progress) -> Result<(), CompactError> {
         let mut whole = None;
         if let (Some(entry), Some(encoded)) = (&frame.entry, &frame.encoded) {
             if frame.lives(entry, VERBATIM_PERCENT_MIN) {
                 let piece = Piece::Verbatim(*entry, encoded.clone());
-                return self
-                    .add(
-                        segment,
-                        frame.number,
-                        piece,
-                        0,
-                        &frame.placed,
-                        filling,
-                        done,
-                    )
-                    .await;
+                return self.add(piece, 0, &frame.placed, progress).await;
             }
             // A block that does not decode is found again below, by its range.
             whole = self
                 .store
-                .frame_data(segment, *entry, encoded.clone())
+                .frame_data(frame.segment, *entry, encoded.clone())
                 .await
                 .ok();
         }
-        for (from, to) in &frame.ranges {
+        for &(from, to) in &frame.ranges {
             let inside =
-                |(_, extent): &&Placed| (*from..*to).contains(&u64::from(extent.frame_offset));
+                |(_, extent): &&Placed| (from..to).contains(&u64::from(extent.frame_offset));
             let placed: Vec<Placed> = frame.placed.iter().filter(inside).cloned().collect();
-            let (from, to) = (aligned(*from, *to), *to);
+            let from = aligned(from, to);
             let data = match &whole {
                 Some(data) if to <= data.len() as u64 => {
                     let part = data.slice(from as usize..to as usize);
@@ -320,13 +311,12 @@ impl Compactor<'_> {
                         false => part,
                     })
                 }
-                _ => self.range(segment, frame.number, from, to - from).await,
+                _ => self.range(&frame, from, to - from).await,
             };
             match data {
                 Ok(data) => {
                     let piece = Piece::Range(data);
-                    self.add(segment, frame.number, piece, from, &placed, filling, done)
-                        .await?;
+                    self.add(piece, from, &placed, progress).await?;
                 }
                 Err(error) if error.kind() == Kind::Unavailable => return Err(error.into()),
                 // One by one.
@@ -334,16 +324,14 @@ impl Compactor<'_> {
                     for one in &placed {
                         let (ino, extent) = one;
                         let from = u64::from(extent.frame_offset);
-                        match self.range(segment, frame.number, from, extent.length).await {
+                        match self.range(&frame, from, extent.length).await {
                             Ok(data) => {
-                                let piece = Piece::Range(data);
                                 let one = std::slice::from_ref(one);
-                                self.add(segment, frame.number, piece, from, one, filling, done)
-                                    .await?;
+                                self.add(Piece::Range(data), from, one, progress).await?;
                             }
                             Err(error) => {
-                                done.unreadable
-                                    .push((*ino, extent.clone(), error.to_string()));
+                                let unreadable = (*ino, extent.clone(), error.to_string());
+                                progress.done.unreadable.push(unreadable);
                             }
                         }
                     }
@@ -353,16 +341,10 @@ impl Compactor<'_> {
         Ok(())
     }
 
-    async fn range(
-        &self,
-        segment: SegmentId,
-        frame: u32,
-        offset: u64,
-        length: u64,
-    ) -> Result<Bytes, StoreError> {
+    async fn range(&self, frame: &Frame, offset: u64, length: u64) -> Result<Bytes, StoreError> {
         let at = FrameRange {
-            segment,
-            frame: FrameNumber(frame),
+            segment: frame.segment,
+            frame: frame.number,
             // Within a frame, as every extent is.
             offset: offset as u32,
             length: length as u32,
@@ -371,20 +353,14 @@ impl Compactor<'_> {
     }
 
     /// Adds a piece, whose first byte was at `base` of the old frame, to the new segment; `placed` lie within it.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "where from, where to, and what for"
-    )]
     async fn add(
         &self,
-        segment: SegmentId,
-        frame: u32,
         piece: Piece,
         base: u64,
         placed: &[Placed],
-        filling: &mut Option<Filling>,
-        done: &mut Compacted,
+        progress: &mut Progress,
     ) -> Result<(), CompactError> {
+        let Progress { filling, done } = progress;
         let bytes = match &piece {
             Piece::Verbatim(_, encoded) => encoded.len(),
             Piece::Range(data) => data.len(),
@@ -408,16 +384,14 @@ impl Compactor<'_> {
                 })
             }
         };
-        let padding = match (&piece, placed.first()) {
-            (Piece::Range(_), Some((_, first))) => u64::from(first.frame_offset) - base,
-            _ => 0,
-        };
+        if let (Piece::Range(_), Some((_, first))) = (&piece, placed.first()) {
+            target.padding += u64::from(first.frame_offset) - base;
+        }
         let new_frame = match piece {
             Piece::Verbatim(entry, encoded) => target.builder.add_relocated(&entry, encoded)?,
             Piece::Range(data) => target.builder.add_frame(vec![data])?,
         };
         target.bytes += bytes;
-        target.padding += padding;
         let to_segment = target.builder.id().0;
         target
             .moves
@@ -425,8 +399,8 @@ impl Compactor<'_> {
                 ino: *ino,
                 offset: extent.offset,
                 length: extent.length,
-                from_segment: segment.0,
-                from_frame: frame,
+                from_segment: extent.segment,
+                from_frame: extent.frame,
                 from_frame_offset: extent.frame_offset,
                 to_segment,
                 to_frame: new_frame.0,
@@ -611,17 +585,15 @@ mod tests {
 
     #[test]
     fn live_ranges_are_merged_and_gaps_are_kept() {
-        let placed: Vec<Placed> = [(0, 10), (5, 2), (10, 5), (20, 1), (20, 4), (23, 9)]
-            .into_iter()
-            .map(|(frame_offset, length)| {
-                let extent = v1::Extent {
-                    frame_offset,
-                    length,
-                    ..v1::Extent::default()
-                };
-                (1, extent)
-            })
-            .collect();
+        let ranges = [(0, 10), (5, 2), (10, 5), (20, 1), (20, 4), (23, 9)];
+        let placed = ranges.map(|(frame_offset, length)| {
+            let extent = v1::Extent {
+                frame_offset,
+                length,
+                ..v1::Extent::default()
+            };
+            (1, extent)
+        });
         assert_eq!(union(&placed), [(0, 15), (20, 32)]);
     }
 }
