@@ -17,6 +17,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::thread::JoinHandle;
 
 use blockstore::SegmentStore;
 use connection::Connection;
@@ -28,7 +29,7 @@ use meta_client::Session;
 use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 pub use unstored::{Unstored, listed};
 
 use crate::coherence::Coherence;
@@ -36,7 +37,7 @@ use crate::data::write::staging::{Staging, StagingError};
 use crate::fs::Fs;
 use crate::fuse::Adapter;
 use crate::metrics::Metrics;
-use crate::options::MountOptions;
+use crate::options::{AtimePolicy, MountOptions};
 
 /// What `mount` shows as the type: `fuse.heliofs`.
 const SUBTYPE: &str = "heliofs";
@@ -101,6 +102,14 @@ impl From<StagingError> for MountError {
     }
 }
 
+fn refused(mount_point: &Path, what: &'static str, detail: impl ToString) -> MountError {
+    MountError::Refused {
+        mount_point: mount_point.to_owned(),
+        what,
+        detail: detail.to_string(),
+    }
+}
+
 fn hint(what: &str) -> &'static str {
     if what == "mount" && !Path::new("/dev/fuse").exists() {
         " (there is no /dev/fuse: load the module with `modprobe fuse`, or give the container the device)"
@@ -131,104 +140,82 @@ pub fn mount<'a>(
     mount_point: &'a Path,
     options: MountOptions,
 ) -> BoxFuture<'a, Result<Mounted, MountError>> {
-    Box::pin(begin(
-        runtime,
-        session,
-        coherence,
-        store,
-        mount_point,
-        options,
-    ))
+    Box::pin(async move {
+        let mount_point = prepare(mount_point, options.nonempty)?;
+        let metrics = Metrics::new(&options.volume, options.registry.as_ref())
+            .map_err(|error| MountError::Metrics(error.to_string()))?;
+        let config = config(&options);
+        let staging = options.fs.staging.clone().map(Staging::open).transpose()?;
+        let (staging, found) = staging.flatten().unzip();
+        let fs = Fs::start(
+            runtime, session, coherence, store, staging, options.fs, metrics,
+        );
+        // Before anybody can look: what fsync confirmed is to be seen at once.
+        let resumed = fs.resume(found.unwrap_or_default()).await;
+        let (notifiers, receiver) = resumed
+            .map_err(|error| MountError::NotResumed(error.to_string()))
+            .and_then(|()| serve(&fs, &mount_point, &config, options.guard))
+            .inspect_err(|_| {
+                fs.stop();
+                fs.coherence().close();
+            })?;
+        set_kernel_read_ahead(&mount_point, options.kernel_read_ahead_kib);
+        let (sender, ended) = watch::channel(None);
+        let orders = Orders::default();
+        let end = ending::finish(
+            fs.clone(),
+            receiver,
+            mount_point.clone(),
+            notifiers,
+            options.flush_marker,
+            orders.clone(),
+        );
+        runtime.spawn(async move { sender.send_replace(Some(end.await)) });
+        Ok(Mounted {
+            fs,
+            connection: Connection::of(&mount_point),
+            mount_point,
+            orders,
+            ended,
+        })
+    })
 }
 
-async fn begin(
-    runtime: &tokio::runtime::Handle,
-    session: Session,
-    coherence: Arc<Coherence>,
-    store: Arc<SegmentStore>,
+/// How the kernel's connection ended.
+type Disconnected = oneshot::Receiver<io::Result<()>>;
+
+/// Connects `fs` to the kernel. Returns the notifiers' threads, too.
+fn serve(
+    fs: &Arc<Fs>,
     mount_point: &Path,
-    options: MountOptions,
-) -> Result<Mounted, MountError> {
-    let mount_point = prepare(mount_point, options.nonempty)?;
-    let metrics = Metrics::new(&options.volume, options.registry.as_ref())
-        .map_err(|error| MountError::Metrics(error.to_string()))?;
-    let config = config(&options);
-    let read_ahead_kib = options.kernel_read_ahead_kib;
-    let staging = options.fs.staging.clone().map(Staging::open).transpose()?;
-    let (staging, found) = staging.flatten().unzip();
-    let fs = Fs::start(
-        runtime, session, coherence, store, staging, options.fs, metrics,
-    );
-    // Before anybody can look: what fsync confirmed is to be seen at once.
-    if let Err(error) = fs.resume(found.unwrap_or_default()).await {
-        fs.stop();
-        fs.coherence().close();
-        return Err(MountError::NotResumed(error.to_string()));
-    }
-    let refused = |what: &'static str| {
-        let mount_point = mount_point.clone();
-        move |error: io::Error| MountError::Refused {
-            mount_point,
-            what,
-            detail: error.to_string(),
-        }
-    };
-    let adapter = Adapter::new(fs.clone());
-    let begun = device::connect(adapter, &mount_point, &config)
-        .map_err(refused("mount"))
-        .and_then(|session| {
-            let notifiers = fs
-                .coherence()
-                .start_notifiers(&session.notifier(), session.as_fd())
-                .map_err(refused("start threads"))?;
-            // A thread of its own, since fuser's loop blocks; it ends when the kernel ends the connection.
-            let (sender, receiver) = tokio::sync::oneshot::channel();
-            let mount_point_of_loop = mount_point.clone();
-            let guard = options.guard.clone();
-            std::thread::Builder::new()
-                .name("heliofs-fuse".to_owned())
-                .spawn(move || {
-                    let place = &mount_point_of_loop;
-                    let guard = guard.map(|program| Guard::start(&program, place));
-                    if let Some(Err(error)) = &guard {
-                        tracing::warn!(%error, "nobody guards the mount: if this process is killed, programs that use it may hang until `heliofs umount --force`");
-                    }
-                    let ended = session.run();
-                    drop(guard);
-                    device::clear(&mount_point_of_loop, ended.is_err());
-                    // Nobody listens any more when the runtime is gone.
-                    let _ = sender.send(ended);
-                })
-                .map_err(refused("start threads"))?;
-            Ok((notifiers, receiver))
-        });
-    let (notifiers, receiver) = match begun {
-        Ok(begun) => begun,
-        Err(error) => {
-            fs.stop();
-            fs.coherence().close();
-            return Err(error);
-        }
-    };
-    set_kernel_read_ahead(&mount_point, read_ahead_kib);
-    let (sender, ended) = watch::channel(None);
-    let orders = Orders::default();
-    let end = ending::finish(
-        fs.clone(),
-        receiver,
-        mount_point.clone(),
-        notifiers,
-        options.flush_marker,
-        orders.clone(),
-    );
-    runtime.spawn(async move { sender.send_replace(Some(end.await)) });
-    Ok(Mounted {
-        fs,
-        connection: Connection::of(&mount_point),
-        mount_point,
-        orders,
-        ended,
-    })
+    config: &Config,
+    guard: Option<PathBuf>,
+) -> Result<(Vec<JoinHandle<()>>, Disconnected), MountError> {
+    let session = device::connect(Adapter::new(fs.clone()), mount_point, config)
+        .map_err(|error| refused(mount_point, "mount", error))?;
+    let not_started = |error| refused(mount_point, "start threads", error);
+    let notifiers = fs
+        .coherence()
+        .start_notifiers(&session.notifier(), session.as_fd())
+        .map_err(not_started)?;
+    let (sender, receiver) = oneshot::channel();
+    let place = mount_point.to_owned();
+    // A thread of its own, since fuser's loop blocks; it ends when the kernel ends the connection.
+    std::thread::Builder::new()
+        .name("heliofs-fuse".to_owned())
+        .spawn(move || {
+            let guard = guard.map(|program| Guard::start(&program, &place));
+            if let Some(Err(error)) = &guard {
+                tracing::warn!(%error, "nobody guards the mount: if this process is killed, programs that use it may hang until `heliofs umount --force`");
+            }
+            let ended = session.run();
+            drop(guard);
+            device::clear(&place, ended.is_err());
+            // Nobody listens any more when the runtime is gone.
+            let _ = sender.send(ended);
+        })
+        .map_err(not_started)?;
+    Ok((notifiers, receiver))
 }
 
 impl Mounted {
@@ -307,11 +294,7 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
     } else {
         MntFlags::empty()
     };
-    let refused = |detail: String| MountError::Refused {
-        mount_point: mount_point.to_owned(),
-        what: "unmount",
-        detail,
-    };
+    let refused = |detail: &str| refused(mount_point, "unmount", detail);
     match umount2(mount_point, flags) {
         Ok(()) => Ok(()),
         Err(Sys::EBUSY) => Err(MountError::Busy(mount_point.to_owned())),
@@ -321,22 +304,18 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
                 let said = error.to_string();
                 match said.contains("busy") {
                     true => MountError::Busy(mount_point.to_owned()),
-                    false => refused(said),
+                    false => refused(&said),
                 }
             })
         }
-        Err(Sys::EINVAL) => Err(refused("nothing is mounted there".to_owned())),
-        Err(error) => Err(refused(error.desc().to_owned())),
+        Err(Sys::EINVAL) => Err(refused("nothing is mounted there")),
+        Err(error) => Err(refused(error.desc())),
     }
 }
 
 /// Looks at the mount point, and detaches a dead mount.
 fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
-    let refused = |what: &'static str, error: &io::Error| MountError::Refused {
-        mount_point: mount_point.to_owned(),
-        what,
-        detail: error.to_string(),
-    };
+    let unseen = |error| refused(mount_point, "look at the mount point", error);
     let mut looked = std::fs::metadata(mount_point);
     // Mounts may be stacked; every dead one is in the way.
     for _ in 0..16 {
@@ -349,21 +328,15 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
             _ => break,
         }
     }
-    let metadata = match looked {
-        Ok(metadata) => metadata,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(MountError::Missing(mount_point.to_owned()));
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
-            return Err(MountError::NotADirectory(mount_point.to_owned()));
-        }
-        Err(error) => return Err(refused("look at the mount point", &error)),
-    };
+    let metadata = looked.map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => MountError::Missing(mount_point.to_owned()),
+        io::ErrorKind::NotADirectory => MountError::NotADirectory(mount_point.to_owned()),
+        _ => unseen(error),
+    })?;
     if !metadata.is_dir() {
         return Err(MountError::NotADirectory(mount_point.to_owned()));
     }
-    let absolute = std::fs::canonicalize(mount_point)
-        .map_err(|error| refused("look at the mount point", &error))?;
+    let absolute = std::fs::canonicalize(mount_point).map_err(unseen)?;
     if let Some(source_name) = heliofs_mounted_at(&absolute) {
         return Err(MountError::AlreadyMounted {
             mount_point: absolute,
@@ -372,7 +345,7 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
     }
     if !nonempty {
         let mut entries = std::fs::read_dir(&absolute)
-            .map_err(|error| refused("list the mount point", &error))?;
+            .map_err(|error| refused(mount_point, "list the mount point", error))?;
         if entries.next().is_some() {
             return Err(MountError::NotEmpty(absolute));
         }
@@ -400,36 +373,21 @@ fn set_kernel_read_ahead(mount_point: &Path, kib: u32) {
 }
 
 fn config(options: &MountOptions) -> Config {
+    let either = |is_set, set, unset| if is_set { set } else { unset };
     let mut mount_options = vec![
         MountOption::FSName(format!("{SUBTYPE}:{}", options.volume)),
         MountOption::Subtype(SUBTYPE.to_owned()),
         MountOption::DefaultPermissions,
-        if options.fs.read_only {
-            MountOption::RO
-        } else {
-            MountOption::RW
-        },
-        if options.dev {
-            MountOption::Dev
-        } else {
-            MountOption::NoDev
-        },
-        if options.suid {
-            MountOption::Suid
-        } else {
-            MountOption::NoSuid
-        },
-        if options.exec {
-            MountOption::Exec
-        } else {
-            MountOption::NoExec
-        },
+        either(options.fs.read_only, MountOption::RO, MountOption::RW),
+        either(options.dev, MountOption::Dev, MountOption::NoDev),
+        either(options.suid, MountOption::Suid, MountOption::NoSuid),
+        either(options.exec, MountOption::Exec, MountOption::NoExec),
     ];
     if !options.symfollow {
         // fuser has no name for it.
         mount_options.push(MountOption::CUSTOM(device::NOSYMFOLLOW.to_owned()));
     }
-    if options.fs.atime == crate::options::AtimePolicy::Off {
+    if options.fs.atime == AtimePolicy::Off {
         mount_options.push(MountOption::NoAtime);
     }
     let mut config = Config::default();
@@ -457,22 +415,15 @@ mod tests {
     #[test]
     fn a_bad_mount_point_is_named() {
         let dir = tempfile::tempdir().unwrap();
+        let refusal = |path: &Path| prepare(path, false).unwrap_err();
         let missing = dir.path().join("missing");
-        assert!(matches!(
-            prepare(&missing, false),
-            Err(MountError::Missing(_))
-        ));
+        assert!(matches!(refusal(&missing), MountError::Missing(_)));
         let file = dir.path().join("file");
         std::fs::write(&file, b"x").unwrap();
-        assert!(matches!(
-            prepare(&file, false),
-            Err(MountError::NotADirectory(_))
-        ));
-        assert!(matches!(
-            prepare(&file.join("below"), false),
-            Err(MountError::NotADirectory(_))
-        ));
-        let error = prepare(dir.path(), false).unwrap_err();
+        for path in [&file, &file.join("below")] {
+            assert!(matches!(refusal(path), MountError::NotADirectory(_)));
+        }
+        let error = refusal(dir.path());
         assert!(matches!(error, MountError::NotEmpty(_)));
         assert!(error.to_string().contains("nonempty"));
         assert!(prepare(dir.path(), true).is_ok());

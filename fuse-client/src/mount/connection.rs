@@ -1,41 +1,33 @@
 //! Ends the kernel's side of a mount whose process can't.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::stat::Mode;
 
-use super::table::mounted_at;
+use super::table::{MountInfo, mounted_at};
 
 /// What is mounted at a place, whichever process serves it.
 #[derive(Debug)]
-pub(super) struct Connection {
-    mount_point: PathBuf,
-    /// Major and minor number, as /proc/self/mountinfo has them: another mount that is there at the same time has others.
-    device: String,
-}
+pub(super) struct Connection(MountInfo);
 
 impl Connection {
     /// `None`: nothing is mounted there. Does not ask the mount anything.
     pub(super) fn of(mount_point: &Path) -> Option<Self> {
-        let info = mounted_at(mount_point)?;
-        Some(Self {
-            mount_point: mount_point.to_owned(),
-            device: info.device,
-        })
+        mounted_at(mount_point).map(Self)
     }
 
     /// Major and minor number of the mounted file system, as stat(2) shows them too.
     pub(super) fn device(&self) -> &str {
-        &self.device
+        &self.0.device
     }
 
     /// Whether nothing else is there by now, nor nothing.
     pub(super) fn is_there(&self) -> bool {
-        Self::of(&self.mount_point).is_some_and(|now| now.device == self.device)
+        mounted_at(&self.0.mount_point).is_some_and(|now| now.device == self.0.device)
     }
 
     /// Whoever waits for the mount gets an error, and the mount stays where it is and answers `ENOTCONN`. Nothing is done if
@@ -46,7 +38,7 @@ impl Connection {
         if !self.is_there() {
             return Ok(());
         }
-        let minor = self.device.rsplit(':').next().unwrap_or_default();
+        let minor = self.0.device.rsplit(':').next().unwrap_or_default();
         let control = format!("/sys/fs/fuse/connections/{minor}/abort");
         match std::fs::write(control, "1") {
             // That file system is not mounted everywhere.
@@ -54,12 +46,9 @@ impl Connection {
             done => return done,
         }
         // A forced unmount aborts first. Held open, the mount is in use and stays, so that nobody writes into the directory below.
-        let _held = open(
-            &self.mount_point,
-            OFlag::O_PATH | OFlag::O_CLOEXEC,
-            Mode::empty(),
-        )?;
-        match umount2(&self.mount_point, MntFlags::MNT_FORCE) {
+        let place = &self.0.mount_point;
+        let _held = open(place, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+        match umount2(place, MntFlags::MNT_FORCE) {
             Ok(()) | Err(Errno::EBUSY) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -25,13 +25,8 @@ pub(super) fn connect(
     config: &Config,
 ) -> io::Result<Session<Adapter>> {
     match mount_as_root(mount_point, config)? {
-        Some(device) => {
-            let session = Session::from_fd(adapter, device, config.acl, config.clone());
-            if session.is_err() {
-                clear(mount_point, true);
-            }
-            session
-        }
+        Some(device) => Session::from_fd(adapter, device, config.acl, config.clone())
+            .inspect_err(|_| clear(mount_point, true)),
         None => Session::new(adapter, mount_point, config),
     }
 }

@@ -10,11 +10,10 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::unstored::{Unstored, describe, listed};
-use super::{MountError, Mounted, unmount};
+use super::{Disconnected, MountError, Mounted, unmount};
 use crate::fs::Fs;
 
 /// Between two attempts to store everything.
@@ -101,7 +100,7 @@ async fn store(
 /// The last task of a mount: waits for its end, stores what is left, and ends everything.
 pub(super) async fn finish(
     fs: Arc<Fs>,
-    kernel: oneshot::Receiver<std::io::Result<()>>,
+    kernel: Disconnected,
     mount_point: PathBuf,
     notifiers: Vec<JoinHandle<()>>,
     flush_marker: Option<PathBuf>,

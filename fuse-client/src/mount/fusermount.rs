@@ -25,19 +25,13 @@ const NAMES: [&str; 6] = [
 pub fn unmount(mount_point: &Path, lazy: bool) -> io::Result<()> {
     let output = match std::env::var_os(VARIABLE) {
         Some(helper) => call(&helper, mount_point, lazy).map_err(|error| {
-            io::Error::new(
-                error.kind(),
-                format!("{}, which {VARIABLE} names: {error}", helper.display()),
-            )
+            let message = format!("{}, which {VARIABLE} names: {error}", helper.display());
+            io::Error::new(error.kind(), message)
         })?,
-        None => {
-            let mut tried = NAMES
-                .iter()
-                .map(|name| call(name.as_ref(), mount_point, lazy));
-            tried
-                .find_map(Result::ok)
-                .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no fusermount3"))?
-        }
+        None => NAMES
+            .iter()
+            .find_map(|name| call(name.as_ref(), mount_point, lazy).ok())
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no fusermount3"))?,
     };
     if output.status.success() {
         return Ok(());

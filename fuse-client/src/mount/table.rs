@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 /// A line of /proc/self/mountinfo.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MountInfo {
+    /// Major and minor number: another mount that is there at the same time has others.
     pub(super) device: String,
     pub(super) mount_point: PathBuf,
     pub(super) kind: String,
@@ -36,16 +37,8 @@ fn unescape(bytes: &[u8]) -> PathBuf {
             .filter(|_| bytes[at] == b'\\')
             .and_then(|digits| std::str::from_utf8(digits).ok())
             .and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        match octal {
-            Some(byte) => {
-                path.push(byte);
-                at += 4;
-            }
-            None => {
-                path.push(bytes[at]);
-                at += 1;
-            }
-        }
+        path.push(octal.unwrap_or(bytes[at]));
+        at += if octal.is_some() { 4 } else { 1 };
     }
     PathBuf::from(std::ffi::OsStr::from_bytes(&path))
 }
