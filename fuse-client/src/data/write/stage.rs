@@ -168,12 +168,11 @@ impl Data {
                             state.pieces.unassign(&record);
                             staging.remove(&[record]);
                             rewritten += 1;
+                            // What was to be in it may be overwritten by what is in no record.
+                            pass.end(&mut state.pieces);
                             if rewritten < BASES_MAX {
-                                // What was to be in it may be overwritten by what is in no record.
-                                pass.end(&mut state.pieces);
                                 continue;
                             }
-                            state.pieces.hide(pass.hidden);
                             return Ok(false);
                         }
 
@@ -213,14 +212,14 @@ impl Data {
             state.committed_beside = false;
         }
         if state.committed_beside {
-            state.pieces.hide(std::mem::take(&mut pass.hidden));
+            pass.end(&mut state.pieces);
             return Ok(Next::Refused);
         }
         let private = state.failure().is_none()
             && state.size() > INLINE_BYTES_MAX as u64
             && self.cx.session.load().holds_write_lease(Ino(inode.ino));
         if whose == Stage::Private && !private {
-            state.pieces.hide(std::mem::take(&mut pass.hidden));
+            pass.end(&mut state.pieces);
             return Ok(Next::Refused);
         }
         let base = match (whose, &state.content) {
@@ -229,7 +228,7 @@ impl Data {
             (Stage::Private, None) => return Ok(Next::Learn),
             (Stage::Private, Some(content)) if content.data_seq > state.base.known_seq => {
                 // Others may have changed the file since this was written. The commit finds out whose data stays.
-                state.pieces.hide(std::mem::take(&mut pass.hidden));
+                pass.end(&mut state.pieces);
                 return Ok(Next::Refused);
             }
             (Stage::Private, Some(content)) => Base {
@@ -294,11 +293,8 @@ impl Data {
     ) -> Result<(), String> {
         let frames = frames(parts.into_iter().map(|(_, bytes)| bytes));
         let id = SegmentId(record.number());
-        let (segment, _) = self
-            .store()
-            .build(id, frames)
-            .await
-            .map_err(|error| error.to_string())?;
+        let built = self.store().build(id, frames).await;
+        let (segment, _) = built.map_err(|error| error.to_string())?;
         let record = Arc::clone(record);
         let written = staging.on_disk(move |it| it.write(&record, &header, &segment));
         written.await.flatten().map_err(|error| error.to_string())

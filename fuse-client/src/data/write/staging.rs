@@ -20,7 +20,7 @@ pub mod record;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -121,15 +121,30 @@ pub type Disk = fn(Box<dyn FnOnce() + Send>);
 /// A folder that was taken, and the records that were in it.
 pub type Opened = (Arc<Staging>, Vec<PathBuf>);
 
-/// Takes the lock of a folder. `heliofs staging` holds it for a moment to see whether anybody does.
-fn locked(lock: &File) -> Result<(), TryLockError> {
+/// Makes a folder if it is missing, and takes its lock. `None`: another mount has that.
+fn locked(directory: &Path) -> io::Result<Option<File>> {
+    if let Some(above) = directory.parent() {
+        fs::create_dir_all(above)?;
+    }
+    // It holds what was written to the volume's files, whoever may read those.
+    fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+    // Their names must outlive a power failure as what is in them does.
+    let ancestors = directory.ancestors().take(3);
+    for above in ancestors.filter(|it| !it.as_os_str().is_empty()) {
+        File::open(above)?.sync_all()?;
+    }
+    let lock = File::create(directory.join("lock"))?;
+    // `heliofs staging` holds it for a moment to see whether anybody does.
     let until = Instant::now() + LOOK_LASTS;
     loop {
         match lock.try_lock() {
-            Err(TryLockError::WouldBlock) if Instant::now() < until => {
-                std::thread::sleep(LOOK_LASTS / 20);
-            }
-            taken => return taken,
+            Ok(()) => return Ok(Some(lock)),
+            Err(TryLockError::Error(error)) => return Err(error),
+            Err(TryLockError::WouldBlock) if Instant::now() >= until => return Ok(None),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOOK_LASTS / 20),
         }
     }
 }
@@ -144,48 +159,29 @@ impl Staging {
     /// As [`Staging::open`], where work does not get threads of its own: in a simulation.
     pub fn open_on(options: StagingOptions, disk: Disk) -> Result<Option<Opened>, StagingError> {
         let directory = options.directory.clone();
-        let failed = |error: io::Error| StagingError::Io {
-            directory: directory.clone(),
-            error,
-        };
         if !options.active && !directory.exists() {
             return Ok(None);
         }
-        if let Some(above) = directory.parent() {
-            fs::create_dir_all(above).map_err(failed)?;
-        }
-        // It holds what was written to the volume's files, whoever may read those.
-        let created = fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&directory);
-        created.map_err(failed)?;
-        // Their names must outlive a power failure as what is in them does.
-        for above in directory
-            .ancestors()
-            .take(3)
-            .filter(|it| !it.as_os_str().is_empty())
-        {
-            File::open(above)
-                .and_then(|it| it.sync_all())
-                .map_err(failed)?;
-        }
-        let lock = File::create(directory.join("lock")).map_err(failed)?;
-        match locked(&lock) {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) if !options.active => return Ok(None),
-            Err(TryLockError::WouldBlock) => return Err(StagingError::Taken(directory)),
-            Err(TryLockError::Error(error)) => return Err(failed(error)),
-        }
+        let opened = match locked(&directory) {
+            Ok(Some(lock)) => Self::take_over(options, disk, lock),
+            Ok(None) if options.active => return Err(StagingError::Taken(directory)),
+            Ok(None) => Ok(None),
+            Err(error) => Err(error),
+        };
+        opened.map_err(|error| StagingError::Io { directory, error })
+    }
+
+    fn take_over(options: StagingOptions, disk: Disk, lock: File) -> io::Result<Option<Opened>> {
+        let directory = &options.directory;
         let mut found = BTreeMap::new();
         // Numbers of records that were put aside aren't given again either.
         let mut last = 0;
-        for name in names(&directory.join(ASIDE)).map_err(failed)? {
+        for name in names(&directory.join(ASIDE))? {
             last = last.max(number_of(&name).unwrap_or(0));
         }
-        for name in names(&directory).map_err(failed)? {
+        for name in names(directory)? {
             if name.ends_with(".part") {
-                fs::remove_file(directory.join(&name)).map_err(failed)?;
+                fs::remove_file(directory.join(&name))?;
             } else if let Some(number) = number_of(&name) {
                 found.insert(number, directory.join(&name));
                 last = last.max(number);
@@ -196,7 +192,7 @@ impl Staging {
         }
         let mut records = BTreeMap::new();
         for (number, path) in &found {
-            let stat = fs::metadata(path).map_err(failed)?;
+            let stat = fs::metadata(path)?;
             let since = stat.modified().unwrap_or_else(|_| SystemTime::now());
             let listed = Listed {
                 bytes: stat.len(),
@@ -204,11 +200,11 @@ impl Staging {
             };
             records.insert(*number, listed);
         }
-        let left = |name| left(&directory.join(name), !found.is_empty()).map_err(failed);
+        let left = |name| left(&directory.join(name), !found.is_empty());
         let notes = notes::read(&left("notes")?);
         let mount = match left("mount")?.try_into() {
             Ok(id) => MountId(u64::from_le_bytes(id)),
-            Err(_) => new_mount(&directory).map_err(failed)?,
+            Err(_) => new_mount(directory)?,
         };
         let staging = Self {
             options,
@@ -260,10 +256,7 @@ impl Staging {
     /// A record to be written.
     pub fn begin(&self, ino: u64) -> Arc<StagedRecord> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self
-            .options
-            .directory
-            .join(format!("{number:016x}.{EXTENSION}"));
+        let path = self.directory().join(format!("{number:016x}.{EXTENSION}"));
         Arc::new(StagedRecord::new(number, ino, path))
     }
 
@@ -288,7 +281,7 @@ impl Staging {
         let head = header.encode();
         let bytes = head.len() as u64 + segment.length;
         if !self.has_room(bytes)? {
-            return Err(io::Error::from(io::ErrorKind::StorageFull));
+            return Err(io::ErrorKind::StorageFull.into());
         }
         let part = record.path().with_extension("part");
         let write = || {
@@ -297,15 +290,11 @@ impl Staging {
             for chunk in &segment.chunks {
                 file.write_all(chunk)?;
             }
-            file.into_inner()
-                .map_err(io::IntoInnerError::into_error)?
-                .sync_all()?;
+            file.into_inner()?.sync_all()?;
             fs::rename(&part, record.path())
         };
         if let Err(error) = write() {
-            if let Err(left) = fs::remove_file(&part)
-                && left.kind() != io::ErrorKind::NotFound
-            {
+            if let Err(left) = unless_missing(fs::remove_file(&part)) {
                 tracing::warn!(path = %part.display(), error = %left, "not removed");
             }
             return Err(error);
@@ -403,23 +392,26 @@ impl Staging {
     }
 }
 
+/// `None` if there is no such file.
+fn unless_missing<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
 /// What an earlier mount has left in a file beside its records. Without any of those it is removed.
 fn left(path: &Path, has_records: bool) -> io::Result<Vec<u8>> {
     let left = match has_records {
         true => fs::read(path),
         false => fs::remove_file(path).map(|()| Vec::new()),
     };
-    match left {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        left => left,
-    }
+    Ok(unless_missing(left)?.unwrap_or_default())
 }
 
 fn new_mount(directory: &Path) -> io::Result<MountId> {
-    let (mount, mut file) = (
-        MountId(rand::random()),
-        File::create(directory.join("mount"))?,
-    );
+    let mount = MountId(rand::random());
+    let mut file = File::create(directory.join("mount"))?;
     file.write_all(&mount.0.to_le_bytes())?;
     file.sync_all()?;
     File::open(directory)?.sync_all()?;
@@ -427,28 +419,22 @@ fn new_mount(directory: &Path) -> io::Result<MountId> {
 }
 
 fn read_record(path: &Path, store: &SegmentStore) -> Result<(Header, StagedRecord), String> {
-    let number = path
-        .file_name()
-        .and_then(|name| number_of(&name.to_string_lossy()));
-    let number = number.ok_or_else(|| "its name is no record's".to_owned())?;
-    let mut file = File::open(path).map_err(|error| error.to_string())?;
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let number = number_of(&name).ok_or("its name is no record's")?;
+    let unread = |error: io::Error| error.to_string();
+    let mut file = File::open(path).map_err(unread)?;
     let header = Header::read(&mut file)?;
     if header.number != number {
         return Err(format!("it is record {}", header.number));
     }
-    let base = file.stream_position().map_err(|error| error.to_string())?;
+    let base = file.stream_position().map_err(unread)?;
     let mut object = Vec::new();
-    file.seek(SeekFrom::Start(base))
-        .and_then(|_| file.read_to_end(&mut object))
-        .map_err(|error| error.to_string())?;
+    file.read_to_end(&mut object).map_err(unread)?;
     let entries = store
         .check(&Bytes::from(object), SegmentId(number))
         .map_err(|fault| fault.to_string())?;
     let staged: u64 = header.ranges.iter().map(|(_, length)| length).sum();
-    let framed: u64 = entries
-        .iter()
-        .map(|entry| u64::from(entry.decoded_bytes))
-        .sum();
+    let framed: u64 = entries.iter().map(|it| u64::from(it.decoded_bytes)).sum();
     if staged != framed {
         return Err(format!("{framed} bytes in frames, {staged} in ranges"));
     }
@@ -463,16 +449,11 @@ fn load(
     offset: u64,
     length: usize,
 ) -> Result<Bytes, StoreError> {
-    let unread = |detail: String| {
-        StoreError::Invalid(format!(
-            "staged record {}: {detail}",
-            record.path().display()
-        ))
-    };
-    let Some(frames) = record.frames() else {
-        return Err(unread("it is not written".to_owned()));
-    };
-    let file = File::open(record.path()).map_err(|error| unread(error.to_string()))?;
+    let path = record.path();
+    let unread =
+        |detail: &str| StoreError::Invalid(format!("staged record {}: {detail}", path.display()));
+    let frames = record.frames().ok_or_else(|| unread("it is not written"))?;
+    let file = File::open(path).map_err(|error| unread(&error.to_string()))?;
     let end = offset + length as u64;
     let mut at = 0;
     let mut data = BytesMut::with_capacity(length);
@@ -484,24 +465,23 @@ fn load(
         }
         let mut stored = vec![0; entry.extent_bytes() as usize];
         file.read_exact_at(&mut stored, frames.base + entry.frame.start())
-            .map_err(|error| unread(error.to_string()))?;
+            .map_err(|error| unread(&error.to_string()))?;
         let decoded = store.decode(entry, &Bytes::from(stored))?;
         let from = (offset.max(range.start) - range.start) as usize;
         let to = (end.min(range.end) - range.start) as usize;
         let part = decoded.get(from..to);
-        data.extend_from_slice(part.ok_or_else(|| unread("a frame is too short".to_owned()))?);
+        data.extend_from_slice(part.ok_or_else(|| unread("a frame is too short"))?);
     }
     if data.len() != length {
-        return Err(unread("it is shorter than it should be".to_owned()));
+        return Err(unread("it is shorter than it should be"));
     }
     Ok(data.freeze())
 }
 
 /// Names in a directory; none when it is missing.
 fn names(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
+    let Some(entries) = unless_missing(fs::read_dir(directory))? else {
+        return Ok(Vec::new());
     };
     entries
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))

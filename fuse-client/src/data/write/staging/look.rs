@@ -9,7 +9,7 @@ use blockstore::SegmentStore;
 use bytes::Bytes;
 
 use super::record::Header;
-use super::{ASIDE, load, names, number_of, read_record};
+use super::{ASIDE, load, names, number_of, read_record, unless_missing};
 
 /// A record's file.
 #[derive(Debug)]
@@ -39,10 +39,9 @@ pub fn list(folder: &Path) -> io::Result<Vec<Found>> {
                 continue;
             };
             let path = directory.join(name);
-            let stat = match fs::metadata(&path) {
+            let Some(stat) = unless_missing(fs::metadata(&path))? else {
                 // Stored meanwhile.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                stat => stat?,
+                continue;
             };
             let header = File::open(&path)
                 .map_err(|error| error.to_string())
@@ -65,9 +64,8 @@ pub fn list(folder: &Path) -> io::Result<Vec<Found>> {
 ///
 /// Errors: the folder's lock can't be opened.
 pub fn is_in_use(folder: &Path) -> io::Result<bool> {
-    let lock = match File::open(folder.join("lock")) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        lock => lock?,
+    let Some(lock) = unless_missing(File::open(folder.join("lock")))? else {
+        return Ok(false);
     };
     match lock.try_lock_shared() {
         Ok(()) => Ok(false),

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use blockstore::segment::object::FrameEntry;
+use bytes::{Buf, BufMut};
 
 use crate::data::write::conflict::Base;
 
@@ -171,25 +172,21 @@ impl Header {
     /// Its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::with_capacity(FIXED_BYTES + 16 * self.ranges.len());
-        body.extend_from_slice(&VERSION.to_le_bytes());
-        body.extend_from_slice(&[0; 2]);
-        body.extend_from_slice(&self.volume.to_le_bytes());
+        body.put_u16_le(VERSION);
+        body.put_u16_le(0);
+        body.put_u32_le(self.volume);
         for number in [self.epoch, self.ino, self.number, self.base_seq] {
-            body.extend_from_slice(&number.to_le_bytes());
+            body.put_u64_le(number);
         }
-        body.extend_from_slice(&self.mtime.to_le_bytes());
-        body.extend_from_slice(&(self.ranges.len() as u64).to_le_bytes());
-        body.extend_from_slice(&self.known_seq.to_le_bytes());
+        body.put_i64_le(self.mtime);
+        body.put_u64_le(self.ranges.len() as u64);
+        body.put_u64_le(self.known_seq);
         for (offset, length) in &self.ranges {
-            body.extend_from_slice(&offset.to_le_bytes());
-            body.extend_from_slice(&length.to_le_bytes());
+            body.put_u64_le(*offset);
+            body.put_u64_le(*length);
         }
-        let mut bytes = Vec::with_capacity(PREFIX_BYTES + body.len());
-        bytes.extend_from_slice(MAGIC);
-        bytes.extend_from_slice(&(body.len() as u32).to_le_bytes());
-        bytes.extend_from_slice(&crc32fast::hash(&body).to_le_bytes());
-        bytes.extend_from_slice(&body);
-        bytes
+        let [length, sum] = [body.len() as u32, crc32fast::hash(&body)].map(u32::to_le_bytes);
+        [&MAGIC[..], &length, &sum, &body].concat()
     }
 
     /// Reads it from the beginning of a record. Any bytes are allowed. Errors: what is wrong.
@@ -197,61 +194,51 @@ impl Header {
         let cut = |error: std::io::Error| format!("the header is cut off: {error}");
         let mut prefix = [0; PREFIX_BYTES];
         from.read_exact(&mut prefix).map_err(cut)?;
-        if &prefix[..8] != MAGIC {
+        let (magic, mut prefix) = prefix.split_at(MAGIC.len());
+        if magic != MAGIC {
             return Err("not a staged record".to_owned());
         }
-        let length = u32_at(&prefix, 8) as usize;
+        let (length, sum) = (prefix.get_u32_le() as usize, prefix.get_u32_le());
         if !(FIXED_BYTES..=HEADER_BYTES_MAX).contains(&length) {
             return Err(format!("a header of {length} bytes"));
         }
         let mut body = vec![0; length];
         from.read_exact(&mut body).map_err(cut)?;
-        if crc32fast::hash(&body) != u32_at(&prefix, 12) {
+        if crc32fast::hash(&body) != sum {
             return Err("the header's checksum is wrong".to_owned());
         }
-        let version = u16::from_le_bytes([body[0], body[1]]);
+        let mut body = &body[..];
+        let (version, _zero, volume) = (body.get_u16_le(), body.get_u16_le(), body.get_u32_le());
         if version != VERSION {
             return Err(format!(
                 "version {version}, which this release does not know"
             ));
         }
-        let count = u64_at(&body, 48);
-        let (table, rest) = body[FIXED_BYTES..].as_chunks::<16>();
+        let [epoch, ino, number, base_seq] = std::array::from_fn(|_| body.get_u64_le());
+        let (mtime, count, known_seq) = (body.get_i64_le(), body.get_u64_le(), body.get_u64_le());
+        let (table, rest) = body.as_chunks::<16>();
         if table.len() as u64 != count || !rest.is_empty() {
             return Err(format!("{count} ranges in a header of {length} bytes"));
         }
-        let ranges: Vec<_> = table
-            .iter()
-            .map(|range| (u64_at(range, 0), u64_at(range, 8)))
-            .collect();
-        let sane = |(offset, length): &(u64, u64)| {
-            *length > 0
-                && offset
-                    .checked_add(*length)
-                    .is_some_and(|end| end <= i64::MAX as u64)
+        let range = |mut bytes: &[u8]| (bytes.get_u64_le(), bytes.get_u64_le());
+        let ranges: Vec<_> = table.iter().map(|bytes| range(bytes)).collect();
+        let sane = |&(offset, length): &(u64, u64)| {
+            length > 0 && offset.saturating_add(length) <= i64::MAX as u64
         };
         if !ranges.iter().all(sane) {
             return Err("an impossible range".to_owned());
         }
         Ok(Self {
-            volume: u32_at(&body, 4),
-            epoch: u64_at(&body, 8),
-            ino: u64_at(&body, 16),
-            number: u64_at(&body, 24),
-            base_seq: u64_at(&body, 32),
-            known_seq: u64_at(&body, 56),
-            mtime: u64_at(&body, 40).cast_signed(),
+            volume,
+            epoch,
+            ino,
+            number,
+            base_seq,
+            known_seq,
+            mtime,
             ranges,
         })
     }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"))
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"))
 }
 
 #[cfg(test)]
