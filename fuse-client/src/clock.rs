@@ -46,10 +46,9 @@ impl Seen {
 
 /// Nanoseconds since 1970 as this machine tells.
 fn local_nanos() -> i64 {
-    let now = SystemTime::now();
-    match now.duration_since(UNIX_EPOCH) {
-        Ok(since) => i64::try_from(since.as_nanos()).unwrap_or(i64::MAX),
-        Err(before) => -i64::try_from(before.duration().as_nanos()).unwrap_or(i64::MAX),
+    match SystemTime::now().duration_since(UNIX_EPOCH) {
+        Ok(since) => nanos(since),
+        Err(before) => -nanos(before.duration()),
     }
 }
 
@@ -110,11 +109,13 @@ impl Clock {
 mod tests {
     use super::*;
 
+    const HOUR: i64 = 3_600_000_000_000;
+
     #[test]
     fn a_skewed_server_decides_the_time() {
         let clock = Clock::default();
         assert!((clock.now() - local_nanos()).abs() < SKEW_MAX);
-        let ahead = local_nanos() + 3_600_000_000_000;
+        let ahead = local_nanos() + HOUR;
         clock.saw(ahead);
         assert!(clock.now() >= ahead);
         clock.saw(ahead - 1_000_000_000);
@@ -123,7 +124,6 @@ mod tests {
 
     #[test]
     fn what_is_old_says_nothing_of_the_servers_clock() {
-        const HOUR: i64 = 3_600_000_000_000;
         let clock = Clock::default();
         clock.saw(local_nanos() - 24 * HOUR);
         assert!((clock.now() - local_nanos()).abs() < SKEW_MAX);
@@ -138,16 +138,13 @@ mod tests {
 
     #[test]
     fn after_a_sleep_the_servers_clock_is_not_known() {
-        const HOUR: i64 = 3_600_000_000_000;
         let clock = Clock::default();
         clock.saw_now(local_nanos(), Duration::ZERO);
         // Asleep only this machine's clock goes on.
         if let Some(seen) = &mut *clock.seen.lock() {
-            (seen.time, seen.local, seen.newest) = (
-                seen.time - 8 * HOUR,
-                seen.local - 8 * HOUR,
-                seen.newest - 8 * HOUR,
-            );
+            seen.time -= 8 * HOUR;
+            seen.local -= 8 * HOUR;
+            seen.newest -= 8 * HOUR;
         }
         assert!((clock.now() - local_nanos()).abs() < SKEW_MAX);
         clock.saw(local_nanos() - 4 * HOUR);

@@ -128,19 +128,12 @@ impl Metrics {
         let counter =
             |name, help| registered(registry, IntCounter::with_opts(labelled(name, help))?);
         let gauge = |name, help| registered(registry, IntGauge::with_opts(labelled(name, help))?);
-        let (seconds, errors) = (
-            registered(registry, seconds)?,
-            registered(registry, errors)?,
-        );
+        let seconds = registered(registry, seconds)?;
+        let errors = registered(registry, errors)?;
+        let ops = || Op::ALL.iter().map(|op| [op.name()]);
         Ok(Self {
-            seconds: Op::ALL
-                .iter()
-                .map(|op| seconds.with_label_values(&[op.name()]))
-                .collect(),
-            errors: Op::ALL
-                .iter()
-                .map(|op| errors.with_label_values(&[op.name()]))
-                .collect(),
+            seconds: ops().map(|op| seconds.with_label_values(&op)).collect(),
+            errors: ops().map(|op| errors.with_label_values(&op)).collect(),
             read_bytes: counter("heliofs_fuse_read_bytes_total", "Bytes that programs read")?,
             written_bytes: counter(
                 "heliofs_fuse_written_bytes_total",
