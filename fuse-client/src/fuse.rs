@@ -5,12 +5,12 @@
 //! then; the rest goes on on the runtime. So an event loop never waits.
 
 mod access_log;
+mod listing;
 mod raw;
 mod reply;
 
 use std::ffi::OsStr;
 use std::fmt;
-use std::future::Future;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,6 @@ use fuser::{
     ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
 };
-use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::{FileKind, LockKind};
 
 use crate::errno::{Errno, FsResult};
@@ -34,24 +33,17 @@ use crate::kernel::file::OpenHow;
 use crate::kernel::lock::LockRange;
 use crate::metrics::Op;
 use crate::names::attr::AttrChange;
-use crate::names::dir::Listed;
 use crate::names::namespace::{Looked, NewNode};
 use crate::names::xattr::SetXattrHow;
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
 use raw::Raw;
+use reply::Reply;
 
 /// Largest write and read request: what the kernel's default limit of 256 pages per request allows.
 const REQUEST_BYTES_MAX: u32 = 1 << 20;
 
 /// Requests that the kernel may have under way on its own account (read-ahead, asynchronous I/O).
 const BACKGROUND_MAX: u16 = 128;
-
-/// Block size of statfs, bytes.
-const STATFS_BLOCK: u64 = 4096;
-
-/// What statfs shows as the size of a volume without limit: 1 PiB, as JuiceFS does; and as its inodes.
-const UNLIMITED_BYTES: u64 = 1 << 50;
-const UNLIMITED_INODES: u64 = 1 << 32;
 
 /// Shortest entries of listings: fuse_direntplus or fuse_dirent with a name of up to 8 bytes.
 const DIRENT_PLUS_BYTES: usize = 160;
@@ -110,8 +102,8 @@ impl Adapter {
     fn answer<T: Answer + Send + 'static, F>(
         &self,
         mut asked: Asked,
+        answer: impl Reply<T>,
         operation: impl FnOnce(Arc<Fs>) -> F,
-        answer: impl FnOnce(&Fs, FsResult<T>) + Send + 'static,
     ) where
         F: Future<Output = FsResult<T>> + Send + 'static,
     {
@@ -136,10 +128,7 @@ impl Adapter {
                 // The mount ends, and with it the file.
                 () = fs.cx.stop.cancelled() => Ok(Bytes::new()),
             };
-            match lines {
-                Ok(lines) => reply.data(&lines),
-                Err(error) => reply.error(reply::errno(error)),
-            }
+            reply::data(reply)(&fs, lines);
         });
     }
 
@@ -152,28 +141,22 @@ impl Adapter {
         reply: ReplyEntry,
     ) {
         let (caller, name) = (caller(request), bytes(name));
-        let known = name.clone();
-        let asked = format_args!("{parent},{},0{:o}", Name(&name), node.mode);
-        self.answer(
-            self.asked(request, op, asked),
-            |fs| async move {
-                let made = fs.make_node(parent.0, &name, node, caller);
-                fs.kernel.by_path(caller.pid, &[parent.0], made).await
-            },
-            move |fs, made| reply::entry(fs, reply, (parent.0, &known), made),
-        );
+        let arguments = format_args!("{parent},{},0{:o}", Name(&name), node.mode);
+        let asked = self.asked(request, op, arguments);
+        let answer = reply::entry(reply, parent.0, name.clone());
+        self.answer(asked, answer, |fs| async move {
+            let made = fs.make_node(parent.0, &name, node, caller);
+            fs.kernel.by_path(caller.pid, &[parent.0], made).await
+        });
     }
 
     fn remove(&self, op: Op, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, name) = (caller(request), bytes(name));
-        self.answer(
-            self.asked(request, op, format_args!("{parent},{}", Name(&name))),
-            move |fs| async move {
-                let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
-                fs.kernel.by_path(caller.pid, &[parent.0], removed).await
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, op, format_args!("{parent},{}", Name(&name)));
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
+            fs.kernel.by_path(caller.pid, &[parent.0], removed).await
+        });
     }
 }
 
@@ -182,6 +165,16 @@ fn open_how(request: &Request, flags: i32) -> OpenHow {
         truncate: flags & libc::O_TRUNC != 0,
         kill_suidgid: Raw::of(request).open_kills_suidgid(),
         write: flags & libc::O_ACCMODE != libc::O_RDONLY,
+    }
+}
+
+fn new_node(kind: FileKind, mode: u32, umask: u32) -> NewNode {
+    NewNode {
+        kind,
+        mode: mode & 0o7777,
+        umask,
+        rdev: 0,
+        target: Bytes::new(),
     }
 }
 
@@ -239,29 +232,18 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (name, thread) = (bytes(name), request.pid());
-        let known = name.clone();
-        let asked = format_args!("{parent},{}", Name(&name));
-        self.answer(
-            self.asked(request, Op::Lookup, asked),
-            |fs| async move {
-                // Asked by the kernel for file handles that outlived its memory of the inode (FUSE_EXPORT_SUPPORT).
-                let dots = match &name[..] {
-                    b"." => Some(parent.0),
-                    b".." => Some(fs.parent_of(parent.0).await?),
-                    _ => None,
-                };
-                match dots {
-                    Some(ino) => Ok(Looked::Found(fs.get_attr(ino).await?)),
-                    None => fs.lookup_by(thread, parent.0, &name).await,
-                }
-            },
-            move |fs, looked| match looked {
-                Ok(Looked::Absent) if parent == INodeNo::ROOT && known == access_log::NAME => {
-                    reply.entry(&Duration::ZERO, &access_log::attr(), reply::GENERATION);
-                }
-                looked => reply::looked(fs, reply, (parent.0, &known), looked),
-            },
-        );
+        let arguments = format_args!("{parent},{}", Name(&name));
+        let asked = self.asked(request, Op::Lookup, arguments);
+        let answer = reply::looked(reply, parent.0, name.clone());
+        self.answer(asked, answer, |fs| async move {
+            // Asked by the kernel for file handles that outlived its memory of the inode (FUSE_EXPORT_SUPPORT).
+            let ino = match &name[..] {
+                b"." => parent.0,
+                b".." => fs.parent_of(parent.0).await?,
+                _ => return fs.lookup_by(thread, parent.0, &name).await,
+            };
+            Ok(Looked::Found(fs.get_attr(ino).await?))
+        });
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
@@ -273,18 +255,16 @@ impl Filesystem for Adapter {
             return reply.attr(&Duration::ZERO, &access_log::attr());
         }
         let thread = request.pid();
-        self.answer(
-            self.asked(request, Op::GetAttr, format_args!("{ino}")),
-            |fs| async move { fs.get_attr(ino.0).await },
-            move |fs, mut entry| {
-                if let Err(Errno::STALE) = entry {
-                    // The kernel looks at it before it opens it, or goes through it.
-                    fs.kernel.send_back(thread, None);
-                    entry = Err(fs.kernel.vanished(thread, &[ino.0]));
-                }
-                reply::attr(fs, reply, entry);
-            },
-        );
+        let asked = self.asked(request, Op::GetAttr, format_args!("{ino}"));
+        let answer = move |fs: &Fs, mut entry| {
+            if let Err(Errno::STALE) = entry {
+                // The kernel looks at it before it opens it, or goes through it.
+                fs.kernel.send_back(thread, None);
+                entry = Err(fs.kernel.vanished(thread, &[ino.0]));
+            }
+            reply::attr(reply)(fs, entry);
+        };
+        self.answer(asked, answer, |fs| async move { fs.get_attr(ino.0).await });
     }
 
     fn setattr(
@@ -319,29 +299,22 @@ impl Filesystem for Adapter {
             kill_suidgid: raw.setattr_kills_suidgid(),
             keep_ctime: false,
         };
-        let asked = format_args!("{ino},{}", Changes(&change));
-        self.answer(
-            self.asked(request, Op::SetAttr, asked),
-            |fs| async move {
-                // As a write, ftruncate fails after a lost lock.
-                if let Some(handle) = size.and(handle) {
-                    fs.file(handle.0)?;
-                }
-                fs.set_attr(ino.0, change, caller).await
-            },
-            |fs, entry| reply::attr(fs, reply, entry),
-        );
+        let arguments = format_args!("{ino},{}", Changes(&change));
+        let asked = self.asked(request, Op::SetAttr, arguments);
+        self.answer(asked, reply::attr(reply), |fs| async move {
+            // As a write, ftruncate fails after a lost lock.
+            if let Some(handle) = size.and(handle) {
+                fs.file(handle.0)?;
+            }
+            fs.set_attr(ino.0, change, caller).await
+        });
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        self.answer(
-            self.asked(request, Op::ReadLink, format_args!("{ino}")),
-            |fs| async move { fs.read_link(ino.0).await },
-            |_, target| match target {
-                Ok(target) => reply.data(&target),
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::ReadLink, format_args!("{ino}"));
+        self.answer(asked, reply::data(reply), |fs| async move {
+            fs.read_link(ino.0).await
+        });
     }
 
     fn mknod(
@@ -357,17 +330,15 @@ impl Filesystem for Adapter {
         let kind = match kind_of_mode(mode) {
             Ok(kind) => kind,
             Err(error) => {
-                let asked = format_args!("{parent},{},0{mode:o}", Name(name.as_bytes()));
-                self.answered(self.asked(request, Op::MkNod, asked), &Err::<(), _>(error));
+                let arguments = format_args!("{parent},{},0{mode:o}", Name(name.as_bytes()));
+                let asked = self.asked(request, Op::MkNod, arguments);
+                self.answered(asked, &Err::<(), _>(error));
                 return reply.error(reply::errno(error));
             }
         };
         let node = NewNode {
-            kind,
-            mode: mode & 0o7777,
-            umask,
             rdev,
-            target: Bytes::new(),
+            ..new_node(kind, mode, umask)
         };
         self.make(Op::MkNod, request, (parent, name), node, reply);
     }
@@ -381,13 +352,7 @@ impl Filesystem for Adapter {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        let node = NewNode {
-            kind: FileKind::Directory,
-            mode: mode & 0o7777,
-            umask,
-            rdev: 0,
-            target: Bytes::new(),
-        };
+        let node = new_node(FileKind::Directory, mode, umask);
         self.make(Op::MkDir, request, (parent, name), node, reply);
     }
 
@@ -408,11 +373,8 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let node = NewNode {
-            kind: FileKind::Symlink,
-            mode: 0o777,
-            umask: 0,
-            rdev: 0,
             target: bytes(target.as_os_str()),
+            ..new_node(FileKind::Symlink, 0o777, 0)
         };
         self.make(Op::SymLink, request, (parent, link_name), node, reply);
     }
@@ -429,30 +391,27 @@ impl Filesystem for Adapter {
     ) {
         let known = RenameFlags::RENAME_NOREPLACE | RenameFlags::RENAME_EXCHANGE;
         let (caller, name, newname) = (caller(request), bytes(name), bytes(newname));
-        let asked = format_args!(
+        let arguments = format_args!(
             "{parent},{},{newparent},{},{}",
             Name(&name),
             Name(&newname),
             flags.bits()
         );
-        self.answer(
-            self.asked(request, Op::Rename, asked),
-            move |fs| async move {
-                if !known.contains(flags) {
-                    return Err(Errno::INVAL);
-                }
-                let renamed = fs.rename(
-                    (parent.0, &name),
-                    (newparent.0, &newname),
-                    flags.contains(RenameFlags::RENAME_NOREPLACE),
-                    flags.contains(RenameFlags::RENAME_EXCHANGE),
-                    caller,
-                );
-                let directories = [parent.0, newparent.0];
-                fs.kernel.by_path(caller.pid, &directories, renamed).await
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, Op::Rename, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            if !known.contains(flags) {
+                return Err(Errno::INVAL);
+            }
+            let renamed = fs.rename(
+                (parent.0, &name),
+                (newparent.0, &newname),
+                flags.contains(RenameFlags::RENAME_NOREPLACE),
+                flags.contains(RenameFlags::RENAME_EXCHANGE),
+                caller,
+            );
+            let directories = [parent.0, newparent.0];
+            fs.kernel.by_path(caller.pid, &directories, renamed).await
+        });
     }
 
     fn link(
@@ -464,16 +423,13 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let (caller, name) = (caller(request), bytes(newname));
-        let known = name.clone();
-        let asked = format_args!("{ino},{newparent},{}", Name(&name));
-        self.answer(
-            self.asked(request, Op::Link, asked),
-            |fs| async move {
-                let linked = fs.link(ino.0, newparent.0, &name, caller);
-                fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
-            },
-            move |fs, entry| reply::entry(fs, reply, (newparent.0, &known), entry),
-        );
+        let arguments = format_args!("{ino},{newparent},{}", Name(&name));
+        let asked = self.asked(request, Op::Link, arguments);
+        let answer = reply::entry(reply, newparent.0, name.clone());
+        self.answer(asked, answer, |fs| async move {
+            let linked = fs.link(ino.0, newparent.0, &name, caller);
+            fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
+        });
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
@@ -485,18 +441,12 @@ impl Filesystem for Adapter {
                 Err(error) => reply.error(reply::errno(error)),
             };
         }
-        self.answer(
-            self.asked(request, Op::Open, format_args!("{ino},{:#x}", flags.0)),
-            |fs| async move {
-                let opened = fs.open(ino.0, how, caller).await?;
-                fs.coherence().kernel_knows(ino.0).await;
-                Ok(opened)
-            },
-            |_, opened| match opened {
-                Ok(opened) => reply.opened(FileHandle(opened.handle), reply::open_flags(&opened)),
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::Open, format_args!("{ino},{:#x}", flags.0));
+        self.answer(asked, reply::opened(reply), |fs| async move {
+            let opened = fs.open(ino.0, how, caller).await?;
+            fs.coherence().kernel_knows(ino.0).await;
+            Ok(opened)
+        });
     }
 
     fn create(
@@ -510,22 +460,19 @@ impl Filesystem for Adapter {
         reply: ReplyCreate,
     ) {
         let (caller, name) = (caller(request), bytes(name));
-        let known = name.clone();
         let how = open_how(request, flags);
         let exclusive = flags & libc::O_EXCL != 0;
         let modes = (mode & 0o7777, umask);
-        let asked = format_args!("{parent},{},0{mode:o}", Name(&name));
-        self.answer(
-            self.asked(request, Op::Create, asked),
-            |fs| async move {
-                let created = fs
-                    .create(parent.0, &name, modes, exclusive, how, caller)
-                    .await?;
-                fs.coherence().kernel_knows(created.0.attr.ino).await;
-                Ok(created)
-            },
-            move |fs, created| reply::created(fs, reply, (parent.0, &known), created),
-        );
+        let arguments = format_args!("{parent},{},0{mode:o}", Name(&name));
+        let asked = self.asked(request, Op::Create, arguments);
+        let answer = reply::created(reply, parent.0, name.clone());
+        self.answer(asked, answer, |fs| async move {
+            let created = fs
+                .create(parent.0, &name, modes, exclusive, how, caller)
+                .await?;
+            fs.coherence().kernel_knows(created.0.attr.ino).await;
+            Ok(created)
+        });
     }
 
     fn read(
@@ -542,17 +489,11 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO {
             return self.read_access_log(handle, size, reply);
         }
-        self.answer(
-            self.asked(request, Op::Read, format_args!("{ino},{size},{offset}")),
-            |fs| async move {
-                let file = fs.file(handle.0)?;
-                fs.read(&file, offset, u64::from(size)).await
-            },
-            |_, data| match data {
-                Ok(data) => reply.data(&data),
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::Read, format_args!("{ino},{size},{offset}"));
+        self.answer(asked, reply::data(reply), |fs| async move {
+            let file = fs.file(handle.0)?;
+            fs.read(&file, offset, u64::from(size)).await
+        });
     }
 
     fn write(
@@ -567,8 +508,8 @@ impl Filesystem for Adapter {
         _lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let asked = format_args!("{ino},{},{offset}", data.len());
-        let asked = self.asked(request, Op::Write, asked);
+        let arguments = format_args!("{ino},{},{offset}", data.len());
+        let asked = self.asked(request, Op::Write, arguments);
         let file = match self.fs.file(handle.0) {
             Ok(file) => file,
             Err(error) => {
@@ -589,20 +530,15 @@ impl Filesystem for Adapter {
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
         };
-        let answer = |reply: ReplyWrite, written: FsResult<u32>| match written {
-            Ok(length) => reply.written(length),
-            Err(error) => reply.error(reply::errno(error)),
-        };
+        let answer = reply::written(reply);
         if let Some(written) = written {
-            answer(reply, written);
+            answer(&self.fs, written);
             return self.answered(asked, &written);
         }
         let (caller, data) = (caller(request), Bytes::copy_from_slice(data));
-        self.answer(
-            asked,
-            |fs| async move { fs.write(&file, how, data, caller).await },
-            move |_, written| answer(reply, written),
-        );
+        self.answer(asked, answer, |fs| async move {
+            fs.write(&file, how, data, caller).await
+        });
     }
 
     fn flush(
@@ -616,17 +552,14 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO {
             return reply.ok();
         }
-        self.answer(
-            self.asked(request, Op::Flush, format_args!("{ino}")),
-            |fs| async move {
-                let file = fs.file(handle.0)?;
-                let closed = fs.close(&file).await;
-                // After the data: who gets the lock next must see it.
-                fs.unlock_process((handle.0, ino.0), lock_owner.0).await?;
-                closed
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, Op::Flush, format_args!("{ino}"));
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let file = fs.file(handle.0)?;
+            let closed = fs.close(&file).await;
+            // After the data: who gets the lock next must see it.
+            fs.unlock_process((handle.0, ino.0), lock_owner.0).await?;
+            closed
+        });
     }
 
     fn release(
@@ -640,13 +573,12 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         if ino.0 == access_log::INO {
-            return reply::empty(reply, self.access_log.release(handle.0));
+            return reply::empty(reply)(&self.fs, self.access_log.release(handle.0));
         }
-        self.answer(
-            self.asked(request, Op::Release, format_args!("{ino}")),
-            |fs| async move { fs.release(handle.0).await },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, Op::Release, format_args!("{ino}"));
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            fs.release(handle.0).await
+        });
     }
 
     fn fsync(
@@ -657,14 +589,11 @@ impl Filesystem for Adapter {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        self.answer(
-            self.asked(request, Op::Fsync, format_args!("{ino}")),
-            |fs| async move {
-                let file = fs.file(handle.0)?;
-                fs.sync(&file).await
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, Op::Fsync, format_args!("{ino}"));
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let file = fs.file(handle.0)?;
+            fs.sync(&file).await
+        });
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -680,31 +609,13 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         handle: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectory,
+        reply: ReplyDirectory,
     ) {
         let entries_max = Raw::of(request).read_size() / DIRENT_BYTES + 1;
-        self.answer(
-            self.asked(request, Op::ReadDir, format_args!("{ino},{offset}")),
-            |fs| async move { page(&fs, ino.0, handle.0, offset, entries_max, false).await },
-            move |_, page| match page {
-                Ok(page) => {
-                    for (number, cookie, name) in page.dots(ino.0) {
-                        if reply.add(INodeNo(number), cookie, fuser::FileType::Directory, name) {
-                            return reply.ok();
-                        }
-                    }
-                    for listed in &page.entries {
-                        let kind = reply::file_type(listed.kind);
-                        let name = OsStr::from_bytes(&listed.name);
-                        if reply.add(INodeNo(listed.ino), listed.cookie, kind, name) {
-                            break;
-                        }
-                    }
-                    reply.ok();
-                }
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
+        self.answer(asked, listing::names(reply, ino.0), |fs| async move {
+            listing::page(&fs, ino.0, handle.0, offset, entries_max, false).await
+        });
     }
 
     fn readdirplus(
@@ -713,56 +624,13 @@ impl Filesystem for Adapter {
         ino: INodeNo,
         handle: FileHandle,
         offset: u64,
-        mut reply: ReplyDirectoryPlus,
+        reply: ReplyDirectoryPlus,
     ) {
         let entries_max = Raw::of(request).read_size() / DIRENT_PLUS_BYTES + 1;
-        self.answer(
-            self.asked(request, Op::ReadDir, format_args!("{ino},{offset}")),
-            |fs| async move { page(&fs, ino.0, handle.0, offset, entries_max, true).await },
-            move |fs, page| match page {
-                Ok(page) => {
-                    let coherence = fs.coherence();
-                    let _gate = coherence.gate();
-                    for (number, cookie, name) in page.dots(ino.0) {
-                        let (none, attr) = (std::time::Duration::ZERO, reply::dot_attr(number));
-                        if reply.add(
-                            INodeNo(number),
-                            cookie,
-                            name,
-                            &none,
-                            &attr,
-                            reply::GENERATION,
-                        ) {
-                            return reply.ok();
-                        }
-                    }
-                    for listed in &page.entries {
-                        let Some(entry) = &listed.entry else {
-                            // The server gave no attributes although they were asked for: without them there is no entry to
-                            // give, and what follows would not be found again.
-                            break;
-                        };
-                        let name = &listed.name[..];
-                        let lifetime = fs.kernel_lifetime(entry, Some((ino.0, name)));
-                        let attr = reply::file_attr(&entry.attr);
-                        let full = reply.add(
-                            INodeNo(listed.ino),
-                            listed.cookie,
-                            OsStr::from_bytes(name),
-                            &lifetime,
-                            &attr,
-                            reply::GENERATION,
-                        );
-                        if full {
-                            break;
-                        }
-                        coherence.kernel_given(listed.ino);
-                    }
-                    reply.ok();
-                }
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
+        self.answer(asked, listing::entries(reply, ino.0), |fs| async move {
+            listing::page(&fs, ino.0, handle.0, offset, entries_max, true).await
+        });
     }
 
     fn releasedir(
@@ -775,7 +643,7 @@ impl Filesystem for Adapter {
     ) {
         let asked = self.asked(request, Op::ReleaseDir, format_args!("{ino}"));
         let done = self.fs.release_dir(handle.0);
-        reply::empty(reply, done);
+        reply::empty(reply)(&self.fs, done);
         self.answered(asked, &done);
     }
 
@@ -787,42 +655,17 @@ impl Filesystem for Adapter {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
-        self.answer(
-            self.asked(request, Op::FsyncDir, format_args!("{ino}")),
-            move |fs| async move { fs.settled_all(Some(ino.0)).await },
-            |_, done| reply::empty(reply, done),
-        );
+        let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            fs.settled_all(Some(ino.0)).await
+        });
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        let ino = u64::from(ino);
-        self.answer(
-            self.asked(request, Op::StatFs, format_args!("{ino}")),
-            move |fs| async move { fs.stat_fs(ino).await },
-            |_, usage| match usage {
-                Ok(usage) => {
-                    let or =
-                        |limit: u64, unlimited: u64| if limit == 0 { unlimited } else { limit };
-                    let bytes = or(usage.capacity_bytes_max, UNLIMITED_BYTES);
-                    let used = usage.used_bytes.div_ceil(STATFS_BLOCK);
-                    let blocks = (bytes / STATFS_BLOCK).max(used);
-                    let files = or(usage.inodes_max, UNLIMITED_INODES).max(usage.used_inodes);
-                    let free = blocks - used;
-                    let block = STATFS_BLOCK as u32;
-                    reply.statfs(
-                        blocks,
-                        free,
-                        free,
-                        files,
-                        files - usage.used_inodes,
-                        block,
-                        NAME_BYTES_MAX as u32,
-                        block,
-                    );
-                }
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::StatFs, format_args!("{ino}"));
+        self.answer(asked, reply::statfs(reply), |fs| async move {
+            fs.stat_fs(ino.0).await
+        });
     }
 
     fn setxattr(
@@ -836,22 +679,19 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (caller, name, value) = (caller(request), bytes(name), Bytes::copy_from_slice(value));
-        let asked = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
-        self.answer(
-            self.asked(request, Op::SetXattr, asked),
-            move |fs| async move {
-                if flags & !(libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
-                    return Err(Errno::INVAL);
-                }
-                let how = SetXattrHow {
-                    create_only: flags & libc::XATTR_CREATE != 0,
-                    replace_only: flags & libc::XATTR_REPLACE != 0,
-                    kill_setgid: fs.acl_kills_setgid(ino.0, &name, caller).await?,
-                };
-                fs.set_xattr(ino.0, &name, value, how, caller).await
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let arguments = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
+        let asked = self.asked(request, Op::SetXattr, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            if flags & !(libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
+                return Err(Errno::INVAL);
+            }
+            let how = SetXattrHow {
+                create_only: flags & libc::XATTR_CREATE != 0,
+                replace_only: flags & libc::XATTR_REPLACE != 0,
+                kill_setgid: fs.acl_kills_setgid(ino.0, &name, caller).await?,
+            };
+            fs.set_xattr(ino.0, &name, value, how, caller).await
+        });
     }
 
     fn getxattr(
@@ -866,33 +706,30 @@ impl Filesystem for Adapter {
             return reply.error(fuser::Errno::ENODATA);
         }
         let name = bytes(name);
-        let asked = format_args!("{ino},{},{size}", Name(&name));
-        self.answer(
-            self.asked(request, Op::GetXattr, asked),
-            |fs| async move { fs.get_xattr(ino.0, &name).await },
-            move |_, value| reply::xattr(reply, size, value),
-        );
+        let arguments = format_args!("{ino},{},{size}", Name(&name));
+        let asked = self.asked(request, Op::GetXattr, arguments);
+        self.answer(asked, reply::xattr(reply, size), |fs| async move {
+            fs.get_xattr(ino.0, &name).await
+        });
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         if ino.0 == access_log::INO {
-            return reply::xattr(reply, size, Ok(Bytes::new()));
+            return reply::xattr(reply, size)(&self.fs, Ok(Bytes::new()));
         }
-        self.answer(
-            self.asked(request, Op::ListXattr, format_args!("{ino},{size}")),
-            |fs| async move { fs.list_xattr(ino.0).await },
-            move |_, names| reply::xattr(reply, size, names),
-        );
+        let asked = self.asked(request, Op::ListXattr, format_args!("{ino},{size}"));
+        self.answer(asked, reply::xattr(reply, size), |fs| async move {
+            fs.list_xattr(ino.0).await
+        });
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, name) = (caller(request), bytes(name));
-        let asked = format_args!("{ino},{}", Name(&name));
-        self.answer(
-            self.asked(request, Op::RemoveXattr, asked),
-            |fs| async move { fs.remove_xattr(ino.0, &name, caller).await },
-            |_, done| reply::empty(reply, done),
-        );
+        let arguments = format_args!("{ino},{}", Name(&name));
+        let asked = self.asked(request, Op::RemoveXattr, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            fs.remove_xattr(ino.0, &name, caller).await
+        });
     }
 
     fn getlk(
@@ -908,33 +745,19 @@ impl Filesystem for Adapter {
         reply: ReplyLock,
     ) {
         let flock = Raw::of(request).is_flock();
-        let asked = format_args!("{ino},{typ},{start},{end}");
-        self.answer(
-            self.asked(request, Op::GetLock, asked),
-            |fs| async move {
-                let lock = LockRange {
-                    owner: lock_owner.0,
-                    kind: lock_kind(typ)?,
-                    start,
-                    end,
-                    flock,
-                    pid,
-                };
-                fs.test_lock(ino.0, lock).await
-            },
-            |_, conflict| match conflict {
-                Ok(None) => reply.locked(0, 0, libc::F_UNLCK, 0),
-                Ok(Some(lock)) => {
-                    let kind = match lock.kind() {
-                        LockKind::Unlock => libc::F_UNLCK,
-                        LockKind::Read => libc::F_RDLCK,
-                        LockKind::Write => libc::F_WRLCK,
-                    };
-                    reply.locked(lock.start, lock.end.min(i64::MAX as u64), kind, lock.pid);
-                }
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let arguments = format_args!("{ino},{typ},{start},{end}");
+        let asked = self.asked(request, Op::GetLock, arguments);
+        self.answer(asked, reply::conflict(reply), |fs| async move {
+            let lock = LockRange {
+                owner: lock_owner.0,
+                kind: lock_kind(typ)?,
+                start,
+                end,
+                flock,
+                pid,
+            };
+            fs.test_lock(ino.0, lock).await
+        });
     }
 
     fn setlk(
@@ -951,22 +774,19 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let (caller, flock) = (caller(request), Raw::of(request).is_flock());
-        let asked = format_args!("{ino},{typ},{start},{end},{sleep}");
-        self.answer(
-            self.asked(request, Op::SetLock, asked),
-            |fs| async move {
-                let lock = LockRange {
-                    owner: lock_owner.0,
-                    kind: lock_kind(typ)?,
-                    start,
-                    end,
-                    flock,
-                    pid,
-                };
-                fs.lock((handle.0, ino.0), lock, sleep, caller).await
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
+        let asked = self.asked(request, Op::SetLock, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let lock = LockRange {
+                owner: lock_owner.0,
+                kind: lock_kind(typ)?,
+                start,
+                end,
+                flock,
+                pid,
+            };
+            fs.lock((handle.0, ino.0), lock, sleep, caller).await
+        });
     }
 
     fn ioctl(
@@ -994,19 +814,16 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let caller = caller(request);
-        let asked = format_args!("{ino},{mode},{offset},{length}");
-        self.answer(
-            self.asked(request, Op::Fallocate, asked),
-            |fs| async move {
-                let file = fs.file(handle.0)?;
-                let how = Allocation::from_mode(mode)?;
-                fs.fallocate(&file, (offset, length), how, caller).await?;
-                // That setuid and setgid are cleared, perhaps.
-                fs.coherence().kernel_knows(ino.0).await;
-                Ok(())
-            },
-            |_, done| reply::empty(reply, done),
-        );
+        let arguments = format_args!("{ino},{mode},{offset},{length}");
+        let asked = self.asked(request, Op::Fallocate, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let file = fs.file(handle.0)?;
+            let how = Allocation::from_mode(mode)?;
+            fs.fallocate(&file, (offset, length), how, caller).await?;
+            // That setuid and setgid are cleared, perhaps.
+            fs.coherence().kernel_knows(ino.0).await;
+            Ok(())
+        });
     }
 
     fn lseek(
@@ -1018,24 +835,18 @@ impl Filesystem for Adapter {
         whence: i32,
         reply: ReplyLseek,
     ) {
-        self.answer(
-            self.asked(request, Op::Lseek, format_args!("{ino},{offset},{whence}")),
-            |fs| async move {
-                let file = fs.file(handle.0)?;
-                let seek = match whence {
-                    libc::SEEK_DATA => Seek::Data,
-                    libc::SEEK_HOLE => Seek::Hole,
-                    _ => return Err(Errno::INVAL),
-                };
-                let from = u64::try_from(offset).map_err(|_| Errno::NXIO)?;
-                let to = fs.seek(&file, from, seek).await?;
-                i64::try_from(to).map_err(|_| Errno::FBIG)
-            },
-            |_, to| match to {
-                Ok(to) => reply.offset(to),
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let asked = self.asked(request, Op::Lseek, format_args!("{ino},{offset},{whence}"));
+        self.answer(asked, reply::offset(reply), |fs| async move {
+            let file = fs.file(handle.0)?;
+            let seek = match whence {
+                libc::SEEK_DATA => Seek::Data,
+                libc::SEEK_HOLE => Seek::Hole,
+                _ => return Err(Errno::INVAL),
+            };
+            let from = u64::try_from(offset).map_err(|_| Errno::NXIO)?;
+            let to = fs.seek(&file, from, seek).await?;
+            i64::try_from(to).map_err(|_| Errno::FBIG)
+        });
     }
 
     fn copy_file_range(
@@ -1052,80 +863,23 @@ impl Filesystem for Adapter {
         reply: ReplyWrite,
     ) {
         let caller = caller(request);
-        let asked = format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}");
-        self.answer(
-            self.asked(request, Op::CopyFileRange, asked),
-            |fs| async move {
-                let (source, target) = (fs.file(handle_in.0)?, fs.file(handle_out.0)?);
-                let copied = fs
-                    .copy_range((&source, offset_in), (&target, offset_out), length, caller)
-                    .await?;
-                // As after fallocate.
-                fs.coherence().kernel_knows(ino_out.0).await;
-                Ok(copied)
-            },
-            |_, copied| match copied {
-                Ok(copied) => reply.written(copied),
-                Err(error) => reply.error(reply::errno(error)),
-            },
-        );
+        let arguments = format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}");
+        let asked = self.asked(request, Op::CopyFileRange, arguments);
+        self.answer(asked, reply::written(reply), |fs| async move {
+            let (source, target) = (fs.file(handle_in.0)?, fs.file(handle_out.0)?);
+            let copied = fs
+                .copy_range((&source, offset_in), (&target, offset_out), length, caller)
+                .await?;
+            // As after fallocate.
+            fs.coherence().kernel_knows(ino_out.0).await;
+            Ok(copied)
+        });
     }
-}
-
-/// A part of a listing.
-struct DirPage {
-    offset: u64,
-    parent: u64,
-    entries: Vec<Listed>,
-}
-
-impl DirPage {
-    /// `.` and `..`, as far as they come after the offset: number, cookie, name.
-    fn dots(&self, ino: u64) -> impl Iterator<Item = (u64, u64, &'static str)> {
-        let offset = self.offset;
-        [(ino, 1, "."), (self.parent, 2, "..")]
-            .into_iter()
-            .filter(move |(_, cookie, _)| *cookie > offset)
-    }
-}
-
-async fn page(
-    fs: &Arc<Fs>,
-    ino: u64,
-    handle: u64,
-    offset: u64,
-    entries_max: usize,
-    plus: bool,
-) -> FsResult<DirPage> {
-    let parent = match offset {
-        0 | 1 => fs.parent_of(ino).await?,
-        _ => 0,
-    };
-    Ok(DirPage {
-        offset,
-        parent,
-        entries: fs.read_dir(handle, offset, entries_max, plus).await?,
-    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn dots_come_first_and_once() {
-        let page = |offset| DirPage {
-            offset,
-            parent: 7,
-            entries: Vec::new(),
-        };
-        assert_eq!(
-            page(0).dots(9).collect::<Vec<_>>(),
-            [(9, 1, "."), (7, 2, "..")]
-        );
-        assert_eq!(page(1).dots(9).collect::<Vec<_>>(), [(7, 2, "..")]);
-        assert_eq!(page(2).dots(9).count(), 0);
-    }
 
     #[test]
     fn kinds_are_what_mknod_and_fcntl_say() {

@@ -14,7 +14,8 @@ use heliofs_proto::v1::{self, FileKind};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{DirPage, reply};
+use super::listing::DirPage;
+use super::reply;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Entry;
 use crate::handles::Handles;

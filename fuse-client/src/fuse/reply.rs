@@ -2,10 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
 use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
-use heliofs_proto::v1;
-use heliofs_proto::v1::FileKind;
+use heliofs_proto::limits::NAME_BYTES_MAX;
+use heliofs_proto::v1::{self, FileKind, LockKind};
 
+use super::access_log;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Entry, Fs};
 use crate::kernel::file::Opened;
@@ -16,6 +18,18 @@ pub(super) const GENERATION: Generation = Generation(0);
 
 /// Preferred size of reads and writes that stat shows; also the kernel's block size for the file.
 const BLOCK_BYTES: u32 = 4096;
+
+/// Block size of statfs, bytes.
+const STATFS_BLOCK: u64 = 4096;
+
+/// What statfs shows as the size of a volume without limit: 1 PiB, as JuiceFS does; and as its inodes.
+const UNLIMITED_BYTES: u64 = 1 << 50;
+const UNLIMITED_INODES: u64 = 1 << 32;
+
+/// Gives the result of an operation to the kernel. The functions below make one of each of fuser's replies.
+pub(super) trait Reply<T>: FnOnce(&Fs, FsResult<T>) + Send + 'static {}
+
+impl<T, F: FnOnce(&Fs, FsResult<T>) + Send + 'static> Reply<T> for F {}
 
 pub(super) fn errno(error: Errno) -> fuser::Errno {
     fuser::Errno::from_i32(error.number())
@@ -63,16 +77,7 @@ pub(super) fn file_attr(attr: &v1::Attr) -> FileAttr {
     }
 }
 
-/// The entry `.` or `..` of a listing, of which the kernel takes number and kind only.
-pub(super) fn dot_attr(ino: u64) -> FileAttr {
-    file_attr(&v1::Attr {
-        ino,
-        kind: FileKind::Directory as i32,
-        ..v1::Attr::default()
-    })
-}
-
-pub(super) fn open_flags(opened: &Opened) -> FopenFlags {
+fn open_flags(opened: &Opened) -> FopenFlags {
     if opened.keep_pages {
         FopenFlags::FOPEN_KEEP_CACHE
     } else {
@@ -97,31 +102,29 @@ fn with_lifetime(
     answer(lifetime, &attr);
 }
 
-pub(super) fn entry(fs: &Fs, reply: fuser::ReplyEntry, name: (u64, &[u8]), entry: FsResult<Entry>) {
-    match entry {
-        Ok(entry) => with_lifetime(fs, &entry, Some(name), |lifetime, attr| {
+pub(super) fn entry(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Entry> {
+    move |fs, entry| match entry {
+        Ok(entry) => with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
             reply.entry(&lifetime, attr, GENERATION);
         }),
         Err(error) => reply.error(errno(error)),
     }
 }
 
-pub(super) fn looked(
-    fs: &Fs,
-    reply: fuser::ReplyEntry,
-    name: (u64, &[u8]),
-    looked: FsResult<Looked>,
-) {
-    match looked {
-        Ok(Looked::Found(found)) => entry(fs, reply, name, Ok(found)),
+pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Looked> {
+    move |fs, looked| match looked {
+        Ok(Looked::Found(found)) => entry(reply, parent, name)(fs, Ok(found)),
+        Ok(Looked::Absent) if parent == INodeNo::ROOT.0 && name == access_log::NAME => {
+            reply.entry(&Duration::ZERO, &access_log::attr(), GENERATION);
+        }
         // Not to be kept: see `coherence`.
         Ok(Looked::Absent) => reply.error(fuser::Errno::ENOENT),
         Err(error) => reply.error(errno(error)),
     }
 }
 
-pub(super) fn attr(fs: &Fs, reply: fuser::ReplyAttr, entry: FsResult<Entry>) {
-    match entry {
+pub(super) fn attr(reply: fuser::ReplyAttr) -> impl Reply<Entry> {
+    move |fs, entry| match entry {
         Ok(entry) => with_lifetime(fs, &entry, None, |lifetime, attr| {
             reply.attr(&lifetime, attr)
         }),
@@ -130,40 +133,95 @@ pub(super) fn attr(fs: &Fs, reply: fuser::ReplyAttr, entry: FsResult<Entry>) {
 }
 
 pub(super) fn created(
-    fs: &Fs,
     reply: fuser::ReplyCreate,
-    name: (u64, &[u8]),
-    created: FsResult<(Entry, Opened)>,
-) {
-    match created {
-        Ok((entry, opened)) => with_lifetime(fs, &entry, Some(name), |lifetime, attr| {
-            reply.created(
-                &lifetime,
-                attr,
-                GENERATION,
-                FileHandle(opened.handle),
-                open_flags(&opened),
-            );
-        }),
+    parent: u64,
+    name: Bytes,
+) -> impl Reply<(Entry, Opened)> {
+    move |fs, created| match created {
+        Ok((entry, opened)) => {
+            with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
+                let handle = FileHandle(opened.handle);
+                reply.created(&lifetime, attr, GENERATION, handle, open_flags(&opened));
+            })
+        }
         Err(error) => reply.error(errno(error)),
     }
 }
 
-pub(super) fn empty(reply: fuser::ReplyEmpty, done: FsResult<()>) {
-    match done {
+pub(super) fn opened(reply: fuser::ReplyOpen) -> impl Reply<Opened> {
+    move |_, opened| match opened {
+        Ok(opened) => reply.opened(FileHandle(opened.handle), open_flags(&opened)),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn empty(reply: fuser::ReplyEmpty) -> impl Reply<()> {
+    move |_, done| match done {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(errno(error)),
     }
 }
 
-pub(super) fn xattr(reply: fuser::ReplyXattr, size: u32, value: FsResult<bytes::Bytes>) {
-    match value {
+pub(super) fn data(reply: fuser::ReplyData) -> impl Reply<Bytes> {
+    move |_, data| match data {
+        Ok(data) => reply.data(&data),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn written(reply: fuser::ReplyWrite) -> impl Reply<u32> {
+    move |_, written| match written {
+        Ok(length) => reply.written(length),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn offset(reply: fuser::ReplyLseek) -> impl Reply<i64> {
+    move |_, offset| match offset {
+        Ok(offset) => reply.offset(offset),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn xattr(reply: fuser::ReplyXattr, size: u32) -> impl Reply<Bytes> {
+    move |_, value| match value {
         Ok(value) if size == 0 => match u32::try_from(value.len()) {
             Ok(length) => reply.size(length),
             Err(_) => reply.error(fuser::Errno::E2BIG),
         },
         Ok(value) if value.len() > size as usize => reply.error(fuser::Errno::ERANGE),
         Ok(value) => reply.data(&value),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn conflict(reply: fuser::ReplyLock) -> impl Reply<Option<v1::Lock>> {
+    move |_, conflict| match conflict {
+        Ok(None) => reply.locked(0, 0, libc::F_UNLCK, 0),
+        Ok(Some(lock)) => {
+            let kind = match lock.kind() {
+                LockKind::Unlock => libc::F_UNLCK,
+                LockKind::Read => libc::F_RDLCK,
+                LockKind::Write => libc::F_WRLCK,
+            };
+            reply.locked(lock.start, lock.end.min(i64::MAX as u64), kind, lock.pid);
+        }
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn statfs(reply: fuser::ReplyStatfs) -> impl Reply<v1::StatFsReply> {
+    move |_, usage| match usage {
+        Ok(usage) => {
+            let or = |limit: u64, unlimited: u64| if limit == 0 { unlimited } else { limit };
+            let bytes = or(usage.capacity_bytes_max, UNLIMITED_BYTES);
+            let used = usage.used_bytes.div_ceil(STATFS_BLOCK);
+            let blocks = (bytes / STATFS_BLOCK).max(used);
+            let files = or(usage.inodes_max, UNLIMITED_INODES).max(usage.used_inodes);
+            let (free, free_files) = (blocks - used, files - usage.used_inodes);
+            let (block, name) = (STATFS_BLOCK as u32, NAME_BYTES_MAX as u32);
+            reply.statfs(blocks, free, free, files, free_files, block, name, block);
+        }
         Err(error) => reply.error(errno(error)),
     }
 }
