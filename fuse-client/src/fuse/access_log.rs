@@ -173,10 +173,11 @@ impl Asked {
     pub(super) fn met<T: Answer>(&mut self, result: &FsResult<T>) {
         if let Some((_, line)) = &mut self.line {
             line.push_str(": ");
-            match result {
+            // A String takes everything.
+            let _ = match result {
                 Ok(answer) => answer.describe(line),
                 Err(error) => describe_error(*error, line),
-            }
+            };
         }
     }
 
@@ -193,20 +194,15 @@ impl Asked {
 /// What an operation answers with.
 pub(super) trait Answer {
     /// As a line says it.
-    fn describe(&self, line: &mut String) {
-        line.push_str("OK");
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        line.write_str("OK")
     }
 }
 
 /// As Go's syscall package has it, and so JuiceFS.
-fn describe_error(error: Errno, line: &mut String) {
+fn describe_error(error: Errno, line: &mut String) -> fmt::Result {
     let text = nix::errno::Errno::from_raw(error.number()).desc();
-    line.push_str(&text.to_ascii_lowercase());
-}
-
-fn describe_as(line: &mut String, what: fmt::Arguments<'_>) {
-    // A String takes everything.
-    let _ = write!(line, "OK {what}");
+    line.write_str(&text.to_ascii_lowercase())
 }
 
 impl Answer for () {}
@@ -216,31 +212,31 @@ impl Answer for Option<v1::Lock> {}
 impl Answer for v1::StatFsReply {}
 
 impl Answer for i64 {
-    fn describe(&self, line: &mut String) {
-        describe_as(line, format_args!("({self})"));
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK ({self})")
     }
 }
 
 impl Answer for Bytes {
-    fn describe(&self, line: &mut String) {
-        describe_as(line, format_args!("({})", self.len()));
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK ({})", self.len())
     }
 }
 
 impl Answer for DirPage {
-    fn describe(&self, line: &mut String) {
-        describe_as(line, format_args!("({})", self.entries.len()));
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK ({})", self.entries.len())
     }
 }
 
 impl Answer for Entry {
-    fn describe(&self, line: &mut String) {
-        describe_as(line, format_args!("({},{})", self.attr.ino, self.attr.size));
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK ({},{})", self.attr.ino, self.attr.size)
     }
 }
 
 impl Answer for Looked {
-    fn describe(&self, line: &mut String) {
+    fn describe(&self, line: &mut String) -> fmt::Result {
         match self {
             Self::Found(entry) => entry.describe(line),
             Self::Absent => describe_error(Errno::NOENT, line),
@@ -249,18 +245,15 @@ impl Answer for Looked {
 }
 
 impl Answer for Opened {
-    fn describe(&self, line: &mut String) {
-        describe_as(line, format_args!("[fh:{}]", self.handle));
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK [fh:{}]", self.handle)
     }
 }
 
 impl Answer for (Entry, Opened) {
-    fn describe(&self, line: &mut String) {
+    fn describe(&self, line: &mut String) -> fmt::Result {
         let (entry, opened) = self;
-        describe_as(
-            line,
-            format_args!("({}) [fh:{}]", entry.attr.ino, opened.handle),
-        );
+        write!(line, "OK ({}) [fh:{}]", entry.attr.ino, opened.handle)
     }
 }
 
@@ -290,22 +283,15 @@ pub(super) struct Changes<'a>(pub(super) &'a AttrChange);
 impl fmt::Display for Changes<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let change = self.0;
-        let ids = [("uid", change.uid), ("gid", change.gid)];
-        let ids = ids
-            .into_iter()
-            .filter_map(|(name, id)| Some(format!("{name}:{}", id?)));
-        let times = [("atime", change.atime), ("mtime", change.mtime)];
-        let times = times
-            .into_iter()
-            .filter_map(|(name, time)| time.map(|_| name.to_owned()));
-        let mode = change.mode.map(|mode| format!("mode:{mode:04o}"));
-        let size = change.size.map(|size| format!("size:{size}"));
-        let all: Vec<String> = mode
-            .into_iter()
-            .chain(ids)
-            .chain(size)
-            .chain(times)
-            .collect();
+        let fields = [
+            change.mode.map(|mode| format!("mode:{mode:04o}")),
+            change.uid.map(|uid| format!("uid:{uid}")),
+            change.gid.map(|gid| format!("gid:{gid}")),
+            change.size.map(|size| format!("size:{size}")),
+            change.atime.map(|_| "atime".to_owned()),
+            change.mtime.map(|_| "mtime".to_owned()),
+        ];
+        let all: Vec<String> = fields.into_iter().flatten().collect();
         write!(f, "[{}]", all.join(","))
     }
 }
@@ -336,11 +322,8 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), room + 2);
         assert!(lines[..room].iter().all(|line| line.len() == 1023));
-        assert!(
-            lines[room].starts_with("# 8 lines left out"),
-            "{}",
-            lines[room]
-        );
+        let gap = lines[room];
+        assert!(gap.starts_with("# 8 lines left out"), "{gap}");
         assert_eq!(lines[room + 1], "next");
     }
 

@@ -43,19 +43,14 @@ impl<'a> Raw<'a> {
         Self(bytes)
     }
 
-    /// 0 when the message is shorter.
-    fn u32(self, at: usize) -> u32 {
-        self.0
-            .get(at..at + 4)
-            .and_then(|bytes| bytes.try_into().ok())
-            .map_or(0, u32::from_ne_bytes)
+    /// Zeros when the message is shorter.
+    fn field<const N: usize>(self, at: usize) -> [u8; N] {
+        let field = self.0.get(at..).and_then(<[u8]>::first_chunk);
+        field.copied().unwrap_or([0; N])
     }
 
-    fn i64(self, at: usize) -> i64 {
-        self.0
-            .get(at..at + 8)
-            .and_then(|bytes| bytes.try_into().ok())
-            .map_or(0, i64::from_ne_bytes)
+    fn u32(self, at: usize) -> u32 {
+        u32::from_ne_bytes(self.field(at))
     }
 
     /// fuse_lk_in: a flock, not an fcntl lock.
@@ -70,10 +65,9 @@ impl<'a> Raw<'a> {
 
     /// fuse_open_in and fuse_create_in: truncation clears setuid and setgid.
     pub(super) fn open_kills_suidgid(self) -> bool {
-        let at = if self.u32(4) == FUSE_CREATE {
-            HEADER + 12
-        } else {
-            HEADER + 4
+        let at = match self.u32(4) {
+            FUSE_CREATE => HEADER + 12,
+            _ => HEADER + 4,
         };
         self.u32(at) & FUSE_OPEN_KILL_SUIDGID != 0
     }
@@ -101,12 +95,10 @@ impl<'a> Raw<'a> {
         if valid & set == 0 {
             return None;
         }
+        let seconds = i64::from_ne_bytes(self.field(seconds_at));
         let nanos = i64::from(self.u32(nanos_at));
-        Some(SetTime::At(
-            self.i64(seconds_at)
-                .saturating_mul(1_000_000_000)
-                .saturating_add(nanos),
-        ))
+        let time = seconds.saturating_mul(1_000_000_000).saturating_add(nanos);
+        Some(SetTime::At(time))
     }
 }
 
