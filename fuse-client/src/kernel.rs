@@ -9,11 +9,14 @@ pub mod lock;
 mod reopen;
 mod vanished;
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
+use lru::LruCache;
+use parking_lot::Mutex;
 
 use self::reopen::SentBack;
 use self::vanished::LookingAgain;
@@ -24,6 +27,18 @@ use crate::fs::{Entry, KERNEL_LIFETIME_MAX};
 use crate::handles::Handles;
 use crate::names::Names;
 use crate::outbox::Outbox;
+
+/// Threads that are remembered.
+const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");
+
+/// What is remembered of threads from one of their requests to the next.
+struct Threads<T>(Mutex<LruCache<u32, T>>);
+
+impl<T> Default for Threads<T> {
+    fn default() -> Self {
+        Self(Mutex::new(LruCache::new(THREADS_MAX)))
+    }
+}
 
 /// See the module.
 pub(crate) struct Kernel {

@@ -7,30 +7,24 @@
 //! for the thread until its open comes, so that it can't be gone as well. When the name is absent just then, the kernel looks a third
 //! time before it believes that; whoever makes the name anew in between is found, and held, too.
 
-use std::num::NonZeroUsize;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
-use lru::LruCache;
 use meta_client::Session;
-use parking_lot::Mutex;
 
-use super::Kernel;
+use super::{Kernel, Threads};
 use crate::errno::{Errno, FsResult};
 use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::names::namespace::Looked;
-
-/// Threads that are remembered.
-const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");
 
 /// Looks at a name while others replace its file again and again.
 const LOOKS_MAX: usize = 16;
 
 /// Threads that were sent back to look their path up anew.
-pub(super) struct SentBack(Mutex<LruCache<u32, Again>>);
+pub(super) type SentBack = Threads<Again>;
 
 /// A thread comes again.
 pub(super) struct Again {
@@ -74,12 +68,6 @@ impl Again {
     }
 }
 
-impl Default for SentBack {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(THREADS_MAX)))
-    }
-}
-
 impl SentBack {
     /// The thread opens a file, or its path has ended without one: the next file that it opens is another matter. Whether it was sent
     /// back; keep that until the file is open.
@@ -92,10 +80,8 @@ impl SentBack {
     fn looks(&self, thread: u32, parent: u64, name: &[u8]) -> Option<(Instant, bool)> {
         let mut threads = self.0.lock();
         let again = threads.peek(&thread)?;
-        let ended = match &again.absent {
-            Some((directory, absent)) => (*directory, &absent[..]) != (parent, name),
-            None => false,
-        };
+        let is_elsewhere = |absent: &(u64, Bytes)| absent.0 != parent || absent.1 != name;
+        let ended = again.absent.as_ref().is_some_and(is_elsewhere);
         if ended || again.since.elapsed() >= KERNEL_LIFETIME_MAX {
             threads.pop(&thread);
             return None;

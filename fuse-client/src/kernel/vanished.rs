@@ -5,19 +5,11 @@
 //! knowledge: there is no such directory, and programs are told ENOENT. Whoever creates a file is told so twice: the kernel looks for
 //! the name first, and takes ENOENT for leave to create it.
 
-use std::future::Future;
-use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
-use lru::LruCache;
-use parking_lot::Mutex;
-
-use super::Kernel;
 use super::reopen::is_the_kernels;
+use super::{Kernel, Threads};
 use crate::errno::{Errno, FsResult};
-
-/// Threads that are remembered.
-const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");
 
 /// A thread that has not come again by then was told something else. On a machine without processor time to spare a second look takes
 /// seconds.
@@ -28,19 +20,13 @@ const FOUND_MAX: usize = 64;
 
 /// Which directories threads that were answered with ESTALE have found since, and when that was. No files: one that is gone may have been
 /// replaced, and then its name is still there.
-pub(super) struct LookingAgain(Mutex<LruCache<u32, Again>>);
+pub(super) type LookingAgain = Threads<Again>;
 
-struct Again {
+pub(super) struct Again {
     since: Instant,
     found: Vec<u64>,
     /// It was told that a name is not there, since the directory is not: whatever it looks for next is another matter.
     told: bool,
-}
-
-impl Default for LookingAgain {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(THREADS_MAX)))
-    }
 }
 
 impl LookingAgain {
@@ -164,13 +150,8 @@ mod tests {
     #[test]
     fn a_second_look_may_take_seconds() {
         let threads = LookingAgain::default();
-        let since = Instant::now() - Duration::from_secs(3);
-        let again = Again {
-            since,
-            found: Vec::new(),
-            told: false,
-        };
-        threads.0.lock().put(1, again);
+        threads.begin(1);
+        threads.0.lock().peek_mut(&1).unwrap().since -= Duration::from_secs(3);
         threads.found(1, 7);
         assert_eq!(threads.end(1), [7]);
     }
