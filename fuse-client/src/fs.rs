@@ -311,7 +311,7 @@ impl Fs {
         how: WriteHow,
         data: &[u8],
     ) -> Option<FsResult<u32>> {
-        self.kernel.try_write(file, how, data)
+        self.kernel.buffer(file, how, data, false).transpose()
     }
 
     /// Writes; waits while the buffer is full, as long as anything is stored.

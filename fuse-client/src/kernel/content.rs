@@ -1,6 +1,5 @@
 //! Content: write, sync, fallocate, copy_file_range, seek. Reads are in [`crate::data::read::gather`].
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,7 +11,6 @@ use heliofs_proto::v1::command::Op;
 
 use super::Kernel;
 use crate::context::Changed;
-
 use crate::data::handle::FileHandle;
 use crate::data::write::stage::Stage;
 use crate::errno::{Errno, FsResult};
@@ -82,53 +80,41 @@ const SHARED_MIN: u64 = 64 << 10;
 const ROOM_WAIT: Duration = Duration::from_secs(120);
 
 impl Kernel {
-    pub(crate) fn try_write(
-        self: &Arc<Self>,
-        file: &FileHandle,
-        how: WriteHow,
-        data: &[u8],
-    ) -> Option<FsResult<u32>> {
-        self.buffer(file, how, data, false)
-    }
-
-    fn buffer(
-        self: &Arc<Self>,
+    /// `None`: the write has to wait. `cleared`: setuid and setgid were seen to.
+    pub(crate) fn buffer(
+        &self,
         file: &FileHandle,
         how: WriteHow,
         data: &[u8],
         cleared: bool,
-    ) -> Option<FsResult<u32>> {
-        let inode = &file.inode;
-        let Ok(length) = u32::try_from(data.len()) else {
-            return Some(Err(Errno::INVAL));
-        };
-        if let Err(error) = self.cx.writable() {
-            return Some(Err(error));
-        }
+    ) -> FsResult<Option<u32>> {
+        let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
+        let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
+        self.cx.writable()?;
         let (first, moved) = {
             let mut state = inode.lock();
             if let Some(error) = state.lost().or(file.lost_lock()) {
-                return Some(Err(error));
+                return Err(error);
             }
             // While data can't be stored, more of it would only be lost as well; sync and close try again. Mapped pages are
             // taken while memory lasts: the kernel would not offer them again.
-            let is_too_much = state.is_refused() && self.cx.coherence.budget.keeps_too_much(1);
+            let is_too_much = state.is_refused() && budget.keeps_too_much(1);
             if let Some(error) = state.failure().filter(|_| how.uid.is_some() || is_too_much) {
-                return Some(Err(error));
+                return Err(error);
             }
             if state.privileges != Privileges::None && !cleared {
-                return None;
+                return Ok(None);
             }
-            if !self.cx.coherence.budget.has_room(data.len() as u64) {
-                return None;
+            if !budget.has_room(data.len() as u64) {
+                return Ok(None);
             }
             if how.append && state.content.is_none() {
-                return None;
+                return Ok(None);
             }
             let offset = if how.append { state.size() } else { how.offset };
             let end = offset.checked_add(data.len() as u64);
             if end.is_none_or(|end| end > FILE_BYTES_MAX) {
-                return Some(Err(Errno::FBIG));
+                return Err(Errno::FBIG);
             }
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
@@ -153,18 +139,18 @@ impl Kernel {
             self.cx.coherence.tell_pages(inode.ino);
         }
         self.cx.metrics.written_bytes.inc_by(u64::from(length));
-        Some(Ok(length))
+        Ok(Some(length))
     }
 
     pub(crate) async fn write(
-        self: &Arc<Self>,
+        &self,
         file: &FileHandle,
         how: WriteHow,
         data: Bytes,
         caller: Caller,
     ) -> FsResult<u32> {
-        let inode = &file.inode;
-        let progress = || self.data.taken_bytes() + self.cx.coherence.budget.given_back();
+        let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
+        let progress = || self.data.taken_bytes() + budget.given_back();
         let mut hope = (Instant::now(), progress());
         loop {
             let privileges = inode.lock().privileges;
@@ -180,11 +166,10 @@ impl Kernel {
             if how.append && inode.lock().content.is_none() {
                 self.data.fetch_extents(inode, 0).await?;
             }
-            let budget = &self.cx.coherence.budget;
             let mut freed = std::pin::pin!(budget.freed());
             freed.as_mut().enable();
-            if let Some(written) = self.buffer(file, how, &data, true) {
-                return written;
+            if let Some(written) = self.buffer(file, how, &data, true)? {
+                return Ok(written);
             }
             if budget.has_room(data.len() as u64) {
                 continue;
@@ -195,11 +180,8 @@ impl Kernel {
                 hope = (Instant::now(), progress());
             }
             let deadline = hope.0 + ROOM_WAIT;
-            if tokio::time::timeout_at(deadline.into(), freed)
-                .await
-                .is_err()
-                && progress() <= hope.1
-            {
+            let waited = tokio::time::timeout_at(deadline.into(), freed).await;
+            if waited.is_err() && progress() <= hope.1 {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(
                         path,
@@ -211,7 +193,7 @@ impl Kernel {
         }
     }
 
-    pub(crate) async fn sync(self: &Arc<Self>, file: &FileHandle) -> FsResult<()> {
+    pub(crate) async fn sync(&self, file: &FileHandle) -> FsResult<()> {
         if Bug::EarlyAnswers.is_planted() {
             return Ok(());
         }
@@ -234,7 +216,7 @@ impl Kernel {
     }
 
     pub(crate) async fn fallocate(
-        self: &Arc<Self>,
+        &self,
         file: &FileHandle,
         (offset, length): (u64, u64),
         how: Allocation,
@@ -254,38 +236,36 @@ impl Kernel {
             zero_range: how.zero_range,
             kill_suidgid: caller.uid != 0,
         });
-        let privileged = inode.lock().privileges != Privileges::None;
-        let changed = self.outbox.mutate(caller, op).await?;
-        self.content_replaced(inode, &changed, privileged)?;
+        self.replace_content(inode, caller, op).await?;
         drop(changing);
         Ok(())
     }
 
-    /// The content changed in a way that only the server can tell. `privileged`: setuid and setgid may have been cleared with that,
-    /// which the kernel does not expect.
-    fn content_replaced(&self, inode: &Inode, changed: &Changed, privileged: bool) -> FsResult<()> {
+    /// Proposes `op`, which changes the content in a way that only the server can tell.
+    async fn replace_content(&self, inode: &Inode, caller: Caller, op: Op) -> FsResult<Changed> {
+        let privileged = inode.lock().privileges != Privileges::None;
+        let changed = self.outbox.mutate(caller, op).await?;
         if privileged {
+            // Setuid and setgid may have been cleared with that, which the kernel does not expect.
             self.cx.coherence.tell_attr(inode.ino);
         }
         let attr = changed.reply.attr.ok_or(Errno::IO)?;
         let before = {
             let mut state = inode.lock();
-            let current = self.cx.is_current(changed);
+            let current = self.cx.is_current(&changed);
             state.moved(&attr, changed.at, current, |content| {
                 content.extents.clear();
             })
         };
         if let Some(before) = before {
-            self.cx
-                .coherence
-                .cache
-                .pages_moved(inode.ino, before, attr.data_seq);
+            let cache = &self.cx.coherence.cache;
+            cache.pages_moved(inode.ino, before, attr.data_seq);
         }
-        Ok(())
+        Ok(changed)
     }
 
     pub(crate) async fn copy_range(
-        self: &Arc<Self>,
+        &self,
         (source, source_offset): (&FileHandle, u64),
         (file, target_offset): (&FileHandle, u64),
         length: u64,
@@ -329,18 +309,11 @@ impl Kernel {
             length,
             kill_suidgid: caller.uid != 0,
         });
-        let privileged = target.lock().privileges != Privileges::None;
-        let changed = self.outbox.mutate(caller, op).await?;
-        self.content_replaced(target, &changed, privileged)?;
+        let changed = self.replace_content(target, caller, op).await?;
         u32::try_from(changed.reply.value).map_err(|_| Errno::IO)
     }
 
-    pub(crate) async fn seek(
-        self: &Arc<Self>,
-        file: &FileHandle,
-        offset: u64,
-        seek: Seek,
-    ) -> FsResult<u64> {
+    pub(crate) async fn seek(&self, file: &FileHandle, offset: u64, seek: Seek) -> FsResult<u64> {
         let inode = &file.inode;
         self.data.flush(inode).await?;
         self.outbox.settled(&[inode.ino]).await?;
@@ -379,26 +352,13 @@ mod tests {
 
     #[test]
     fn modes_of_fallocate_that_move_data_are_refused() {
-        let keep = libc::FALLOC_FL_KEEP_SIZE;
-        assert!(Allocation::from_mode(0).is_ok());
-        assert!(Allocation::from_mode(keep).unwrap().keep_size);
-        assert!(
-            Allocation::from_mode(libc::FALLOC_FL_PUNCH_HOLE | keep)
-                .unwrap()
-                .punch_hole
-        );
-        assert!(
-            Allocation::from_mode(libc::FALLOC_FL_ZERO_RANGE)
-                .unwrap()
-                .zero_range
-        );
-        assert_eq!(
-            Allocation::from_mode(libc::FALLOC_FL_COLLAPSE_RANGE),
-            Err(Errno::NOTSUP)
-        );
-        assert_eq!(
-            Allocation::from_mode(libc::FALLOC_FL_PUNCH_HOLE),
-            Err(Errno::NOTSUP)
-        );
+        let (keep, punch) = (libc::FALLOC_FL_KEEP_SIZE, libc::FALLOC_FL_PUNCH_HOLE);
+        let of = Allocation::from_mode;
+        assert!(of(0).is_ok());
+        assert!(of(keep).unwrap().keep_size);
+        assert!(of(punch | keep).unwrap().punch_hole);
+        assert!(of(libc::FALLOC_FL_ZERO_RANGE).unwrap().zero_range);
+        assert_eq!(of(libc::FALLOC_FL_COLLAPSE_RANGE), Err(Errno::NOTSUP));
+        assert_eq!(of(punch), Err(Errno::NOTSUP));
     }
 }

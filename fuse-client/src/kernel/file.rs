@@ -62,12 +62,7 @@ impl Kernel {
         file.lost_lock().map_or(Ok(file), Err)
     }
 
-    pub(crate) async fn open(
-        self: &Arc<Self>,
-        ino: u64,
-        how: OpenHow,
-        caller: Caller,
-    ) -> FsResult<Opened> {
+    pub(crate) async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
         let again = self.sent_back.take(caller.pid);
         if how.write
             && let Some((attr, _)) = self.cx.coherence.cache.attr(ino)
@@ -80,7 +75,7 @@ impl Kernel {
 
     /// `again`: it is just this file that is wanted, whether it has lost a name or not.
     async fn open_by(
-        self: &Arc<Self>,
+        &self,
         ino: u64,
         how: OpenHow,
         caller: Caller,
@@ -95,10 +90,8 @@ impl Kernel {
             let inode = self.cx.coherence.inodes.acquire(ino);
             match self.open_inode(&inode, how, caller, again.as_ref()).await {
                 Ok(keep_pages) => {
-                    return Ok(Opened {
-                        handle: self.new_handle(inode),
-                        keep_pages,
-                    });
+                    let handle = self.new_handle(inode);
+                    return Ok(Opened { handle, keep_pages });
                 }
                 Err(error) => {
                     self.cx.coherence.inodes.abandon(&inode);
@@ -175,7 +168,7 @@ impl Kernel {
 
     /// Returns whether the kernel's pages are still good.
     async fn open_inode(
-        self: &Arc<Self>,
+        &self,
         inode: &Arc<Inode>,
         how: OpenHow,
         caller: Caller,
@@ -227,7 +220,7 @@ impl Kernel {
     }
 
     pub(crate) async fn create(
-        self: &Arc<Self>,
+        &self,
         parent: u64,
         name: &[u8],
         (mode, umask): (u32, u32),
@@ -301,7 +294,7 @@ impl Kernel {
         })
     }
 
-    pub(crate) async fn close(self: &Arc<Self>, file: &FileHandle) -> FsResult<()> {
+    pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
         let is_stored = {
             let state = file.inode.lock();
             state.pieces.is_empty() && state.lost().is_none()
@@ -326,7 +319,7 @@ impl Kernel {
             && self.cx.session.load().holds_write_lease(Ino(inode.ino))
     }
 
-    pub(crate) async fn release(self: &Arc<Self>, handle: u64) -> FsResult<()> {
+    pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
         let file = self.files.remove(handle)?;
         let inode = &file.inode;
         let forgotten = {
@@ -364,7 +357,7 @@ impl Kernel {
         unlocked
     }
 
-    pub(crate) async fn close_all(self: &Arc<Self>) {
+    pub(crate) async fn close_all(&self) {
         for file in self.files.drain() {
             // A failure is logged by the flush, and counted when everything is flushed.
             let _ = self.sync(&file).await;

@@ -1,7 +1,6 @@
 //! fcntl and flock locks, across mounts.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::error::FsError;
@@ -196,7 +195,7 @@ impl LockRange {
 
 impl Kernel {
     pub(crate) async fn lock(
-        self: &Arc<Self>,
+        &self,
         (handle, ino): (u64, u64),
         lock: LockRange,
         wait: bool,
@@ -230,7 +229,7 @@ impl Kernel {
     }
 
     /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
-    async fn unlock(self: &Arc<Self>, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
+    async fn unlock(&self, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
         let mut synced = match self.file(handle) {
             Ok(file) => self.sync(&file).await,
             Err(Errno::IO) => Err(Errno::IO),
@@ -274,8 +273,7 @@ impl Kernel {
 
     async fn wait_for_lock(&self, ino: u64, lock: LockRange, caller: Caller) -> FsResult<()> {
         let session = self.cx.session();
-        let granted = session.lock(lock.to_wire(ino, true));
-        tokio::pin!(granted);
+        let mut granted = std::pin::pin!(session.lock(lock.to_wire(ino, true)));
         loop {
             tokio::select! {
                 answer = &mut granted => return Ok(answer?),
@@ -293,11 +291,8 @@ impl Kernel {
         self.outbox.settled(&[ino]).await?;
         loop {
             let ended = *self.locks.ended.borrow();
-            let in_the_way = self
-                .cx
-                .session()
-                .test_lock(lock.to_wire(ino, false))
-                .await?;
+            let wanted = lock.to_wire(ino, false);
+            let in_the_way = self.cx.session().test_lock(wanted).await?;
             if in_the_way.is_none() || !self.locks.have_ended(ino, ended).await {
                 return Ok(in_the_way);
             }
@@ -305,7 +300,7 @@ impl Kernel {
     }
 
     pub(crate) async fn unlock_process(
-        self: &Arc<Self>,
+        &self,
         (handle, ino): (u64, u64),
         process: u64,
     ) -> FsResult<()> {
@@ -332,12 +327,8 @@ impl Kernel {
 
     async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
         self.cx.coherence.unlocked(ino);
-        match self
-            .cx
-            .session()
-            .release_locks(Ino(ino), owner, flock)
-            .await
-        {
+        let session = self.cx.session();
+        match session.release_locks(Ino(ino), owner, flock).await {
             // With the session its locks are gone, too.
             Err(ClientError::SessionGone(_)) => Ok(()),
             answer => Ok(answer?),
@@ -441,15 +432,9 @@ mod tests {
 
     #[test]
     fn the_kernels_end_of_file_is_the_wires() {
-        let lock = LockRange {
-            owner: 1,
-            kind: v1::LockKind::Write,
-            start: 0,
-            end: i64::MAX as u64,
-            flock: true,
-            pid: 1,
-        };
-        assert_eq!(lock.to_wire(5, true).end, u64::MAX);
-        assert_eq!(LockRange { end: 9, ..lock }.to_wire(5, true).end, 9);
+        let lock = whole(1, true);
+        let wire_end = |end| LockRange { end, ..lock }.to_wire(5, true).end;
+        assert_eq!(wire_end(i64::MAX as u64), u64::MAX);
+        assert_eq!(wire_end(9), 9);
     }
 }
