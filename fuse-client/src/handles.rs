@@ -40,11 +40,8 @@ impl<T> Handles<T> {
 
     /// The handle of a number. `BADF` if there is none.
     pub fn get(&self, number: u64) -> FsResult<Arc<T>> {
-        self.shard(number)
-            .lock()
-            .get(&number)
-            .cloned()
-            .ok_or(Errno::BADF)
+        let shard = self.shard(number).lock();
+        shard.get(&number).cloned().ok_or(Errno::BADF)
     }
 
     /// Takes a handle away.
@@ -62,15 +59,10 @@ impl<T> Handles<T> {
 
     /// Takes all of them away.
     pub fn drain(&self) -> Vec<Arc<T>> {
-        self.shards
-            .iter()
-            .flat_map(|shard| {
-                shard
-                    .lock()
-                    .drain()
-                    .map(|(_, handle)| handle)
-                    .collect::<Vec<_>>()
-            })
-            .collect()
+        let mut all = Vec::new();
+        for shard in &self.shards {
+            all.extend(shard.lock().drain().map(|(_, handle)| handle));
+        }
+        all
     }
 }

@@ -73,13 +73,13 @@ mod tests {
 
     /// Says that it was asked for a name, and answers when it may.
     struct Slow {
-        asked: Mutex<Sender<()>>,
+        asked: Sender<()>,
         answer: Mutex<Receiver<()>>,
     }
 
     impl fuser::Filesystem for Slow {
         fn lookup(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-            self.asked.lock().send(()).unwrap();
+            self.asked.send(()).unwrap();
             self.answer.lock().recv().unwrap();
             let file = FileAttr {
                 ino: INodeNo(2),
@@ -113,10 +113,8 @@ mod tests {
         let place = tempfile::tempdir().unwrap();
         let (asked, was_asked) = channel();
         let (may_answer, answer) = channel();
-        let slow = Slow {
-            asked: Mutex::new(asked),
-            answer: Mutex::new(answer),
-        };
+        let answer = Mutex::new(answer);
+        let slow = Slow { asked, answer };
         let session = fuser::Session::new(slow, place.path(), &fuser::Config::default());
         let session = session.unwrap();
         let notifier = session.notifier();

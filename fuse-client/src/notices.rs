@@ -89,10 +89,7 @@ impl Notices {
     /// Gives `tell` one inode after the other, until [`Notices::close`]. Several threads may do so.
     pub(crate) fn run(&self, tell: impl Fn(u64, Outdated)) {
         let mut queue = self.queue.lock();
-        loop {
-            if queue.closed {
-                return;
-            }
+        while !queue.closed {
             let Some(ino) = queue.ready.pop_front() else {
                 self.filled.wait(&mut queue);
                 continue;
@@ -142,8 +139,7 @@ impl Notices {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-    use std::sync::mpsc;
+    use std::sync::{Arc, mpsc};
 
     use super::*;
 
@@ -152,7 +148,7 @@ mod tests {
         notices: Arc<Notices>,
         told: mpsc::Receiver<(u64, Outdated)>,
         taken: mpsc::Sender<()>,
-        thread: Option<std::thread::JoinHandle<()>>,
+        thread: std::thread::JoinHandle<()>,
     }
 
     impl Slow {
@@ -170,13 +166,13 @@ mod tests {
                 notices,
                 told,
                 taken,
-                thread: Some(thread),
+                thread,
             }
         }
 
-        fn end(mut self) {
+        fn end(self) {
             self.notices.close();
-            self.thread.take().unwrap().join().unwrap();
+            self.thread.join().unwrap();
         }
     }
 
