@@ -45,13 +45,14 @@ struct Told {
 }
 
 impl Standing {
-    /// Whether something may be acknowledged now.
-    fn holds(&self) -> bool {
+    /// Why nothing may be acknowledged now; `None`: the marker is held.
+    fn refusal(&self) -> Option<&str> {
         match self {
             Self::Held { until, until_wall } => {
-                BootInstant::now() < *until && SystemTime::now() < *until_wall
+                let holds = BootInstant::now() < *until && SystemTime::now() < *until_wall;
+                (!holds).then_some(LATE)
             }
-            Self::Lapsed(_) | Self::Lost(_) => false,
+            Self::Lapsed(why) | Self::Lost(why) => Some(why),
         }
     }
 }
@@ -111,9 +112,7 @@ impl Fences {
             return None;
         }
         match self.told.borrow().standings.get(&volume) {
-            Some(standing) if standing.holds() => None,
-            Some(Standing::Held { .. }) => Some(LATE.to_owned()),
-            Some(Standing::Lapsed(why) | Standing::Lost(why)) => Some(why.clone()),
+            Some(standing) => standing.refusal().map(str::to_owned),
             None => Some(NEVER.to_owned()),
         }
     }
@@ -126,16 +125,11 @@ impl Fences {
         let begun = tokio::time::Instant::now();
         let mut told = self.told.subscribe();
         loop {
-            {
-                let told = told.borrow_and_update();
-                match told.standings.get(&volume) {
-                    Some(standing) if standing.holds() => return Ok(true),
-                    Some(Standing::Held { .. }) => return Err(Shut(LATE.to_owned())),
-                    Some(Standing::Lapsed(why) | Standing::Lost(why)) => {
-                        return Err(Shut(why.clone()));
-                    }
-                    None => {}
-                }
+            if let Some(standing) = told.borrow_and_update().standings.get(&volume) {
+                return match standing.refusal() {
+                    None => Ok(true),
+                    Some(why) => Err(Shut(why.to_owned())),
+                };
             }
             let changed = tokio::time::timeout_at(begun + BEGIN_WAIT, told.changed()).await;
             if !matches!(changed, Ok(Ok(()))) {
@@ -156,7 +150,7 @@ impl Fences {
                     return false;
                 }
                 match told.standings.get(&volume) {
-                    Some(standing) if standing.holds() => return true,
+                    Some(standing) if standing.refusal().is_none() => return true,
                     Some(Standing::Lost(_)) => return false,
                     Some(Standing::Held { .. } | Standing::Lapsed(_)) | None => {}
                 }
@@ -180,6 +174,11 @@ mod tests {
 
     fn fences() -> Fences {
         Fences::new(Arc::new(ArcSwap::from_pointee(BTreeSet::from([VOLUME]))))
+    }
+
+    fn wait_to_answer(fences: &Fences) -> tokio::task::JoinHandle<bool> {
+        let fences = fences.clone();
+        tokio::spawn(async move { fences.may_answer(VOLUME).await })
     }
 
     fn held(millis: u64) -> Standing {
@@ -226,10 +225,7 @@ mod tests {
         assert!(fences.may_answer(VOLUME).await);
         tokio::time::sleep(Duration::from_millis(60)).await;
         assert_eq!(fences.admit(VOLUME).await, Err(Shut(LATE.to_owned())));
-        let waiting = tokio::spawn({
-            let fences = fences.clone();
-            async move { fences.may_answer(VOLUME).await }
-        });
+        let waiting = wait_to_answer(&fences);
         tokio::time::sleep(Duration::from_millis(50)).await;
         assert!(!waiting.is_finished());
         fences.set(VOLUME, held(60_000));
@@ -240,19 +236,13 @@ mod tests {
     async fn a_lost_marker_answers_nobody_and_neither_does_a_lost_lead() {
         let fences = fences();
         fences.set(VOLUME, Standing::Lapsed("away".to_owned()));
-        let first = tokio::spawn({
-            let fences = fences.clone();
-            async move { fences.may_answer(VOLUME).await }
-        });
+        let first = wait_to_answer(&fences);
         tokio::task::yield_now().await;
         fences.set(VOLUME, Standing::Lost("theirs".to_owned()));
         assert!(!first.await.unwrap());
         assert_eq!(fences.admit(VOLUME).await, Err(Shut("theirs".to_owned())));
         fences.set(VOLUME, Standing::Lapsed("away".to_owned()));
-        let second = tokio::spawn({
-            let fences = fences.clone();
-            async move { fences.may_answer(VOLUME).await }
-        });
+        let second = wait_to_answer(&fences);
         tokio::time::sleep(Duration::from_millis(20)).await;
         fences.end();
         assert!(!second.await.unwrap());
