@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
-use futures::Stream;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 
@@ -55,30 +55,16 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(range);
-        let log = self.clone();
         // Page by page: after a restart the range may be the whole log.
-        futures::stream::unfold(
-            (log, from, to, Vec::new().into_iter()),
-            |(log, mut next, to, mut page)| async move {
-                if let Some(entry) = page.next() {
-                    return Some((Ok(entry), (log, next, to, page)));
-                }
-                if next >= to {
-                    return None;
-                }
-                match log.read(next, to, APPLY_BYTES_MAX).await {
-                    Ok(entries) => {
-                        next = match entries.last() {
-                            Some(last) => last.log_id.index + 1,
-                            None => to,
-                        };
-                        page = entries.into_iter();
-                        page.next().map(|entry| (Ok(entry), (log, next, to, page)))
-                    }
-                    Err(error) => Some((Err(error), (log, to, to, page))),
-                }
-            },
-        )
+        let pages = stream::try_unfold((self.clone(), from), move |(log, next)| async move {
+            if next >= to {
+                return io::Result::Ok(None);
+            }
+            let page = log.read(next, to, APPLY_BYTES_MAX).await?;
+            let next = page.last().map(|last| last.log_id.index + 1);
+            Ok(next.map(|next| (stream::iter(page).map(Ok), (log, next))))
+        });
+        pages.try_flatten()
     }
 }
 

@@ -1,9 +1,11 @@
 //! Trims the log: openraft's own trimming is off, since it knows neither changelog readers nor when the state was flushed.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::LogIdOptionExt;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -102,14 +104,10 @@ fn purge_upto(retention: &LogRetention, log: Extent) -> Option<u64> {
         return None;
     }
     // Half the bytes' cap, so that the next trimming is not due at once.
-    let by_bytes = match log.bytes {
-        0 => u64::MAX,
-        bytes => {
-            let keep =
-                u128::from(log.entries) * u128::from(retention.bytes_max / 2) / u128::from(bytes);
-            u64::try_from(keep).unwrap_or(u64::MAX)
-        }
-    };
+    let by_bytes = (u128::from(log.entries) * u128::from(retention.bytes_max / 2))
+        .checked_div(u128::from(log.bytes))
+        .and_then(|keep| u64::try_from(keep).ok())
+        .unwrap_or(u64::MAX);
     let keep = retention.entries_min.min(by_bytes).max(1);
     let mut upto = log.applied.checked_sub(keep)?;
     if let Some(slots) = log.slots {
@@ -157,54 +155,31 @@ impl PurgeDriver {
         }
     }
 
-    async fn look(&self) -> Result<(), String> {
+    async fn look(&self) -> Result<(), Box<dyn Error>> {
         let (Some(last), (Some(applied), _)) = (self.log.last(), self.state.applied()) else {
             return Ok(());
         };
-        let purged = self.log.purged().map_or(0, |purged| purged.index + 1);
+        let purged = self.log.purged().next_index();
         let extent = Extent {
             entries: (last.index + 1).saturating_sub(purged),
             bytes: self.log.bytes(),
             applied: applied.index,
             oldest_held: self.holds.oldest(false),
             oldest_joining: self.holds.oldest(true),
-            slots: self
-                .state
-                .slots_index()
-                .map_err(|error| error.to_string())?,
+            slots: self.state.slots_index()?,
         };
-        let Some(upto) = purge_upto(&self.retention, extent) else {
+        let Some(upto) = purge_upto(&self.retention, extent).filter(|upto| *upto >= purged) else {
             return Ok(());
         };
-        if upto < purged {
-            return Ok(());
-        }
         // openraft trims only what a snapshot holds; taking one flushes the state.
-        self.raft
-            .trigger()
-            .snapshot()
-            .await
-            .map_err(|error| error.to_string())?;
-        let metrics = self
-            .raft
-            .wait(Some(SNAPSHOT_TIMEOUT))
-            .metrics(
-                |metrics| metrics.snapshot.map(|snapshot| snapshot.index) >= Some(upto),
-                "state flushed",
-            )
-            .await
-            .map_err(|error| error.to_string())?;
+        self.raft.trigger().snapshot().await?;
+        let wait = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
+        let flushed = wait.metrics(|now| now.snapshot.index() >= Some(upto), "state flushed");
+        let metrics = flushed.await?;
         debug_assert!(self.state.flushed_index() >= Some(upto), "{metrics}");
-        self.raft
-            .trigger()
-            .purge_log(upto)
-            .await
-            .map_err(|error| error.to_string())?;
+        self.raft.trigger().purge_log(upto).await?;
         let state = self.state.clone();
-        tokio::task::spawn_blocking(move || state.forget_places(upto))
-            .await
-            .map_err(|error| error.to_string())?
-            .map_err(|error| error.to_string())?;
+        tokio::task::spawn_blocking(move || state.forget_places(upto)).await??;
         tracing::info!(upto, ?extent, "trimmed the log");
         Ok(())
     }
@@ -233,30 +208,27 @@ mod tests {
             bytes_max: 10_000,
             ..LogRetention::default()
         };
-        assert_eq!(purge_upto(&retention, extent(500, 10_000)), None);
-        assert_eq!(purge_upto(&retention, extent(501, 10)), Some(900));
+        let upto = |extent| purge_upto(&retention, extent);
+        assert_eq!(upto(extent(500, 10_000)), None);
+        assert_eq!(upto(extent(501, 10)), Some(900));
         // 1,000 entries of 20 bytes: 5,000 bytes are 250 entries, but no more than entries_min are asked for.
-        assert_eq!(purge_upto(&retention, extent(400, 10_001)), Some(900));
+        assert_eq!(upto(extent(400, 10_001)), Some(900));
         // Large entries: 50 of them are half the cap.
-        assert_eq!(purge_upto(&retention, extent(200, 20_000)), Some(950));
+        assert_eq!(upto(extent(200, 20_000)), Some(950));
         let mut held = extent(501, 10);
         held.oldest_held = Some(700);
-        assert_eq!(purge_upto(&retention, held), Some(699));
+        assert_eq!(upto(held), Some(699));
         held.entries = 1_001;
-        assert_eq!(
-            purge_upto(&retention, held),
-            Some(900),
-            "past the cap nobody holds it back"
-        );
+        assert_eq!(upto(held), Some(900), "past the cap nobody holds it back");
         held.oldest_joining = Some(850);
         assert_eq!(
-            purge_upto(&retention, held),
+            upto(held),
             Some(849),
             "but for a node that is sent the state"
         );
         held.slots = Some(800);
         assert_eq!(
-            purge_upto(&retention, held),
+            upto(held),
             Some(799),
             "but for slots, which have caps of their own"
         );
