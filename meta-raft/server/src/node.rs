@@ -17,6 +17,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, ServerState, SnapshotPolicy};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tonic::service::InterceptorLayer;
@@ -28,7 +30,7 @@ pub use crate::context::NodeContext;
 use crate::core_levels::CoreLevels;
 use crate::damage::Damage;
 use crate::fence::Fences;
-use crate::leadership::{Leadership, Peer};
+use crate::leadership::Leadership;
 use crate::metrics::Shown;
 use crate::mirrors::MirrorBoard;
 use crate::observer::Observers;
@@ -90,7 +92,7 @@ pub struct Node {
     raft: Raft,
     shown: Shown,
     local_addr: SocketAddr,
-    server: tokio::task::JoinHandle<()>,
+    server: JoinHandle<()>,
     /// Ends the listener; later than `context.cancel`, so that clients are told first.
     close: CancellationToken,
 }
@@ -149,12 +151,9 @@ impl Node {
             .unwrap_or_else(|| local_addr.to_string());
 
         // Checking the whole log takes a while.
-        let (log, state) = {
-            let config = config.clone();
-            tokio::task::spawn_blocking(move || open_stores(&config))
-                .await
-                .map_err(|error| StartError::Raft(error.to_string()))??
-        };
+        let settings = config.clone();
+        let opened = spawn_blocking(move || open_stores(&settings)).await;
+        let (log, state) = opened.map_err(|error| StartError::Raft(error.to_string()))??;
         let identity = log.identity();
         let (_, membership) = state.applied();
         if let Some(peer) = membership.get_node(&identity.node)
@@ -275,7 +274,6 @@ impl Node {
         raft.run();
 
         let close = CancellationToken::new();
-        let closing = close.clone();
         let incoming = accept(listener, context.config.tls.clone(), Protocol::Http2);
         let serving = Server::builder()
             .initial_stream_window_size(WINDOW_BYTES)
@@ -285,7 +283,7 @@ impl Node {
             .http2_keepalive_timeout(Some(Duration::from_secs(10)))
             .layer(InterceptorLayer::new(Caller::admit))
             .add_routes(routes)
-            .serve_with_incoming_shutdown(incoming, closing.cancelled_owned());
+            .serve_with_incoming_shutdown(incoming, close.clone().cancelled_owned());
         let server = tokio::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the listener failed");
@@ -358,38 +356,30 @@ impl Node {
 
     async fn stop(self) -> Result<(), OpenError> {
         self.hand_over().await;
-        self.context.cancel.cancel();
-        self.context.tasks.close();
-        if tokio::time::timeout(STOP_TIMEOUT, self.context.tasks.wait())
-            .await
-            .is_err()
-        {
+        let context = &self.context;
+        context.cancel.cancel();
+        context.tasks.close();
+        if timeout(STOP_TIMEOUT, context.tasks.wait()).await.is_err() {
             tracing::warn!("tasks are still running; stopping without them");
         }
         self.close.cancel();
         let mut server = self.server;
-        if tokio::time::timeout(STOP_TIMEOUT, &mut server)
-            .await
-            .is_err()
-        {
+        if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
             tracing::warn!("calls are still open; cutting them off");
             server.abort();
         }
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "raft did not stop cleanly");
         }
-        let state = self.context.state.clone();
-        tokio::task::spawn_blocking(move || state.flush())
+        let state = context.state.clone();
+        spawn_blocking(move || state.flush())
             .await
             .map_err(std::io::Error::other)
             .flatten()
             .map_err(OpenError::io("flush the state"))?;
-        self.context
-            .log
-            .stop()
-            .await
-            .map_err(OpenError::io("stop the log"))?;
-        tracing::info!(node = %self.context.node_id, "stopped");
+        let stopped = context.log.stop().await;
+        stopped.map_err(OpenError::io("stop the log"))?;
+        tracing::info!(node = %context.node_id, "stopped");
         Ok(())
     }
 
@@ -413,7 +403,7 @@ impl Node {
             return;
         };
         let transfer = self.context.raft.transfer(NodeId(to));
-        match tokio::time::timeout(TRANSFER_TIMEOUT, transfer).await {
+        match timeout(TRANSFER_TIMEOUT, transfer).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, to, "the lead was not handed over"),
             Err(_) => tracing::warn!(to, "nobody took the lead in time"),
@@ -460,15 +450,9 @@ async fn publish_metrics(
                 | ServerState::Candidate
                 | ServerState::Follower
                 | ServerState::Learner => {
-                    let peer = leader
-                        .filter(|leader| *leader != metrics.id)
-                        .and_then(|leader| {
-                            let node = metrics.membership_config.get_node(&leader)?;
-                            Some(Peer {
-                                id: NodeId(leader),
-                                address: node.address.clone(),
-                            })
-                        });
+                    let other = leader.filter(|leader| *leader != metrics.id);
+                    let membership = &metrics.membership_config;
+                    let peer = other.and_then(|id| Some(membership.get_node(&id)?.to_peer(id)));
                     Leadership::Follower { leader: peer, term }
                 }
             }

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use heliofs_proto::ids::{Epoch, NodeId, Position, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, command, log_item::Item};
-use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine;
+use openraft::{EntryPayload, LogIdOptionExt};
 
 use crate::config::CacheSizes;
 use crate::observer::Observers;
@@ -172,10 +172,7 @@ impl Survivor {
         let identity = before.renewed();
         let voted = self.log.vote().map_or(0, |vote| vote.leader_id.term);
         let term = voted.max(self.last.leader_id.term) + TERMS_SKIPPED;
-        let me = RaftPeer {
-            address,
-            store: identity.store,
-        };
+        let me = RaftPeer::new(address, identity.store);
         let membership = Membership::new(
             vec![BTreeSet::from([identity.node])],
             BTreeMap::from([(identity.node, me)]),
@@ -207,10 +204,7 @@ impl Survivor {
         let entries = payloads.into_iter().zip(self.last.index + 1..);
         let entries: Vec<Entry> = entries
             .map(|(payload, index)| Entry {
-                log_id: LogId {
-                    leader_id: term.into(),
-                    index,
-                },
+                log_id: LogId::new(term.into(), index),
                 payload,
             })
             .collect();
@@ -227,10 +221,7 @@ impl Survivor {
 /// The node's state, to be written to without harm: files are shared with it, and what is changed is written beside them.
 fn beside(data_dir: &Path, scratch: &Path, seal: &Seal) -> Result<State, RecoveryError> {
     let sizes = CacheSizes::default();
-    let copy = {
-        let state = State::open_sealed(data_dir, &sizes, seal)?;
-        state.checkpoint()?.0
-    };
+    let (copy, ..) = State::open_sealed(data_dir, &sizes, seal)?.checkpoint()?;
     let directory = StateDirectory::new(scratch);
     let made = std::fs::create_dir(scratch)
         .and_then(|()| std::fs::rename(&copy, directory.path(1)))
@@ -246,7 +237,7 @@ async fn read(
     last: LogId,
 ) -> Result<(Membership, Vec<Survived>), RecoveryError> {
     let mut machine = StateMachine::new(state.clone(), Observers::default());
-    let mut next = state.applied().0.map_or(0, |applied| applied.index + 1);
+    let mut next = state.applied().0.next_index();
     while next <= last.index {
         let entries = log.read(next, last.index + 1, READ_BYTES).await;
         let entries = entries.map_err(RecoveryError::Records)?;

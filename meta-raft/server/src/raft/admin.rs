@@ -10,7 +10,7 @@ use meta_core::limits::{CORE_LEVEL_MAX, core_level_known};
 use meta_transport::Refusal;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
-use openraft::{ChangeMembers, Instant, ServerState};
+use openraft::{ChangeMembers, Instant, LogIdOptionExt, LogIndexOptionExt, ServerState};
 use tokio::sync::watch;
 use tonic::Code;
 use tonic::service::interceptor::InterceptedService;
@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use super::Raft;
 use super::failures::{NoChange, no_change, stopped, why_stopped};
 use super::network::Dialer;
-use super::types::RaftPeer;
+use super::types::{LogId, RaftPeer};
 use super::wire;
 use crate::auth::TokenBearer;
 use crate::leadership::{Leadership, Peer};
@@ -87,7 +87,11 @@ pub struct RaftAdmin {
     pub(crate) room: Room,
 }
 
-fn unavailable(error: impl std::fmt::Display) -> AdminError {
+pub(super) fn refused(why: impl Into<String>) -> AdminError {
+    AdminError::Refused(why.into())
+}
+
+pub(super) fn unavailable(error: impl std::fmt::Display) -> AdminError {
     AdminError::Unavailable(error.to_string())
 }
 
@@ -97,13 +101,13 @@ pub(crate) type PeerClient = AdminClient<InterceptedService<Channel, TokenBearer
 /// Why a call of another node failed.
 pub(crate) fn unanswered(address: &str, status: &tonic::Status) -> AdminError {
     match status.code() {
-        Code::Unauthenticated | Code::PermissionDenied => AdminError::Refused(format!(
+        Code::Unauthenticated | Code::PermissionDenied => refused(format!(
             "the node at {address} was started with another token than this cluster's: start it with the same --token-file"
         )),
-        Code::Unimplemented => AdminError::Refused(format!(
+        Code::Unimplemented => refused(format!(
             "the node at {address} is of an earlier release: upgrade it"
         )),
-        Code::InvalidArgument => AdminError::Refused(status.message().to_owned()),
+        Code::InvalidArgument => refused(status.message()),
         _ => unavailable(format!("no answer from {address}")),
     }
 }
@@ -122,16 +126,13 @@ impl From<ProposeError> for AdminError {
 impl RaftAdmin {
     /// Forms a cluster of this node alone and gives it an id. Repeating a half-done init completes it.
     pub async fn init(&self) -> Result<ClusterId, AdminError> {
-        let peer = RaftPeer {
-            address: self.address.clone(),
-            store: self.identity.store,
-        };
+        let peer = RaftPeer::new(&self.address, self.identity.store);
         let members = BTreeMap::from([(self.identity.node, peer)]);
         match self.raft.initialize(members).await {
             Ok(()) => {}
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 if let Some(cluster) = self.state.cluster_id() {
-                    return Err(AdminError::Refused(format!(
+                    return Err(refused(format!(
                         "this node is already part of cluster {cluster}"
                     )));
                 }
@@ -139,7 +140,7 @@ impl RaftAdmin {
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
                 return Err(unavailable("the node does not know itself"));
             }
-            Err(RaftError::Fatal(fatal)) => return Err(stopped(&fatal)),
+            Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
         self.raft
             .wait(Some(LEADER_TIMEOUT))
@@ -184,7 +185,7 @@ impl RaftAdmin {
     ) -> Result<(v1::StatusResponse, [u8; 16]), AdminError> {
         let found = self.ask(address).await?;
         if found.node != id.0 {
-            return Err(AdminError::Refused(format!(
+            return Err(refused(format!(
                 "at {address} is node {}, not node {id}: give the address where node {id} listens",
                 found.node
             )));
@@ -198,22 +199,19 @@ impl RaftAdmin {
     pub async fn move_node(&self, id: NodeId, address: &str) -> Result<Joining, AdminError> {
         self.must_lead()?;
         let Some((known, _)) = self.member(id.0) else {
-            return Err(AdminError::Refused(format!(
+            return Err(refused(format!(
                 "node {id} is not a member of the cluster: `heliofs raft add` adds it"
             )));
         };
         let (_, store) = self.identify(id, address).await?;
         if store != known.store {
-            return Err(AdminError::Refused(format!(
+            return Err(refused(format!(
                 "the node at {address} calls itself {id}, but has another disk than the cluster's node {id}: start that one there, with \
                  its own data directory"
             )));
         }
         if known.address != address {
-            let peer = RaftPeer {
-                address: address.to_owned(),
-                store,
-            };
+            let peer = RaftPeer::new(address, store);
             let moved = ChangeMembers::SetNodes(BTreeMap::from([(id.0, peer)]));
             self.change_members(moved, true).await?;
             tracing::info!(node = %id, from = known.address, to = address, "a node has moved");
@@ -232,14 +230,14 @@ impl RaftAdmin {
         let (found, store) = self.identify(id, address).await?;
         let mine = self.state.cluster_id();
         if found.cluster_id != 0 && Some(ClusterId(found.cluster_id)) != mine {
-            return Err(AdminError::Refused(format!(
+            return Err(refused(format!(
                 "the node at {address} belongs to another cluster, {}",
                 found.cluster_id
             )));
         }
         if found.role != "unformed" && self.member(id.0).is_none() {
             // Its log may hold what the cluster has lost since, or has decided otherwise.
-            return Err(AdminError::Refused(format!(
+            return Err(refused(format!(
                 "the node at {address} was a member before, and the cluster has gone on without it: start it under a new id with an \
                  empty data directory"
             )));
@@ -255,19 +253,15 @@ impl RaftAdmin {
         store: [u8; 16],
     ) -> Result<Joining, AdminError> {
         self.must_lead()?;
-        let peer = RaftPeer {
-            address: address.to_owned(),
-            store,
-        };
         match self.member(id.0) {
             Some((known, _)) if known.store != store => {
-                return Err(AdminError::Refused(format!(
+                return Err(refused(format!(
                     "node {id} is bound to another disk: what that disk promised is lost with it, so an id is never used again; \
                      remove node {id} and add this one under a new id"
                 )));
             }
             Some((known, _)) if known.address != address => {
-                return Err(AdminError::Refused(format!(
+                return Err(refused(format!(
                     "node {id} is a member already, at {}: if it has moved, use `heliofs raft move`",
                     known.address
                 )));
@@ -275,15 +269,15 @@ impl RaftAdmin {
             Some((_, true)) => return Ok(Joining::Votes),
             Some((_, false)) => {}
             None => {
+                let peer = RaftPeer::new(address, store);
                 let learner = ChangeMembers::AddNodes(BTreeMap::from([(id.0, peer)]));
                 self.change_members(learner, true).await?;
             }
         }
         let lacks = || self.lacks(id.0, self.last_log_index());
-        if let catching_up @ Joining::CatchingUp { .. } =
-            self.until_it_lacks(CAUGHT_UP, lacks).await?
-        {
-            return Ok(catching_up);
+        let joining = self.until_it_lacks(CAUGHT_UP, lacks).await?;
+        if joining != Joining::Votes {
+            return Ok(joining);
         }
         let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id.0]));
         self.change_members(voters, true).await?;
@@ -304,7 +298,7 @@ impl RaftAdmin {
                 return Ok(Joining::Votes);
             }
             match tokio::time::timeout_at(until, metrics.changed()).await {
-                Ok(changed) => changed.map_err(|_| stopped(&Fatal::Stopped))?,
+                Ok(changed) => changed.map_err(|_| stopped(Fatal::Stopped))?,
                 Err(_) => return Ok(Joining::CatchingUp { behind }),
             }
         }
@@ -321,21 +315,19 @@ impl RaftAdmin {
         loop {
             let (raft, change) = (self.raft.clone(), change.clone());
             let changed = tokio::spawn(async move { raft.change_membership(change, retain).await });
-            match changed.await.map_err(|_| stopped(&Fatal::Panicked))? {
+            let changed = changed.await.map_err(|_| stopped(Fatal::Panicked))?;
+            match changed.map_err(no_change) {
                 Ok(_) => return Ok(()),
-                Err(error) => match no_change(error) {
-                    NoChange::Failed(error) => return Err(error),
-                    NoChange::Busy if tokio::time::Instant::now() < until => {
-                        tokio::time::sleep(CHANGE_PAUSE).await;
-                    }
-                    NoChange::Busy => {
-                        return Err(AdminError::Refused(
-                            "another change of the cluster's nodes is not finished: see with `heliofs raft status` whether a majority \
-                             runs, then try again"
-                                .to_owned(),
-                        ));
-                    }
-                },
+                Err(NoChange::Failed(error)) => return Err(error),
+                Err(NoChange::Busy) if tokio::time::Instant::now() < until => {
+                    tokio::time::sleep(CHANGE_PAUSE).await;
+                }
+                Err(NoChange::Busy) => {
+                    return Err(refused(
+                        "another change of the cluster's nodes is not finished: see with `heliofs raft status` whether a majority \
+                         runs, then try again",
+                    ));
+                }
             }
         }
     }
@@ -350,29 +342,27 @@ impl RaftAdmin {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|map| map.get(&id));
-        let has = matched
-            .and_then(|at| at.as_ref())
-            .map_or(0, |at| at.index + 1);
-        last.map_or(0, |last| last + 1).saturating_sub(has)
+        let has = matched.copied().flatten().next_index();
+        last.next_index().saturating_sub(has)
     }
 
     /// What the node at `address` says about itself.
     pub(crate) async fn ask(&self, address: &str) -> Result<v1::StatusResponse, AdminError> {
         let mut client = self.client(address).await?;
         let asked = client.status(v1::StatusRequest { brief: true }).await;
-        asked
-            .map(tonic::Response::into_inner)
-            .map_err(|status| unanswered(address, &status))
+        let answer = asked.map_err(|status| unanswered(address, &status))?;
+        Ok(answer.into_inner())
     }
 
     /// Calls another node with this one's token.
     pub(crate) async fn client(&self, address: &str) -> Result<PeerClient, AdminError> {
-        let endpoint = self.dialer.endpoint(address).map_err(|_| {
-            AdminError::Refused(format!("`{address}` is not an address: write host:port"))
-        })?;
+        let endpoint = self
+            .dialer
+            .endpoint(address)
+            .map_err(|_| refused(format!("`{address}` is not an address: write host:port")))?;
         let connected = self.dialer.connect(endpoint).await;
         let channel = connected.map_err(|error| match Refusal::find(&error) {
-            Some(why) => AdminError::Refused(format!(
+            Some(why) => refused(format!(
                 "no connection from here to {address}: {why}; {}",
                 why.advice()
             )),
@@ -385,7 +375,7 @@ impl RaftAdmin {
     pub async fn remove_node(&self, id: NodeId) -> Result<(), AdminError> {
         self.must_lead()?;
         let Some((_, voter)) = self.member(id.0) else {
-            return Err(AdminError::Refused(format!("node {id} is not a member")));
+            return Err(refused(format!("node {id} is not a member")));
         };
         let ids = BTreeSet::from([id.0]);
         let change = if voter {
@@ -402,12 +392,12 @@ impl RaftAdmin {
         match self.member(to.0) {
             Some((_, true)) => {}
             Some((_, false)) => {
-                return Err(AdminError::Refused(format!("node {to} does not vote")));
+                return Err(refused(format!("node {to} does not vote")));
             }
-            None => return Err(AdminError::Refused(format!("node {to} is not a member"))),
+            None => return Err(refused(format!("node {to} is not a member"))),
         }
         let asked = self.raft.trigger().transfer_leader(to.0).await;
-        asked.map_err(|fatal| stopped(&fatal))?;
+        asked.map_err(stopped)?;
         self.raft
             .wait(Some(TRANSFER_TIMEOUT))
             .current_leader(to.0, "transferred")
@@ -421,8 +411,7 @@ impl RaftAdmin {
         let Some(applied) = self.state.applied().0 else {
             return Ok(0);
         };
-        let asked = self.raft.trigger().snapshot().await;
-        asked.map_err(|fatal| stopped(&fatal))?;
+        self.raft.trigger().snapshot().await.map_err(stopped)?;
         self.raft
             .wait(Some(SNAPSHOT_TIMEOUT))
             .metrics(
@@ -461,7 +450,7 @@ impl RaftAdmin {
         let leader_address = leader
             .and_then(|leader| membership.get_node(&leader))
             .map_or_else(String::new, |peer| peer.address.clone());
-        let index = |log_id: Option<super::types::LogId>| log_id.map_or(0, |log_id| log_id.index);
+        let index = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index);
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         let nodes = membership.nodes().map(|(id, peer)| {
             let matched = metrics.replication.as_ref().and_then(|map| map.get(id));
@@ -522,11 +511,6 @@ impl RaftAdmin {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.nodes();
-        nodes
-            .map(|(id, peer)| Peer {
-                id: NodeId(*id),
-                address: peer.address.clone(),
-            })
-            .collect()
+        nodes.map(|(id, peer)| peer.to_peer(*id)).collect()
     }
 }

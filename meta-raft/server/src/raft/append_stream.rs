@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use heliofs_proto::v1;
-use openraft::errors::{NetworkError, RPCError};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::network::{PeerClient, rpc_error};
+use super::network::{PeerClient, RpcResult, bad, rpc_error};
 use super::types::{LogId, TypeConfig};
 use super::wire;
 
@@ -33,7 +32,7 @@ pub(super) struct AppendLink {
     broken: bool,
 }
 
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Answer = RpcResult<StreamAppendResult<TypeConfig>>;
 
 impl AppendLink {
     pub(super) async fn open(mut client: PeerClient) -> Result<Self, Status> {
@@ -80,11 +79,8 @@ impl AppendLink {
 
     fn answer(&mut self, message: Result<Option<v1::AppendResponse>, Status>) -> Answer {
         let answer = match message {
-            Ok(Some(message)) => wire::append_response_from_wire(message)
-                .map_err(|error| RPCError::Network(NetworkError::from_string(error))),
-            Ok(None) => Err(RPCError::Network(NetworkError::from_string(
-                "the peer ended the append stream",
-            ))),
+            Ok(Some(message)) => wire::append_response_from_wire(message).map_err(bad),
+            Ok(None) => Err(bad("the peer ended the append stream")),
             Err(status) => Err(rpc_error(&status)),
         };
         self.outstanding -= 1;
@@ -159,8 +155,7 @@ where
                 () = self.deadline.as_mut(), if waiting => {
                     self.link.broken = true;
                     self.ended = true;
-                    let error = NetworkError::from_string("no answer to an append in time");
-                    return Some(Err(RPCError::Network(error)));
+                    return Some(Err(bad("no answer to an append in time")));
                 }
             }
         }
@@ -202,14 +197,8 @@ where
             self.commit = request.leader_commit;
             self.commit_due = Instant::now() + COMMIT_EVERY;
         }
-        if self
-            .link
-            .requests
-            .try_send(request_to_wire(request))
-            .is_err()
-        {
-            self.link.broken = true;
-        }
+        let sent = self.link.requests.try_send(request_to_wire(request));
+        self.link.broken |= sent.is_err();
     }
 
     /// The next answer may take `idle_max` from when its request was sent or from now, whichever is later.

@@ -4,7 +4,7 @@ use std::error::Error;
 
 use openraft::errors::{ChangeMembershipError, ClientWriteError, Fatal, RaftError};
 
-use super::admin::AdminError;
+use super::admin::{AdminError, refused, unavailable};
 use super::types::TypeConfig;
 use crate::proposer::forwarded;
 
@@ -37,7 +37,6 @@ pub(super) enum NoChange {
 
 /// Of a change of the members.
 pub(super) fn no_change(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> NoChange {
-    let refused = |why: &str| AdminError::Refused(why.to_owned());
     NoChange::Failed(match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => AdminError::NotLeader {
             leader: forwarded(forward),
@@ -54,20 +53,20 @@ pub(super) fn no_change(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
         },
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => changed_meanwhile(),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            AdminError::Unavailable("another node took the lead meanwhile".to_owned())
+            unavailable("another node took the lead meanwhile")
         }
-        RaftError::Fatal(fatal) => stopped(&fatal),
+        RaftError::Fatal(fatal) => stopped(fatal),
     })
 }
 
 fn changed_meanwhile() -> AdminError {
     let why = "somebody else has changed the cluster's nodes meanwhile: see `heliofs raft status`, then try again";
-    AdminError::Refused(why.to_owned())
+    refused(why)
 }
 
 /// The node that was asked has stopped.
-pub(super) fn stopped(fatal: &Fatal<TypeConfig>) -> AdminError {
-    AdminError::Unavailable(format!("the node has stopped: {}", why_stopped(fatal)))
+pub(super) fn stopped(fatal: Fatal<TypeConfig>) -> AdminError {
+    unavailable(format!("the node has stopped: {}", why_stopped(&fatal)))
 }
 
 #[cfg(test)]

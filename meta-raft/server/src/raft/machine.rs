@@ -4,13 +4,14 @@ use std::io;
 use std::time::Instant;
 
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::OptionalSend;
-use openraft::storage::{
-    ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot,
-};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+use tokio::task::spawn_blocking;
 
 use super::snapshot::SnapshotData;
-use super::types::{BatchReply, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use super::types::{
+    BatchReply, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+};
 use crate::observer::Observers;
 use crate::store::State;
 use crate::store::group::{pinned, stands_alone};
@@ -25,8 +26,8 @@ const GROUP_BYTES_MAX: usize = 128 << 10;
 /// About how much work an entry is.
 fn bytes(entry: &Entry) -> usize {
     match &entry.payload {
-        openraft::EntryPayload::Normal(data) => data.bytes().len(),
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
+        EntryPayload::Normal(data) => data.bytes().len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     }
 }
 
@@ -34,17 +35,12 @@ fn bytes(entry: &Entry) -> usize {
 pub struct StateMachine {
     state: State,
     observers: Observers,
-    current: Option<(SnapshotMeta, SnapshotData)>,
 }
 
 impl StateMachine {
     /// Over an opened state.
     pub fn new(state: State, observers: Observers) -> Self {
-        Self {
-            state,
-            observers,
-            current: None,
-        }
+        Self { state, observers }
     }
 
     fn apply_group(
@@ -136,7 +132,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: SnapshotData,
     ) -> io::Result<()> {
         let state = self.state.clone();
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             // Not after it: a node that stops meanwhile drops this future, and what was installed goes on.
             snapshot.keep();
             state.install(snapshot.path())
@@ -151,24 +147,12 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 meta.last_log_id
             )));
         }
-        self.current = None;
         tracing::info!(?applied, "installed a snapshot");
         self.observers.each(|observer| observer.reset());
         Ok(())
     }
 
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> io::Result<
-        Option<
-            Snapshot<
-                openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-                u64,
-                super::RaftPeer,
-                SnapshotData,
-            >,
-        >,
-    > {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let mut builder = self.get_snapshot_builder().await;
         // The state itself is persistent, so any checkpoint of it is the current snapshot.
         match self.state.applied() {
@@ -186,22 +170,12 @@ pub struct SnapshotBuilder {
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> io::Result<
-        Snapshot<
-            openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-            u64,
-            super::RaftPeer,
-            SnapshotData,
-        >,
-    > {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let state = self.state.clone();
-        let (path, last_log_id, last_membership) =
-            tokio::task::spawn_blocking(move || state.checkpoint())
-                .await
-                .map_err(io::Error::other)?
-                .map_err(io::Error::other)?;
+        let (path, last_log_id, last_membership) = spawn_blocking(move || state.checkpoint())
+            .await
+            .map_err(io::Error::other)?
+            .map_err(io::Error::other)?;
         Ok(Snapshot {
             meta: SnapshotMeta {
                 last_log_id,

@@ -3,12 +3,12 @@
 //! A peer has three connections: appends with entries, heartbeats and votes, snapshots. A large append or a snapshot thus never
 //! holds up a heartbeat.
 
-use std::future::Future;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::{Stream, StreamExt};
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1;
 use heliofs_proto::v1::raft_transport_client::RaftTransportClient;
@@ -20,8 +20,11 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, RaftNetworkV2, Snapshot};
+use openraft::{LogIdOptionExt, OptionalSend, RaftNetworkV2};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::error::Elapsed;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -29,14 +32,15 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-use super::append_stream::AppendLink;
+use super::append_stream::{Answer, AppendLink};
 use super::members::MembersWatch;
 use super::purge::LogHolds;
 use super::snapshot::{self, SnapshotData};
-use super::types::{LogId, RaftPeer, TypeConfig, Vote};
+use super::types::{LogId, RaftPeer, Snapshot, TypeConfig, Vote};
 use super::wire;
 use crate::auth::TokenBearer;
 use crate::read_gate::ReadError;
+use crate::store::State;
 use crate::store::identity::Identity;
 
 /// Chunks of a snapshot that wait for the network.
@@ -139,15 +143,14 @@ impl Dialer {
     }
 
     fn client(&self, target: u64, peer: &RaftPeer) -> Result<PeerClient, tonic::transport::Error> {
-        let number = |number: u64| MetadataValue::from(number);
         let uuid = |store: &[u8; 16]| {
             MetadataValue::try_from(hex(store)).expect("hex digits are visible ASCII")
         };
         let headers = PeerHeaders {
             token: self.token.clone(),
-            from: number(self.identity.node),
+            from: self.identity.node.into(),
             store: uuid(&self.identity.store),
-            to: number(target),
+            to: target.into(),
             to_store: uuid(&peer.store),
         };
         // Connects at the first call and again whenever the connection is lost.
@@ -163,13 +166,13 @@ impl Dialer {
 #[derive(Clone)]
 pub struct Peers {
     dialer: Dialer,
-    state: crate::store::State,
-    clients: Arc<parking_lot::Mutex<std::collections::HashMap<u64, (RaftPeer, PeerClient)>>>,
+    state: State,
+    clients: Arc<Mutex<HashMap<u64, (RaftPeer, PeerClient)>>>,
 }
 
 impl Peers {
     /// Addresses are looked up in the membership of `state`.
-    pub fn new(dialer: Dialer, state: crate::store::State) -> Self {
+    pub fn new(dialer: Dialer, state: State) -> Self {
         Self {
             dialer,
             state,
@@ -201,7 +204,7 @@ impl Peers {
         let none = || ReadError::NoLeader { leader: None };
         let mut client = self.client(leader).ok_or_else(none)?;
         let call = client.read_index(v1::ReadIndexRequest {});
-        let response = tokio::time::timeout(within, call)
+        let response = timeout(within, call)
             .await
             .map_err(|_| ReadError::NoQuorum)?
             .map_err(|status| {
@@ -267,6 +270,9 @@ impl Acknowledged {
     }
 }
 
+/// How a call to a peer ends, as openraft wants to hear it.
+pub(super) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+
 /// What a failed call means for openraft: a peer that refuses or is away is left alone for a while.
 pub(super) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     match status.code() {
@@ -277,8 +283,14 @@ pub(super) fn rpc_error(status: &Status) -> RPCError<TypeConfig> {
     }
 }
 
-fn bad(error: impl ToString) -> RPCError<TypeConfig> {
+pub(super) fn bad(error: impl ToString) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::from_string(error))
+}
+
+/// The outcome of a call that had a time limit. `late` says what did not happen within it.
+fn in_time<T>(outcome: Result<Result<T, Status>, Elapsed>, late: &str) -> RpcResult<T> {
+    let answer = outcome.map_err(|_| bad(late))?;
+    answer.map_err(|status| rpc_error(&status))
 }
 
 impl PeerNetwork {
@@ -295,7 +307,7 @@ impl PeerNetwork {
         }
     }
 
-    fn client(&mut self) -> Result<PeerClient, RPCError<TypeConfig>> {
+    fn client(&mut self) -> RpcResult<PeerClient> {
         self.follow_peer();
         self.client
             .clone()
@@ -307,31 +319,24 @@ impl PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
         kind: wire::VoteKind,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         let mut client = self.client()?;
         let request = wire::vote_request_to_wire(&rpc, kind);
-        let response = tokio::time::timeout(option.soft_ttl(), client.vote(request))
-            .await
-            .map_err(|_| bad("no answer to a vote in time"))?
-            .map_err(|status| rpc_error(&status))?;
+        let response = timeout(option.soft_ttl(), client.vote(request)).await;
+        let response = in_time(response, "no answer to a vote in time")?;
         wire::vote_response_from_wire(response.into_inner()).map_err(bad)
     }
 
-    async fn link(&mut self) -> Result<&mut AppendLink, RPCError<TypeConfig>> {
+    async fn link(&mut self) -> RpcResult<&mut AppendLink> {
         self.follow_peer();
         // Answers that nobody waited for would be taken for those of the next requests.
-        if self.link.as_ref().is_some_and(|link| !link.is_idle()) {
-            self.link = None;
+        if let Some(link) = self.link.take().filter(AppendLink::is_idle) {
+            return Ok(self.link.insert(link));
         }
-        if self.link.is_none() {
-            let open = AppendLink::open(self.client()?);
-            let link = tokio::time::timeout(self.dialer.idle_max, open)
-                .await
-                .map_err(|_| bad("no append stream in time"))?
-                .map_err(|status| rpc_error(&status))?;
-            self.link = Some(link);
-        }
-        Ok(self.link.as_mut().expect("it was just made"))
+        let open = AppendLink::open(self.client()?);
+        let opened = timeout(self.dialer.idle_max, open).await;
+        let link = in_time(opened, "no append stream in time")?;
+        Ok(self.link.insert(link))
     }
 }
 
@@ -342,7 +347,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let input = Box::pin(futures::stream::once(async move { rpc }));
         let mut answers = self.stream_append(input, option).await?;
         match answers.next().await {
@@ -355,18 +360,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, Answer>>>
     where
-        S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>>
-            + OptionalSend
-            + Unpin
-            + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             let (idle_max, target) = (self.dialer.idle_max, self.target);
@@ -390,7 +386,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.any_vote(rpc, option, wire::VoteKind::Vote).await
     }
 
@@ -398,25 +394,20 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         self.any_vote(rpc, option, wire::VoteKind::PreVote).await
     }
 
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<
-            openraft::alias::CommittedLeaderIdOf<TypeConfig>,
-            u64,
-            RaftPeer,
-            SnapshotData,
-        >,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = self.client().map_err(StreamingError::from)?;
+        let mut client = self.client()?;
         // openraft does not keep what the peer needs next.
-        let next = snapshot.meta.last_log_id.map_or(0, |last| last.index + 1);
+        let next = snapshot.meta.last_log_id.next_index();
         let hold = self.dialer.holds.hold_for_joining(next);
         let header = snapshot::header(&vote, &snapshot.meta);
         let (sender, receiver) = mpsc::channel(SNAPSHOT_CHUNKS_AHEAD);
@@ -431,7 +422,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let call = client.install_snapshot(ReceiverStream::new(receiver));
         let target = self.target;
         let response = tokio::select! {
-            response = tokio::time::timeout(option.hard_ttl(), call) => response,
+            response = timeout(option.hard_ttl(), call) => response,
             closed = cancel => return Err(StreamingError::Closed(closed)),
         };
         match reader.await {
@@ -439,11 +430,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             Ok(Err(error)) => tracing::error!(%error, target, "a snapshot can't be read"),
             Err(error) => tracing::error!(%error, target, "reading a snapshot panicked"),
         }
-        let response = response
-            .map_err(|_| StreamingError::from(bad("the snapshot was not installed in time")))?
-            .map_err(|status| StreamingError::from(rpc_error(&status)))?;
-        let vote = wire::vote_from_wire(response.into_inner().vote)
-            .map_err(|error| StreamingError::from(bad(error)))?;
+        let response = in_time(response, "the snapshot was not installed in time")?;
+        let vote = wire::vote_from_wire(response.into_inner().vote).map_err(bad)?;
         tokio::spawn(async move {
             tokio::time::sleep(APPENDS_BEGIN_WITHIN).await;
             drop(hold);
@@ -455,17 +443,15 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         let mut client = self.client()?;
         let request = v1::TransferLeaderRequest {
             from: Some(wire::vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),
             last_log_id: req.last_log_id().copied().map(wire::log_id_to_wire),
         };
-        tokio::time::timeout(option.soft_ttl(), client.transfer_leader(request))
-            .await
-            .map_err(|_| bad("no answer to a transfer in time"))?
-            .map_err(|status| rpc_error(&status))?;
+        let response = timeout(option.soft_ttl(), client.transfer_leader(request)).await;
+        in_time(response, "no answer to a transfer in time")?;
         Ok(Ok(()))
     }
 }

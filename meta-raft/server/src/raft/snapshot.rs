@@ -173,14 +173,11 @@ impl Receiver {
 
     /// The directory, once all of it came.
     pub(super) fn finish(self) -> io::Result<SnapshotData> {
-        if self.complete {
-            Ok(self.directory)
-        } else {
-            Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                "the snapshot is not whole",
-            ))
+        if !self.complete {
+            let why = "the snapshot is not whole";
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
         }
+        Ok(self.directory)
     }
 }
 

@@ -4,12 +4,15 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1;
 use openraft::raft::responder::Responder;
 use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::snapshot::SnapshotData;
+use crate::leadership::Peer;
 use crate::replies::Proposed;
 
 /// openraft's types as this server uses them: standard Raft, one leader per term.
@@ -52,6 +55,8 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, RaftPeer>;
 /// What a snapshot contains.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+/// A checkpoint of the state, and what it contains.
+pub(super) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
 /// A member: where it is and which disk its id is bound to.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -60,6 +65,21 @@ pub struct RaftPeer {
     pub address: String,
     /// The store its id is bound to.
     pub store: [u8; 16],
+}
+
+impl RaftPeer {
+    pub(crate) fn new(address: impl Into<String>, store: [u8; 16]) -> Self {
+        let address = address.into();
+        Self { address, store }
+    }
+
+    /// As clients are told of the member `id`.
+    pub(crate) fn to_peer(&self, id: u64) -> Peer {
+        Peer {
+            id: NodeId(id),
+            address: self.address.clone(),
+        }
+    }
 }
 
 /// An encoded `LogBatch`. Cheap to clone. The decoded form, which is several times as large, lives as long as the clone that was

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, append_response::Outcome, raft_entry::Payload};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
@@ -95,11 +95,8 @@ pub fn membership_from_wire(membership: v1::RaftMembership) -> Result<Membership
         .collect();
     let mut nodes = BTreeMap::new();
     for node in membership.nodes {
-        let peer = RaftPeer {
-            address: node.address,
-            store: store_from_wire(&node.store_uuid)?,
-        };
-        nodes.insert(node.id, peer);
+        let store = store_from_wire(&node.store_uuid)?;
+        nodes.insert(node.id, RaftPeer::new(node.address, store));
     }
     if configs.is_empty() && nodes.is_empty() {
         // What a node that never heard of a cluster has.
@@ -126,7 +123,6 @@ pub fn stored_membership_from_wire(
 
 /// An entry for the network or the log; its bytes are shared, not copied.
 pub fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
-    use v1::raft_entry::Payload;
     v1::RaftEntry {
         log_id: Some(log_id_to_wire(entry.log_id)),
         payload: Some(match &entry.payload {
@@ -141,7 +137,6 @@ pub fn entry_to_wire(entry: &Entry) -> v1::RaftEntry {
 
 /// See [`entry_to_wire`].
 pub fn entry_from_wire(entry: v1::RaftEntry) -> Result<Entry, BadMessage> {
-    use v1::raft_entry::Payload;
     let log_id = entry.log_id.ok_or(BadMessage::Missing("the log id"))?;
     let payload = match entry.payload.ok_or(BadMessage::Missing("the payload"))? {
         Payload::Blank(_) => EntryPayload::Blank,
@@ -158,24 +153,16 @@ pub fn entry_from_wire(entry: v1::RaftEntry) -> Result<Entry, BadMessage> {
 
 /// The answer to one append.
 pub fn append_response_to_wire(result: &StreamAppendResult<TypeConfig>) -> v1::AppendResponse {
-    use v1::append_response::Outcome;
-    match result {
+    let (outcome, matching, vote) = match result {
         // openraft's streamed answers say how far the log matches, which is what SUCCESS carries here.
-        Ok(matching) => v1::AppendResponse {
-            outcome: Outcome::Success.into(),
-            matching: matching.map(log_id_to_wire),
-            vote: None,
-        },
-        Err(StreamAppendError::Conflict(at)) => v1::AppendResponse {
-            outcome: Outcome::Conflict.into(),
-            matching: Some(log_id_to_wire(*at)),
-            vote: None,
-        },
-        Err(StreamAppendError::HigherVote(vote)) => v1::AppendResponse {
-            outcome: Outcome::HigherVote.into(),
-            matching: None,
-            vote: Some(vote_to_wire(vote)),
-        },
+        Ok(matching) => (Outcome::Success, *matching, None),
+        Err(StreamAppendError::Conflict(at)) => (Outcome::Conflict, Some(*at), None),
+        Err(StreamAppendError::HigherVote(vote)) => (Outcome::HigherVote, None, Some(vote)),
+    };
+    v1::AppendResponse {
+        outcome: outcome.into(),
+        matching: matching.map(log_id_to_wire),
+        vote: vote.map(vote_to_wire),
     }
 }
 
@@ -183,14 +170,13 @@ pub fn append_response_to_wire(result: &StreamAppendResult<TypeConfig>) -> v1::A
 pub fn append_response_from_wire(
     response: v1::AppendResponse,
 ) -> Result<StreamAppendResult<TypeConfig>, BadMessage> {
-    use v1::append_response::Outcome;
+    let matching = response.matching.map(log_id_from_wire);
     Ok(match response.outcome() {
-        Outcome::Success | Outcome::Partial => Ok(response.matching.map(log_id_from_wire)),
-        Outcome::Conflict => Err(StreamAppendError::Conflict(log_id_from_wire(
-            response
-                .matching
-                .ok_or(BadMessage::Missing("the conflicting log id"))?,
-        ))),
+        Outcome::Success | Outcome::Partial => Ok(matching),
+        Outcome::Conflict => {
+            let at = matching.ok_or(BadMessage::Missing("the conflicting log id"))?;
+            Err(StreamAppendError::Conflict(at))
+        }
         Outcome::HigherVote => Err(StreamAppendError::HigherVote(vote_from_wire(
             response.vote,
         )?)),
@@ -231,9 +217,8 @@ pub fn vote_request_to_wire(request: &VoteRequest<TypeConfig>, kind: VoteKind) -
 pub fn vote_request_from_wire(
     request: v1::VoteRequest,
 ) -> Result<(VoteRequest<TypeConfig>, VoteKind), BadMessage> {
-    let flags = match request.extra.as_ref() {
-        [flags] => *flags,
-        _ => return Err(BadMessage::Bad("vote request's flags")),
+    let [flags] = request.extra[..] else {
+        return Err(BadMessage::Bad("vote request's flags"));
     };
     let kind = if flags & PRE_VOTE == 0 {
         VoteKind::Vote
