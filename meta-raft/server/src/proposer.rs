@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use heliofs_proto::ids::{NodeId, VolumeId};
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, log_item::Item};
 pub use meta_leader::ProposeError;
 pub use meta_leader::clock::hasten_stamps;
 use meta_leader::clock::now;
@@ -107,8 +107,8 @@ impl Proposer {
     ///
     /// The item is in the log's order before the first await is over, unless its volume has a fence store; dropping the future
     /// does not take it back. Of such a volume nothing is logged, and nothing answered, but while its marker is this cluster's.
-    pub async fn propose(&self, item: v1::log_item::Item) -> Result<Proposed, ProposeError> {
-        let v1::log_item::Item::Command(command) = &item else {
+    pub async fn propose(&self, item: Item) -> Result<Proposed, ProposeError> {
+        let Item::Command(command) = &item else {
             return self.log(item).await;
         };
         let volume = VolumeId(command.volume);
@@ -128,7 +128,7 @@ impl Proposer {
         &self.shared.fences
     }
 
-    async fn log(&self, item: v1::log_item::Item) -> Result<Proposed, ProposeError> {
+    async fn log(&self, item: Item) -> Result<Proposed, ProposeError> {
         let (waiter, reply) = oneshot::channel();
         let formed = {
             let mut queue = self.shared.queue.lock();
@@ -266,7 +266,7 @@ impl Shared {
             .into_iter()
             .map(|waiting| (waiting.item, waiting.waiter))
             .unzip();
-        let from_session = |item: &&v1::LogItem| matches!(&item.item, Some(v1::log_item::Item::Command(command)) if command.session != 0);
+        let from_session = |item: &&v1::LogItem| matches!(&item.item, Some(Item::Command(command)) if command.session != 0);
         let mut in_flight = InFlight {
             callers: items.iter().filter(from_session).count(),
             waiters,
@@ -345,11 +345,9 @@ impl Drop for InFlight {
 
 /// Whom a refusal of openraft names.
 pub(crate) fn forwarded(forward: ForwardToLeader<TypeConfig>) -> Option<Peer> {
-    let id = forward.leader_id?;
-    let node = forward.leader_node?;
     Some(Peer {
-        id: NodeId(id),
-        address: node.address,
+        id: NodeId(forward.leader_id?),
+        address: forward.leader_node?.address,
     })
 }
 
@@ -370,15 +368,19 @@ mod tests {
     use super::*;
 
     impl Queue {
-        /// Callers come; their answers are nobody's matter here.
+        /// A caller comes; its answer is nobody's matter here.
+        fn push(&mut self, bytes: usize) {
+            self.waiting.push_back(Waiting {
+                item: v1::LogItem::default(),
+                bytes,
+                waiter: oneshot::channel().0,
+            });
+        }
+
+        /// How many items the entry has that is sent when so many callers have come.
         fn come(&mut self, callers: usize) -> Option<usize> {
             for _ in 0..callers {
-                let (waiter, _) = oneshot::channel();
-                self.waiting.push_back(Waiting {
-                    item: v1::LogItem::default(),
-                    bytes: 1,
-                    waiter,
-                });
+                self.push(1);
             }
             self.next_batch().map(|batch| batch.len())
         }
@@ -403,12 +405,7 @@ mod tests {
         let mut queue = Queue::default();
         queue.gather.skips = 9;
         let form = |queue: &mut Queue, bytes| {
-            let (waiter, _) = oneshot::channel();
-            queue.waiting.push_back(Waiting {
-                item: v1::LogItem::default(),
-                bytes,
-                waiter,
-            });
+            queue.push(bytes);
             assert!(queue.form());
         };
         let first = |batch: Option<Vec<Waiting>>| batch.map(|batch| batch[0].bytes);

@@ -8,6 +8,7 @@ use heliofs_proto::clock::BootInstant;
 use heliofs_proto::planted::Bug;
 pub use meta_leader::ReadError;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::metrics::WaitError;
 use openraft::{LinearizerOption, ReadPolicy};
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter};
@@ -188,9 +189,9 @@ impl Shared {
     async fn confirm(&self, policy: ReadPolicy) -> Result<LogId, ReadError> {
         let option = match policy {
             ReadPolicy::ReadIndex => {
-                LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.round_max)
+                LinearizerOption::from(policy).with_wait_timeout(self.round_max)
             }
-            ReadPolicy::LeaseRead => LinearizerOption::from(ReadPolicy::LeaseRead),
+            ReadPolicy::LeaseRead => LinearizerOption::from(policy),
         };
         match self.raft.get_read_log_id(option).await {
             Ok((read, _)) => Ok(*read.log_id()),
@@ -210,10 +211,8 @@ impl Shared {
         let wait = self.raft.wait(Some(self.round_max));
         match wait.applied_index_at_least(Some(index), "read").await {
             Ok(_) => Ok(()),
-            Err(openraft::metrics::WaitError::Timeout(..)) => Err(ReadError::NoQuorum),
-            Err(openraft::metrics::WaitError::ShuttingDown) => {
-                Err(ReadError::Fatal("shutting down".to_owned()))
-            }
+            Err(WaitError::Timeout(..)) => Err(ReadError::NoQuorum),
+            Err(WaitError::ShuttingDown) => Err(ReadError::Fatal("shutting down".to_owned())),
         }
     }
 }
