@@ -114,9 +114,26 @@ impl InodeLocks {
         if flock { &self.flocks } else { &self.ranges }
     }
 
+    /// What a session holds, of both name spaces.
+    fn held_by(&self, session: u64) -> impl Iterator<Item = &Range> {
+        let held = self.ranges.iter().chain(&self.flocks);
+        held.filter(move |held| held.holder.session == session)
+    }
+
+    fn waits_of(&self, session: u64) -> impl Iterator<Item = &Waiter> {
+        let waiters = self.waiters.iter();
+        waiters.filter(move |waiter| waiter.ticket.session == session)
+    }
+
     fn first_conflict(&self, flock: bool, range: &Range) -> Option<&Range> {
         let conflict = self.space(flock).iter().find(|held| held.conflicts(range));
         conflict.filter(|_| !Bug::DoubleLocks.is_planted())
+    }
+
+    /// Who holds what `range` conflicts with.
+    fn blockers(&self, range: &Range) -> impl Iterator<Item = Owner> {
+        let in_the_way = self.ranges.iter().filter(|held| held.conflicts(range));
+        in_the_way.map(|held| held.holder)
     }
 
     /// Takes `[start, end]` out of what the holder has: whole ranges go, ranges that reach beyond are cut or split.
@@ -146,9 +163,7 @@ impl InodeLocks {
     }
 
     fn insert(&mut self, range: Range) {
-        let at = self
-            .ranges
-            .partition_point(|held| held.start <= range.start);
+        let at = self.ranges.partition_point(|it| it.start <= range.start);
         self.ranges.insert(at, range);
     }
 
@@ -186,20 +201,16 @@ impl InodeLocks {
     fn forget(&mut self, session: u64) {
         self.ranges.retain(|held| held.holder.session != session);
         self.flocks.retain(|held| held.holder.session != session);
-        self.waiters
-            .retain(|waiter| waiter.ticket.session != session);
+        self.waiters.retain(|it| it.ticket.session != session);
     }
 
     /// Grants whatever no longer conflicts, in the order of arrival.
     fn wake(&mut self, granted: &mut Vec<Ticket>) {
         let mut at = 0;
-        while at < self.waiters.len() {
-            let waiter = &self.waiters[at];
+        while let Some(waiter) = self.waiters.get(at) {
             if self.first_conflict(waiter.flock, &waiter.range).is_some() {
                 at += 1;
-                continue;
-            }
-            if let Some(waiter) = self.waiters.remove(at) {
+            } else if let Some(waiter) = self.waiters.remove(at) {
                 self.place(waiter.flock, waiter.range);
                 granted.push(waiter.ticket);
                 // A grant may replace a stronger lock of the same owner (a downgrade by another thread of it), which can
@@ -239,11 +250,7 @@ impl LockTable {
         if self.is_full(ticket.session, lock.ino) {
             return (Verdict::TooMany, granted);
         }
-        let in_the_way = self
-            .inodes
-            .get(&lock.ino)
-            .and_then(|inode| inode.first_conflict(lock.flock, &range))
-            .copied();
+        let in_the_way = self.in_the_way(lock, &range);
         let circle = in_the_way.is_some()
             && lock.wait
             && !lock.flock
@@ -267,16 +274,14 @@ impl LockTable {
                     });
                     Verdict::Waits
                 } else {
-                    Verdict::Conflict(held.to_wire(lock.ino, lock.flock))
+                    Verdict::Conflict(held)
                 }
             }
         };
         // What was placed may be weaker than what it replaced, and a flock that was refused gave up what its owner had.
         inode.wake(&mut granted);
-        self.by_session
-            .entry(ticket.session)
-            .or_default()
-            .insert(lock.ino);
+        let inos = self.by_session.entry(ticket.session).or_default();
+        inos.insert(lock.ino);
         self.tidy(lock.ino, ticket.session);
         (verdict, granted)
     }
@@ -284,10 +289,12 @@ impl LockTable {
     /// The first lock that would be in the way; `None` when the lock could be placed.
     pub fn test(&self, session: u64, lock: &v1::Lock) -> Option<v1::Lock> {
         let (_, range) = parse(session, lock)?;
-        let held = self
-            .inodes
-            .get(&lock.ino)?
-            .first_conflict(lock.flock, &range)?;
+        self.in_the_way(lock, &range)
+    }
+
+    fn in_the_way(&self, lock: &v1::Lock, range: &Range) -> Option<v1::Lock> {
+        let inode = self.inodes.get(&lock.ino)?;
+        let held = inode.first_conflict(lock.flock, range)?;
         Some(held.to_wire(lock.ino, lock.flock))
     }
 
@@ -353,20 +360,10 @@ impl LockTable {
 
     /// Gives up a waiting request. `true` when it was waiting.
     pub fn cancel(&mut self, ticket: Ticket) -> bool {
-        let Some(inos) = self.by_session.get(&ticket.session) else {
-            return false;
-        };
-        let found = inos.iter().copied().find(|ino| {
-            self.inodes
-                .get(ino)
-                .is_some_and(|inode| inode.waiters.iter().any(|waiter| waiter.ticket == ticket))
-        });
-        let Some(ino) = found else { return false };
-        if let Some(inode) = self.inodes.get_mut(&ino) {
-            inode.waiters.retain(|waiter| waiter.ticket != ticket);
-        }
-        // Nobody waits behind a waiter, only behind holders, so nobody is woken.
-        self.tidy(ino, ticket.session);
+        let waits = |inode: &InodeLocks| inode.waiters.iter().any(|it| it.ticket == ticket);
+        let found = self.inodes_of(ticket.session).find(|(_, it)| waits(it));
+        let Some((ino, _)) = found else { return false };
+        self.drop_waiters(ino, ticket.session, |waiter| waiter == ticket);
         true
     }
 
@@ -388,21 +385,18 @@ impl LockTable {
 
     /// Drops all that a session waits for: its stream is gone, and with it those who could be told.
     pub fn forget_waits(&mut self, session: u64) {
-        let inos: Vec<u64> = self
-            .by_session
-            .get(&session)
-            .into_iter()
-            .flatten()
-            .copied()
-            .collect();
+        let inos: Vec<u64> = self.inodes_of(session).map(|(ino, _)| ino).collect();
         for ino in inos {
-            if let Some(inode) = self.inodes.get_mut(&ino) {
-                inode
-                    .waiters
-                    .retain(|waiter| waiter.ticket.session != session);
-            }
-            self.tidy(ino, session);
+            self.drop_waiters(ino, session, |waiter| waiter.session == session);
         }
+    }
+
+    /// Nobody waits behind a waiter, only behind holders, so nobody is woken.
+    fn drop_waiters(&mut self, ino: u64, session: u64, goes: impl Fn(Ticket) -> bool) {
+        if let Some(inode) = self.inodes.get_mut(&ino) {
+            inode.waiters.retain(|waiter| !goes(waiter.ticket));
+        }
+        self.tidy(ino, session);
     }
 
     /// Inodes on which somebody has or waits for a lock, and the session.
@@ -421,9 +415,7 @@ impl LockTable {
             let own = ranges.iter().filter(|it| it.holder.session == session);
             own.map(move |range| range.to_wire(ino, flock))
         });
-        let waiting = inode.waiters.iter();
-        let waiting = waiting.filter(|waiter| waiter.ticket.session == session);
-        let waiting = waiting.map(|waiter| v1::Lock {
+        let waiting = inode.waits_of(session).map(|waiter| v1::Lock {
             wait: true,
             ..waiter.range.to_wire(ino, waiter.flock)
         });
@@ -432,19 +424,14 @@ impl LockTable {
 
     /// Number of locks that a session holds.
     pub fn held(&self, session: u64) -> usize {
-        let Some(inos) = self.by_session.get(&session) else {
-            return 0;
-        };
-        let of_session = |ranges: &[Range]| {
-            ranges
-                .iter()
-                .filter(|range| range.holder.session == session)
-                .count()
-        };
-        inos.iter()
-            .filter_map(|ino| self.inodes.get(ino))
-            .map(|inode| of_session(&inode.ranges) + of_session(&inode.flocks))
-            .sum()
+        let inodes = self.inodes_of(session);
+        inodes.flat_map(|(_, inode)| inode.held_by(session)).count()
+    }
+
+    /// Where a session holds or waits for something.
+    fn inodes_of(&self, session: u64) -> impl Iterator<Item = (u64, &InodeLocks)> {
+        let inos = self.by_session.get(&session).into_iter().flatten();
+        inos.filter_map(|ino| Some((*ino, self.inodes.get(ino)?)))
     }
 
     fn is_full(&self, session: u64, ino: u64) -> bool {
@@ -460,18 +447,8 @@ impl LockTable {
         let Some(inode) = self.inodes.get(&ino) else {
             return;
         };
-        let has = inode
-            .ranges
-            .iter()
-            .any(|held| held.holder.session == session)
-            || inode
-                .flocks
-                .iter()
-                .any(|held| held.holder.session == session)
-            || inode
-                .waiters
-                .iter()
-                .any(|waiter| waiter.ticket.session == session);
+        let has =
+            inode.held_by(session).next().is_some() || inode.waits_of(session).next().is_some();
         if !has && let Some(inos) = self.by_session.get_mut(&session) {
             inos.remove(&ino);
             if inos.is_empty() {
@@ -487,7 +464,8 @@ impl LockTable {
     fn closes_a_circle(&self, ino: u64, range: &Range) -> bool {
         let me = range.holder;
         let mut seen = HashSet::new();
-        let mut open: Vec<Owner> = self.blockers(ino, range).collect();
+        let inode = self.inodes.get(&ino);
+        let mut open: Vec<Owner> = inode.iter().flat_map(|it| it.blockers(range)).collect();
         while let Some(owner) = open.pop() {
             if owner == me {
                 return true;
@@ -495,28 +473,15 @@ impl LockTable {
             if !seen.insert(owner) {
                 continue;
             }
-            for &ino in self.by_session.get(&owner.session).into_iter().flatten() {
-                let Some(inode) = self.inodes.get(&ino) else {
-                    continue;
-                };
+            for (_, inode) in self.inodes_of(owner.session) {
                 for waiter in &inode.waiters {
                     if !waiter.flock && waiter.range.holder == owner {
-                        open.extend(self.blockers(ino, &waiter.range));
+                        open.extend(inode.blockers(&waiter.range));
                     }
                 }
             }
         }
         false
-    }
-
-    /// Who holds what `range` conflicts with.
-    fn blockers<'a>(&'a self, ino: u64, range: &'a Range) -> impl Iterator<Item = Owner> + 'a {
-        self.inodes
-            .get(&ino)
-            .into_iter()
-            .flat_map(|inode| inode.ranges.iter())
-            .filter(move |held| held.conflicts(range))
-            .map(|held| held.holder)
     }
 }
 
@@ -527,17 +492,13 @@ fn parse(session: u64, lock: &v1::Lock) -> Option<(LockKind, Range)> {
     } else {
         (lock.start, lock.end)
     };
-    (start <= end).then_some((
-        kind,
-        Range {
-            holder: Owner {
-                session,
-                owner: lock.owner,
-            },
-            write: kind == LockKind::Write,
-            start,
-            end,
-            pid: lock.pid,
-        },
-    ))
+    let owner = lock.owner;
+    let range = Range {
+        holder: Owner { session, owner },
+        write: kind == LockKind::Write,
+        start,
+        end,
+        pid: lock.pid,
+    };
+    (start <= end).then_some((kind, range))
 }
