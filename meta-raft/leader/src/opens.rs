@@ -95,10 +95,8 @@ impl Opens {
     /// The number of the session's registration; 0: its hello named it, or there is none.
     pub fn number(&self, session: u64, ino: u64) -> u64 {
         let opens = self.sessions.get(&session);
-        opens
-            .and_then(|opens| opens.inos.get(&ino))
-            .copied()
-            .unwrap_or(0)
+        let number = opens.and_then(|opens| opens.inos.get(&ino));
+        number.copied().unwrap_or(0)
     }
 
     /// Takes back the session's open, if it is not of a later number than `last`. `true` when nobody holds the inode any more.
@@ -110,7 +108,7 @@ impl Opens {
             return false;
         }
         opens.inos.remove(&ino);
-        drop_holder(&mut self.holders, ino)
+        self.drop_holder(ino)
     }
 
     /// A create by `session` under `sequence` was applied: holds the inode until the reply is acknowledged.
@@ -128,20 +126,12 @@ impl Opens {
         let Some(opens) = self.sessions.get_mut(&session) else {
             return Vec::new();
         };
-        if opens
-            .pins
-            .first_key_value()
-            .is_none_or(|(first, _)| *first >= below)
-        {
+        if opens.pins.keys().next().is_none_or(|first| *first >= below) {
             return Vec::new();
         }
         let kept = opens.pins.split_off(&below);
         let dropped = std::mem::replace(&mut opens.pins, kept);
-        dropped
-            .into_values()
-            .flatten()
-            .filter(|ino| drop_holder(&mut self.holders, *ino))
-            .collect()
+        self.drop_holders(dropped.into_values().flatten())
     }
 
     /// Replaces the session's opens by what it says it has open; pins stay. Returns the inodes that nobody holds any more.
@@ -154,21 +144,14 @@ impl Opens {
                 *self.holders.entry(*ino).or_default() += 1;
             }
         }
-        before
-            .into_keys()
-            .filter(|ino| drop_holder(&mut self.holders, *ino))
-            .collect()
+        self.drop_holders(before.into_keys())
     }
 
     /// Drops all of a session. Returns the inodes that nobody holds any more.
     pub fn end_session(&mut self, session: u64) -> Vec<u64> {
         let opens = self.sessions.remove(&session).unwrap_or_default();
-        opens
-            .inos
-            .into_keys()
-            .chain(opens.pins.into_values().flatten())
-            .filter(|ino| drop_holder(&mut self.holders, *ino))
-            .collect()
+        let pinned = opens.pins.into_values().flatten();
+        self.drop_holders(opens.inos.into_keys().chain(pinned))
     }
 
     /// Somebody has it open, or just created it.
@@ -194,13 +177,8 @@ impl Opens {
     /// No other session than `session` has it open, or just created it.
     pub fn is_alone(&self, session: u64, ino: u64) -> bool {
         let own = self.sessions.get(&session).map_or(0, |opens| {
-            u32::from(opens.inos.contains_key(&ino))
-                + opens
-                    .pins
-                    .values()
-                    .flatten()
-                    .filter(|pinned| **pinned == ino)
-                    .count() as u32
+            let pins = opens.pins.values().flatten().filter(|it| **it == ino);
+            u32::from(opens.inos.contains_key(&ino)) + pins.count() as u32
         });
         self.holders.get(&ino).copied().unwrap_or(0) <= own
     }
@@ -236,19 +214,24 @@ impl Opens {
     pub fn held(&self) -> usize {
         self.holders.len()
     }
-}
 
-/// `true` when nobody is left.
-fn drop_holder(holders: &mut HashMap<u64, u32>, ino: u64) -> bool {
-    let Some(count) = holders.get_mut(&ino) else {
-        return true;
-    };
-    *count = count.saturating_sub(1);
-    let gone = *count == 0;
-    if gone {
-        holders.remove(&ino);
+    /// Returns the inodes that nobody holds any more.
+    fn drop_holders(&mut self, inos: impl Iterator<Item = u64>) -> Vec<u64> {
+        inos.filter(|ino| self.drop_holder(*ino)).collect()
     }
-    gone
+
+    /// `true` when nobody is left.
+    fn drop_holder(&mut self, ino: u64) -> bool {
+        let Some(count) = self.holders.get_mut(&ino) else {
+            return true;
+        };
+        *count = count.saturating_sub(1);
+        let gone = *count == 0;
+        if gone {
+            self.holders.remove(&ino);
+        }
+        gone
+    }
 }
 
 #[cfg(test)]
