@@ -33,11 +33,17 @@ impl What {
     pub const XATTR: Self = Self(4);
     /// Entries of the directory.
     pub const ENTRIES: Self = Self(8);
+    const ALL: Self = Self(Self::ATTR.0 | Self::CONTENT.0 | Self::XATTR.0 | Self::ENTRIES.0);
+    const NONE: Self = Self(0);
 
     /// Both.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
+    }
+
+    fn and_if(self, is_so: bool, other: Self) -> Self {
+        if is_so { self.and(other) } else { self }
     }
 
     fn has(self, other: Self) -> bool {
@@ -72,25 +78,15 @@ impl Holder {
             has_dropped: false,
         }
     }
-
-    fn of_all(stream: StreamId) -> Self {
-        let what = What::ATTR
-            .and(What::CONTENT)
-            .and(What::XATTR)
-            .and(What::ENTRIES);
-        Self::new(stream, what, 0)
-    }
 }
 
 /// The part of a command's effects that concerns one inode.
 #[derive(Default, Clone)]
 struct Effect {
-    attr: bool,
-    content: bool,
-    xattr: bool,
+    /// What is outdated as a whole.
+    what: What,
+    /// Single entries that changed.
     names: Vec<Bytes>,
-    /// Anything may change at any moment.
-    is_held: bool,
 }
 
 /// What one command touched, by inode. A command touches a handful, so a list is searched faster than a map.
@@ -110,9 +106,11 @@ impl Effects {
                     xattr,
                 } => {
                     let effect = effects.entry(ino.0);
-                    effect.attr |= attr;
-                    effect.content |= content;
-                    effect.xattr |= xattr;
+                    effect.what = effect
+                        .what
+                        .and_if(*attr, What::ATTR)
+                        .and_if(*content, What::CONTENT)
+                        .and_if(*xattr, What::XATTR);
                 }
                 Touched::Entry { parent, name } => effects.entry(parent.0).names.push(name.clone()),
             }
@@ -120,24 +118,21 @@ impl Effects {
         effects
     }
 
-    /// Of inodes that somebody has begun to hold.
+    /// Of inodes that somebody has begun to hold: anything may change at any moment.
     pub fn held(inos: &[u64]) -> Self {
         let effect = Effect {
-            is_held: true,
-            ..Effect::default()
+            what: What::ALL,
+            names: Vec::new(),
         };
         Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
     }
 
     fn entry(&mut self, ino: u64) -> &mut Effect {
-        let at = self
-            .0
-            .iter()
-            .position(|(known, _)| *known == ino)
-            .unwrap_or_else(|| {
-                self.0.push((ino, Effect::default()));
-                self.0.len() - 1
-            });
+        let found = self.0.iter().position(|(known, _)| *known == ino);
+        let at = found.unwrap_or_else(|| {
+            self.0.push((ino, Effect::default()));
+            self.0.len() - 1
+        });
         &mut self.0[at].1
     }
 }
@@ -203,7 +198,7 @@ impl Interest {
     /// The streams that may know something of the inode, and what.
     fn knowing(&self, ino: u64) -> impl Iterator<Item = (StreamId, What)> {
         let followers = self.followers.iter();
-        let followers = followers.map(|(stream, _)| (*stream, Holder::of_all(*stream).what));
+        let followers = followers.map(|(stream, _)| (*stream, What::ALL));
         let holders = self.inodes.peek(&ino).into_iter().flatten();
         let holders = holders.map(|holder| (holder.stream, holder.what));
         followers
@@ -271,9 +266,9 @@ impl Interest {
         self.followers.retain(|(_, until)| now < *until);
         for (ino, effect) in &effects.0 {
             for (stream, _) in &self.followers {
+                let mut follower = Holder::new(*stream, What::ALL, 0);
                 if Some(*stream) != by
-                    && let Some(message) =
-                        invalidate(*ino, effect, &mut Holder::of_all(*stream), crowded(*stream))
+                    && let Some(message) = invalidate(*ino, effect, &mut follower, crowded(*stream))
                 {
                     send(*stream, message);
                 }
@@ -287,14 +282,11 @@ impl Interest {
                 }
                 if Some(holder.stream) != by
                     && let Some(message) = invalidate(*ino, effect, holder, crowded(holder.stream))
-                    && !self
-                        .followers
-                        .iter()
-                        .any(|(follower, _)| *follower == holder.stream)
+                    && !self.followers.iter().any(|(it, _)| *it == holder.stream)
                 {
                     send(holder.stream, message);
                 }
-                holder.what != What::default()
+                holder.what != What::NONE
             });
             if holders.is_empty() {
                 self.inodes.pop(ino);
@@ -316,9 +308,7 @@ impl Interest {
                 continue;
             };
             let mut told = Holder::new(stream, *what, 0);
-            if effect.is_held {
-                send(everything(*ino, *what));
-            } else if let Some(message) = invalidate(*ino, effect, &mut told, false) {
+            if let Some(message) = invalidate(*ino, effect, &mut told, false) {
                 send(message);
             }
         }
@@ -348,37 +338,22 @@ pub fn everything(ino: u64, what: What) -> v1::Invalidation {
     }
 }
 
+/// What the holder has to be sent for the effect, if anything. It is no longer told of what it is to forget as a whole.
 fn invalidate(
     ino: u64,
     effect: &Effect,
     holder: &mut Holder,
     crowded: bool,
 ) -> Option<v1::Invalidation> {
-    let (what, crowded) = (holder.what, crowded || holder.has_dropped);
-    let names = what.has(What::ENTRIES) && !effect.names.is_empty();
-    let message = v1::Invalidation {
-        position: None,
-        ino,
-        attr: effect.attr && what.has(What::ATTR),
-        content: effect.content && what.has(What::CONTENT),
-        names: if names && !crowded {
-            effect.names.clone()
-        } else {
-            Vec::new()
-        },
-        all_names: names && crowded,
-        xattr: effect.xattr && what.has(What::XATTR),
-    };
-    let mut clear = |sent: bool, bit: What| {
-        if sent {
-            holder.what.0 &= !bit.0;
-        }
-    };
-    clear(message.attr, What::ATTR);
-    clear(message.content, What::CONTENT);
-    clear(message.xattr, What::XATTR);
-    clear(message.all_names, What::ENTRIES);
-    (message.attr || message.content || message.xattr || names).then_some(message)
+    let names = holder.what.has(What::ENTRIES) && !effect.names.is_empty();
+    let all_names = names && (crowded || holder.has_dropped);
+    let outdated = What(holder.what.0 & effect.what.0).and_if(all_names, What::ENTRIES);
+    holder.what.0 &= !outdated.0;
+    let mut message = everything(ino, outdated);
+    if names && !all_names {
+        message.names = effect.names.clone();
+    }
+    (names || outdated != What::NONE).then_some(message)
 }
 
 #[cfg(test)]
@@ -386,6 +361,8 @@ mod tests {
     use heliofs_proto::ids::Ino;
 
     use super::*;
+
+    type Sent = Vec<(StreamId, v1::Invalidation)>;
 
     fn interest(inodes_max: usize) -> Interest {
         let mut interest = Interest::new(NonZeroUsize::new(inodes_max).unwrap());
@@ -406,22 +383,25 @@ mod tests {
         sent
     }
 
-    fn change(
+    fn change(interest: &mut Interest, by: Option<StreamId>, touched: &[Touched]) -> Sent {
+        change_at(interest, by, touched, Instant::now(), false)
+    }
+
+    fn change_at(
         interest: &mut Interest,
         by: Option<StreamId>,
         touched: &[Touched],
-    ) -> Vec<(StreamId, v1::Invalidation)> {
+        now: Instant,
+        crowded: bool,
+    ) -> Sent {
         let mut sent = Vec::new();
-        interest.change(
-            by,
-            &Effects::of(touched),
-            Instant::now(),
-            |_| false,
-            |stream, message| {
-                sent.push((stream, message));
-            },
-        );
+        let send = |stream, message| sent.push((stream, message));
+        interest.change(by, &Effects::of(touched), now, |_| crowded, send);
         sent
+    }
+
+    fn streams(sent: &Sent) -> Vec<StreamId> {
+        sent.iter().map(|(stream, _)| *stream).collect()
     }
 
     fn attr(ino: u64) -> Touched {
@@ -447,39 +427,25 @@ mod tests {
         tell(&mut interest, 2, 7, What::ATTR);
         tell(&mut interest, 3, 7, What::XATTR);
         let sent = change(&mut interest, Some(1), &[attr(7)]);
-        assert_eq!(sent.len(), 1);
-        assert_eq!(sent[0].0, 2);
+        assert_eq!(streams(&sent), [2]);
         assert!(sent[0].1.attr && !sent[0].1.content && !sent[0].1.xattr);
         assert!(change(&mut interest, Some(1), &[attr(7)]).is_empty());
         tell(&mut interest, 2, 7, What::ATTR);
         let sent = change(&mut interest, None, &[attr(7)]);
-        assert_eq!(
-            sent.iter().map(|(stream, _)| *stream).collect::<Vec<_>>(),
-            [1, 2]
-        );
+        assert_eq!(streams(&sent), [1, 2]);
     }
 
     #[test]
     fn a_resumed_stream_hears_of_everything_for_a_while() {
         let mut interest = interest(10);
         let now = Instant::now();
-        let until = now + std::time::Duration::from_secs(1);
+        let until = now + Duration::from_secs(1);
         interest.follow_all(1, until);
         interest.follow_all(2, until);
         tell(&mut interest, 1, 7, What::ATTR);
-        let heard = |interest: &mut Interest, by, now| {
-            let mut sent = Vec::new();
-            let effects = Effects::of(&[attr(7), entry(5, "a")]);
-            interest.change(
-                by,
-                &effects,
-                now,
-                |_| false,
-                |stream, message| {
-                    sent.push((stream, message.ino));
-                },
-            );
-            sent
+        let heard = |interest: &mut Interest, by, now| -> Vec<_> {
+            let sent = change_at(interest, by, &[attr(7), entry(5, "a")], now, false);
+            sent.iter().map(|(stream, it)| (*stream, it.ino)).collect()
         };
         let sent = heard(&mut interest, Some(2), now);
         assert_eq!(sent, [(1, 7), (1, 5)], "once each, and not by its own");
@@ -498,19 +464,8 @@ mod tests {
             assert_eq!(sent[0].1.names, [name]);
             assert!(!sent[0].1.attr);
         }
-        let mut sent = Vec::new();
-        let effects = Effects::of(&[entry(5, "c")]);
-        let now = Instant::now();
-        interest.change(
-            None,
-            &effects,
-            now,
-            |_| true,
-            |_, message| {
-                sent.push(message);
-            },
-        );
-        assert!(sent[0].all_names && sent[0].names.is_empty());
+        let sent = change_at(&mut interest, None, &[entry(5, "c")], Instant::now(), true);
+        assert!(sent[0].1.all_names && sent[0].1.names.is_empty());
         assert!(change(&mut interest, None, &[entry(5, "d")]).is_empty());
         assert!(interest.is_empty());
     }
@@ -546,7 +501,7 @@ mod tests {
         assert_eq!(sent.len(), 1);
         assert!(sent[0].attr && !sent[0].content);
         let sent = change(&mut interest, None, &[attr(7)]);
-        let streams: Vec<_> = sent.iter().map(|(stream, _)| *stream).collect();
+        let streams = streams(&sent);
         assert_eq!(streams, [1, 2], "what changes later is told to it as well");
     }
 }
