@@ -73,19 +73,10 @@ impl Soft {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroUsize;
-    use std::time::Duration;
-
     use heliofs_proto::v1::LockKind;
 
     use super::*;
-    use crate::grace::Grace;
-    use crate::locks::Ticket;
-
-    fn soft(now: Instant) -> Soft {
-        let grace = Grace::new([1, 2], now, Duration::ZERO);
-        Soft::new(&[1, 2], grace, NonZeroUsize::MIN)
-    }
+    use crate::soft::tests::{soft, ticket};
 
     fn lock(ino: u64, owner: u64) -> v1::Lock {
         v1::Lock {
@@ -103,13 +94,11 @@ mod tests {
     #[test]
     fn holders_and_those_who_wait_are_told_apart() {
         let now = Instant::now();
-        let mut soft = soft(now);
+        let mut soft = soft(&[1, 2], now);
         soft.opens.open(1, 7).unwrap();
         soft.opens.open(2, 9).unwrap();
         for session in [1, 2] {
-            let request = 5;
-            let ticket = Ticket { session, request };
-            let _ = soft.locks.request(ticket, &lock(7, session));
+            let _ = soft.locks.request(ticket(session, 5), &lock(7, session));
         }
         let ask = v1::ListOpensRequest {
             ino: 7,
@@ -128,7 +117,7 @@ mod tests {
     #[test]
     fn pages_lack_nothing_and_repeat_nothing() {
         let now = Instant::now();
-        let mut soft = soft(now);
+        let mut soft = soft(&[1, 2], now);
         let count = 2 * LISTED_MAX as u64 + 5;
         for ino in 1..=count {
             soft.opens.open(1, ino).unwrap();

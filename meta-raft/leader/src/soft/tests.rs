@@ -4,9 +4,7 @@ use std::borrow::Cow;
 
 use futures::StreamExt;
 use heliofs_proto::ids::{Epoch, Ino, SessionId, UnixNanos, VolumeId};
-
-use heliofs_proto::v1::command::Op;
-use heliofs_proto::v1::{FsError, LockKind};
+use heliofs_proto::v1::{FileKind, FsError, LockKind, change::Op as Change, command::Op};
 use meta_core::Touched;
 
 use super::*;
@@ -18,7 +16,7 @@ mod holding;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn soft(known: &[u64], began: Instant) -> Soft {
+pub(super) fn soft(known: &[u64], began: Instant) -> Soft {
     let grace = Grace::new(known.iter().copied(), began, TIMEOUT);
     let mut soft = Soft::new(known, grace, NonZeroUsize::new(100).unwrap());
     soft.saw_settings(Some(v1::VolumeSettings {
@@ -29,9 +27,33 @@ fn soft(known: &[u64], began: Instant) -> Soft {
 }
 
 fn attach(soft: &mut Soft, session: u64, now: Instant) -> Frames {
+    attach_as(soft, session, ClientFacts::default(), now)
+}
+
+/// The stream's id is the session's plus 100.
+pub(super) fn attach_as(soft: &mut Soft, session: u64, facts: ClientFacts, now: Instant) -> Frames {
     let (outbox, frames) = outbox();
-    assert!(soft.attach(session, session + 100, outbox, ClientFacts::default(), now));
+    assert!(soft.attach(session, session + 100, outbox, facts, now));
     frames
+}
+
+/// A volume whose only session, 1, has attached.
+fn one(now: Instant) -> (Soft, Frames) {
+    let mut soft = soft(&[1], now);
+    let frames = attach(&mut soft, 1, now);
+    (soft, frames)
+}
+
+pub(super) async fn next(frames: &mut Frames) -> v1::ServerFrame {
+    frames.next().await.unwrap().unwrap()
+}
+
+pub(super) fn ticket(session: u64, request: u64) -> Ticket {
+    Ticket { session, request }
+}
+
+fn told(ino: u64, what: What) -> [Told; 1] {
+    [Told { ino, what }]
 }
 
 fn position(seq: u64) -> Position {
@@ -65,16 +87,29 @@ fn applied(
     }
 }
 
-fn chmod(seq: u64, session: u64, ino: u64) -> AppliedItem<'static> {
+/// A reply of `seq` with the attributes of `ino`.
+fn reply_about(seq: u64, ino: u64) -> v1::Reply {
     let attr = v1::Attr {
         ino,
         ..Default::default()
     };
-    let reply = v1::Reply {
+    v1::Reply {
         position: Some(position(seq).into()),
         attr: Some(attr),
         ..Default::default()
+    }
+}
+
+fn batch(ops: impl IntoIterator<Item = Change>) -> Op {
+    let change = |op| v1::Change {
+        op: Some(op),
+        ..Default::default()
     };
+    let changes = ops.into_iter().map(change).collect();
+    Op::Batch(v1::Batch { id: 0, changes })
+}
+
+fn chmod(seq: u64, session: u64, ino: u64) -> AppliedItem<'static> {
     let touched = Touched::Inode {
         ino: Ino(ino),
         attr: true,
@@ -85,7 +120,7 @@ fn chmod(seq: u64, session: u64, ino: u64) -> AppliedItem<'static> {
         ino,
         ..Default::default()
     });
-    applied(seq, session, op, reply, vec![touched])
+    applied(seq, session, op, reply_about(seq, ino), vec![touched])
 }
 
 fn write_lock(wait: bool) -> v1::Lock {
@@ -98,12 +133,16 @@ fn write_lock(wait: bool) -> v1::Lock {
     }
 }
 
+/// The next frame, unless the queue is empty.
+async fn queued(frames: &mut Frames) -> Option<v1::ServerFrame> {
+    let next = tokio::time::timeout(Duration::from_millis(20), frames.next());
+    next.await.ok()??.ok()
+}
+
 /// What is in the queue, as (ino, seq) of invalidations and ids of responses.
 async fn drain(frames: &mut Frames) -> Vec<Result<(u64, u64), u64>> {
     let mut all = Vec::new();
-    while let Ok(Some(Ok(frame))) =
-        tokio::time::timeout(Duration::from_millis(20), frames.next()).await
-    {
+    while let Some(frame) = queued(frames).await {
         let invalidation =
             |told: v1::Invalidation| Ok((told.ino, told.position.map_or(0, |at| at.seq)));
         all.extend(frame.invalidations.into_iter().map(invalidation));
@@ -119,52 +158,34 @@ async fn an_answer_waits_for_the_effects_of_what_it_shows() {
     let mut reader = attach(&mut soft, 1, now);
     let _writer = attach(&mut soft, 2, now);
     soft.start_at(position(5));
-    let told = [Told {
-        ino: 7,
-        what: What::ATTR,
-    }];
+    let tell = |soft: &mut Soft, seq, ino, answer: &mut _| {
+        soft.tell(101, position(seq), &told(ino, What::ATTR), answer)
+    };
     let answer = |id| {
         Some(v1::Response {
             id,
             ..Default::default()
         })
     };
-    assert_eq!(
-        soft.tell(101, position(5), &told, &mut answer(1)),
-        Telling::Told
-    );
+    assert_eq!(tell(&mut soft, 5, 7, &mut answer(1)), Telling::Told);
     // The view shows 6 already, its effects are not known yet.
     let mut early = answer(2);
-    assert_eq!(
-        soft.tell(101, position(6), &told, &mut early),
-        Telling::TooEarly
-    );
+    assert_eq!(tell(&mut soft, 6, 7, &mut early), Telling::TooEarly);
     let _ = soft.applied(&chmod(6, 2, 7), now);
-    assert_eq!(
-        soft.tell(101, position(6), &told, &mut early),
-        Telling::Told
-    );
+    assert_eq!(tell(&mut soft, 6, 7, &mut early), Telling::Told);
     assert_eq!(drain(&mut reader).await, [Err(1), Ok((7, 6)), Err(2)]);
     // Read at 6, told after 7: the change in between is told with it.
     let _ = soft.applied(&chmod(7, 2, 8), now);
     let _ = soft.applied(&chmod(8, 2, 7), now);
     assert_eq!(drain(&mut reader).await, [Ok((7, 8))]);
-    let late = [Told {
-        ino: 8,
-        what: What::ATTR,
-    }];
-    assert_eq!(
-        soft.tell(101, position(6), &late, &mut answer(3)),
-        Telling::Told
-    );
+    assert_eq!(tell(&mut soft, 6, 8, &mut answer(3)), Telling::Told);
     assert_eq!(drain(&mut reader).await, [Ok((8, 8)), Err(3)]);
 }
 
 #[tokio::test]
 async fn a_repeated_reply_is_not_to_be_cached() {
     let now = Instant::now();
-    let mut soft = soft(&[1], now);
-    let mut frames = attach(&mut soft, 1, now);
+    let (mut soft, mut frames) = one(now);
     let mut repeated = chmod(3, 1, 7);
     repeated.position = position(9);
     repeated.touched.clear();
@@ -178,14 +199,10 @@ async fn new_locks_wait_for_sessions_that_may_hold_them() {
     let mut soft = soft(&[1, 2], now);
     let mut first = attach(&mut soft, 1, now);
     let _ = soft.reassert(1, &[], &[]).and(soft.settle(1, now));
-    let ticket = |request| Ticket {
-        session: 1,
-        request,
-    };
-    assert!(soft.lock(ticket(1), &write_lock(false), now).is_none());
-    assert!(soft.test(ticket(2), &write_lock(false), now).is_none());
-    assert!(soft.lock(ticket(3), &write_lock(true), now).is_none());
-    soft.cancel(ticket(3));
+    assert!(soft.lock(ticket(1, 1), &write_lock(false), now).is_none());
+    assert!(soft.test(ticket(1, 2), &write_lock(false), now).is_none());
+    assert!(soft.lock(ticket(1, 3), &write_lock(true), now).is_none());
+    soft.cancel(ticket(1, 3));
     assert_eq!(drain(&mut first).await, [Err(3)]);
     assert!(soft.expired(now + TIMEOUT / 2, Duration::ZERO).is_empty());
     soft.orphans_found([77, 78], false);
@@ -196,9 +213,7 @@ async fn new_locks_wait_for_sessions_that_may_hold_them() {
         .reassert(2, &[77], &[write_lock(false)])
         .and(soft.settle(2, now));
     let mut all = Vec::new();
-    while let Ok(Some(Ok(frame))) =
-        tokio::time::timeout(Duration::from_millis(20), first.next()).await
-    {
+    while let Some(frame) = queued(&mut first).await {
         all.extend(frame.responses);
     }
     assert_eq!(all[0].error(), FsError::WouldBlock);
@@ -215,11 +230,7 @@ async fn grace_ends_with_time_when_a_session_does_not_come_back() {
     let mut soft = soft(&[1, 2], now);
     let mut first = attach(&mut soft, 1, now);
     let _ = soft.settle(1, now);
-    let ticket = Ticket {
-        session: 1,
-        request: 1,
-    };
-    assert!(soft.lock(ticket, &write_lock(false), now).is_none());
+    assert!(soft.lock(ticket(1, 1), &write_lock(false), now).is_none());
     let _ = soft.look(now + TIMEOUT / 2);
     assert!(drain(&mut first).await.is_empty());
     soft.heard(1, now + TIMEOUT / 2);
@@ -241,26 +252,18 @@ async fn grace_ends_with_time_when_a_session_does_not_come_back() {
 #[tokio::test]
 async fn closes_wake_the_reaper_only_while_there_are_orphans() {
     let now = Instant::now();
-    let mut soft = soft(&[1], now);
-    let _frames = attach(&mut soft, 1, now);
+    let (mut soft, _frames) = one(now);
     soft.orphans_found([], false);
     soft.open(1, 7).unwrap();
     assert!(!soft.release(1, 7, u64::MAX).reap);
     soft.open(1, 7).unwrap();
     let unlinked = v1::Reply {
-        position: Some(position(1).into()),
         orphaned: true,
-        attr: Some(v1::Attr {
-            ino: 7,
-            ..Default::default()
-        }),
-        ..Default::default()
+        ..reply_about(1, 7)
     };
     let op = Op::Unlink(v1::Unlink::default());
-    assert!(
-        soft.applied(&applied(1, 1, op, unlinked, Vec::new()), now)
-            .reap
-    );
+    let item = applied(1, 1, op, unlinked, Vec::new());
+    assert!(soft.applied(&item, now).reap);
     let rested = now + TIMEOUT;
     assert!(soft.begin_reaps(1, rested).is_empty(), "it is open");
     assert!(soft.release(1, 7, u64::MAX).reap);
@@ -295,22 +298,14 @@ async fn a_release_does_not_take_back_an_open_that_the_session_is_yet_to_hear_of
     assert!(soft.attach(1, 101, outbox.clone(), ClientFacts::default(), now));
     let known = soft.open(1, 7).unwrap().number;
     let create = Op::Create(v1::Create {
-        kind: v1::FileKind::File as i32,
+        kind: FileKind::File as i32,
         ..Default::default()
     });
-    let found = v1::Reply {
-        position: Some(position(1).into()),
-        attr: Some(v1::Attr {
-            ino: 7,
-            ..Default::default()
-        }),
-        ..Default::default()
-    };
-    let item = applied(1, 1, create, found, Vec::new());
+    let item = applied(1, 1, create, reply_about(1, 7), Vec::new());
     let _ = soft.applied(&item, now);
     soft.answer((1, 1), &outbox, Makes::of(&item.command), item.reply);
     let _ = soft.release(1, 7, known);
-    let response = frames.next().await.unwrap().unwrap().responses.remove(0);
+    let response = next(&mut frames).await.responses.remove(0);
     assert!(response.registration > known && soft.opens.has(1, 7));
     let _ = soft.release(1, 7, response.registration);
     assert!(!soft.opens.has(1, 7));
@@ -323,25 +318,18 @@ async fn a_batch_opens_the_files_that_it_has_made() {
     let (outbox, _frames) = outbox();
     assert!(soft.attach(1, 101, outbox.clone(), ClientFacts::default(), now));
     let _ = soft.settle(1, now);
-    let create = |ino, kind: v1::FileKind| v1::Create {
+    let create = |ino, kind: FileKind| v1::Create {
         parent: 5,
         kind: kind as i32,
         ino,
         ..Default::default()
     };
     let made = [
-        create(20, v1::FileKind::File),
-        create(21, v1::FileKind::Directory),
-        create(22, v1::FileKind::File),
+        create(20, FileKind::File),
+        create(21, FileKind::Directory),
+        create(22, FileKind::File),
     ];
-    let changes = made.iter().map(|create| v1::Change {
-        op: Some(v1::change::Op::Create(create.clone())),
-        ..Default::default()
-    });
-    let op = Op::Batch(v1::Batch {
-        id: 0,
-        changes: changes.collect(),
-    });
+    let op = batch(made.map(Change::Create));
     // The third was refused; the first has lost its name again.
     let reply = v1::Reply {
         position: Some(position(1).into()),
@@ -371,19 +359,13 @@ async fn a_batch_opens_the_files_that_it_has_made() {
 fn an_earlier_release_takes_away_only_where_nobody_was_let_in() {
     let (began, lease) = (Instant::now(), Duration::from_secs(1));
     let mut soft = soft(&[1, 2, 3], began);
-    let batch = |session, op| v1::Command {
+    let command = |session, op| v1::Command {
         session,
-        op: Some(Op::Batch(v1::Batch {
-            id: 0,
-            changes: vec![v1::Change {
-                op: Some(op),
-                ..Default::default()
-            }],
-        })),
+        op: Some(batch([op])),
         ..Default::default()
     };
-    let removes = |session| batch(session, v1::change::Op::Unlink(v1::Unlink::default()));
-    let adds = |session| batch(session, v1::change::Op::Create(v1::Create::default()));
+    let removes = |session| command(session, Change::Unlink(v1::Unlink::default()));
+    let adds = |session| command(session, Change::Create(v1::Create::default()));
     for (session, missed, at) in [
         (1, false, began),
         (2, true, began),
@@ -394,17 +376,13 @@ fn an_earlier_release_takes_away_only_where_nobody_was_let_in() {
             lacks_versions: true,
             ..Default::default()
         };
-        assert!(soft.attach(session, session + 100, outbox().0, facts, at));
+        attach_as(&mut soft, session, facts, at);
         let ino = 10 + session;
-        let directories = vec![v1::WriteLease { ino, grant: 1 }];
-        soft.bring_along(
-            session,
-            &v1::Hello {
-                directories,
-                ..Default::default()
-            },
-            late,
-        );
+        let hello = v1::Hello {
+            directories: vec![v1::WriteLease { ino, grant: 1 }],
+            ..Default::default()
+        };
+        soft.bring_along(session, &hello, late);
         let _ = soft.settle(session, at);
         assert!(!soft.refuses(&adds(session)));
     }
@@ -431,7 +409,6 @@ async fn who_comes_when_all_were_sent_away_is_sent_after_them() {
     soft.move_all("other:1");
     let mut after = attach(&mut soft, 2, now);
     for frames in [&mut before, &mut after] {
-        let frame = frames.next().await.unwrap().unwrap();
-        assert_eq!(frame.moved.as_deref(), Some("other:1"));
+        assert_eq!(next(frames).await.moved.as_deref(), Some("other:1"));
     }
 }

@@ -20,13 +20,12 @@ const LEASE: v1::WriteLease = v1::WriteLease {
 };
 
 fn holder(soft: &mut Soft, session: u64, now: Instant) -> Frames {
-    let (outbox, frames) = outbox();
     let facts = ClientFacts {
         takes_leases: true,
         takes_directories: true,
         ..Default::default()
     };
-    assert!(soft.attach(session, session + 100, outbox, facts, now));
+    let frames = attach_as(soft, session, facts, now);
     let _ = soft
         .reassert(session, &[], &[])
         .and(soft.settle(session, now));
@@ -43,10 +42,6 @@ fn two(now: Instant) -> (Soft, Frames, Frames) {
 
 pub(super) fn is_over(returned: &mut Returned) -> bool {
     returned.try_recv() == Err(TryRecvError::Closed)
-}
-
-async fn next(frames: &mut Frames) -> v1::ServerFrame {
-    frames.next().await.unwrap().unwrap()
 }
 
 #[tokio::test]
@@ -83,12 +78,8 @@ fn what_is_returned_is_free_before_it_is_logged_but_not_in_an_older_view() {
 async fn a_silent_holder_is_passed_over_and_keeps_its_locks_and_files() {
     let now = Instant::now();
     let (mut soft, mut first, _second) = two(now);
-    let ticket = |session| Ticket {
-        session,
-        request: 1,
-    };
     soft.open(1, 7).unwrap();
-    assert!(soft.lock(ticket(1), &write_lock(false), now).is_some());
+    assert!(soft.lock(ticket(1, 1), &write_lock(false), now).is_some());
     let later = now + STANDSTILL;
     assert_eq!(soft.overdue(later), [0; 0], "nobody waits");
     let mut returned = soft.recall(HOLD, position(5)).unwrap();
@@ -98,14 +89,11 @@ async fn a_silent_holder_is_passed_over_and_keeps_its_locks_and_files() {
 
     soft.pass_over(1);
     assert!(is_over(&mut returned) && soft.overdue(later).is_empty());
-    assert!(
-        soft.recall(v1::Grant { ino: 11, ..HOLD }, position(5))
-            .is_none(),
-        "all are over"
-    );
+    let other = v1::Grant { ino: 11, ..HOLD };
+    assert!(soft.recall(other, position(5)).is_none(), "all are over");
     assert_eq!(next(&mut first).await.recalls[0].ino, ALL_HOLDS);
     assert!(soft.expired(later, TIMEOUT).is_empty() && soft.opens.has(1, 7));
-    let refused = soft.lock(ticket(2), &write_lock(false), later).unwrap();
+    let refused = soft.lock(ticket(2, 1), &write_lock(false), later).unwrap();
     assert_eq!(refused.error(), FsError::WouldBlock);
 }
 
@@ -156,24 +144,18 @@ fn nothing_is_granted_that_others_use_or_wait_for_or_that_could_not_be_stored() 
 async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop_its_names() {
     let now = Instant::now();
     let (mut soft, _first, mut second) = two(now);
-    let told = [Told {
-        ino: HOLD.ino,
-        what: What::ENTRIES,
-    }];
+    let told = told(HOLD.ino, What::ENTRIES);
     assert_eq!(soft.tell(102, position(5), &told, &mut None), Telling::Told);
     for (waited, may_hold) in [(ALONE_FOR, false), (2 * ALONE_FOR, true)] {
         let _ = soft.look(now + waited);
         assert_eq!(soft.may_hold_directory((1, 101), HOLD.ino, now), may_hold);
     }
-    let (op, holds) = (
-        Op::Hold(v1::Hold {
-            session: 1,
-            inos: vec![HOLD.ino],
-        }),
-        vec![HOLD.ino],
-    );
+    let op = Op::Hold(v1::Hold {
+        session: 1,
+        inos: vec![HOLD.ino],
+    });
     let granted = v1::Reply {
-        holds,
+        holds: vec![HOLD.ino],
         ..Default::default()
     };
     let _ = soft.applied(&applied(6, 0, op, granted, Vec::new()), now);
@@ -186,10 +168,8 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
             name: "made".into(),
         };
         let op = Op::Unlink(v1::Unlink::default());
-        let _ = soft.applied(
-            &applied(seq, 1, op, v1::Reply::default(), vec![touched]),
-            now,
-        );
+        let item = applied(seq, 1, op, v1::Reply::default(), vec![touched]);
+        let _ = soft.applied(&item, now);
     }
     let told = next(&mut second).await.invalidations;
     assert!(told.len() == 1 && told[0].all_names, "{told:?}");
