@@ -30,64 +30,42 @@ pub(crate) struct Recalls {
     wanted: HashMap<u64, Vec<u64>>,
 }
 
-/// What is to be done about a hold that the records name.
-pub(crate) enum Recall {
-    /// Nothing: it is over.
-    Over,
-    /// Wait, then look again.
-    Wait(Returned),
-    /// As `Wait`; and its session is to be asked for it.
-    Ask(Returned),
-}
-
 /// For who has nothing to wait for, but must look again.
 pub(crate) fn at_once() -> Returned {
     oneshot::channel().1
 }
 
 impl Recalls {
-    /// Somebody has met a hold in the records as of seq `at`.
-    pub(crate) fn recall(&mut self, hold: Grant, at: u64) -> Recall {
+    /// Somebody has met a hold in the records. If it is over: the seq from which they show all that was answered under it.
+    pub(crate) fn meet(&mut self, hold: Grant) -> Option<u64> {
         let is_passed_over = hold.number <= self.passed_over(hold.session);
         let returned = is_passed_over.then_some(&0).or(self.returned.get(&hold));
         self.is_urgent |= returned.is_some();
-        match returned {
-            Some(returned) if at >= *returned => Recall::Over,
-            Some(_) => Recall::Wait(at_once()),
-            None => self.ask(hold),
-        }
+        returned.copied()
     }
 
-    /// Notes who waits for a hold, or for the answer to a recall of all.
-    pub(crate) fn ask(&mut self, hold: Grant) -> Recall {
+    /// Notes who waits for a hold, or for the answer to a recall of all. `true`: its session has yet to be asked.
+    pub(crate) fn ask(&mut self, hold: Grant) -> (Returned, bool) {
         let (waiter, returned) = oneshot::channel();
         let is_asked = self.asked.contains_key(&hold);
         let waiters = self.asked.entry(hold).or_default();
         // Those that gave up since (their streams ended) make room.
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(waiter);
-        match is_asked {
-            true => Recall::Wait(returned),
-            false => Recall::Ask(returned),
-        }
+        (returned, !is_asked)
     }
 
     /// What a session has yet to return.
     pub(crate) fn asked_of(&self, session: u64) -> impl Iterator<Item = Grant> {
-        self.asked
-            .keys()
-            .copied()
-            .filter(move |hold| hold.session == session)
+        let asked = self.asked.keys().copied();
+        asked.filter(move |hold| hold.session == session)
     }
 
     /// Whether somebody waits for a hold of this session.
     pub(crate) fn is_waited_for(&self, session: u64) -> bool {
-        let own = self
-            .asked
-            .iter()
-            .filter(|(hold, _)| hold.session == session);
-        own.flat_map(|(_, waiters)| waiters)
-            .any(|waiter| !waiter.is_closed())
+        self.asked.iter().any(|(hold, waiters)| {
+            hold.session == session && waiters.iter().any(|waiter| !waiter.is_closed())
+        })
     }
 
     /// A recall is answered: who waits goes on. Whether there was one.
@@ -165,10 +143,7 @@ impl Recalls {
 
     /// Whether another session than `session` waits for the inode.
     pub(crate) fn is_wanted_against(&self, session: u64, ino: u64) -> bool {
-        self.wanted
-            .get(&ino)
-            .into_iter()
-            .flatten()
-            .any(|one| *one != session)
+        let mut sessions = self.wanted.get(&ino).into_iter().flatten();
+        sessions.any(|one| *one != session)
     }
 }

@@ -14,7 +14,6 @@ use meta_core::limits::CORE_LEVEL_MOUNTS;
 
 use crate::Pinned;
 use crate::chores::{CompactionLease, CopyLeases, DELETION_LEASE, SegmentLeases};
-
 use crate::grace::Grace;
 use crate::interest::{Effects, Interest, StreamId};
 use crate::locks::{LockTable, Ticket};
@@ -84,6 +83,8 @@ struct Session {
     /// When a frame last came.
     heard: Instant,
     attached: Option<Attached>,
+    /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
+    met: bool,
     /// It was attached, and its stream ended.
     left: bool,
     /// A SessionEnd is proposed.
@@ -98,6 +99,7 @@ impl Session {
             facts: ClientFacts::default(),
             heard,
             attached: None,
+            met: false,
             left: false,
             ending: false,
             lock_waits: 0,
@@ -124,6 +126,10 @@ pub struct Wake {
 }
 
 impl Wake {
+    fn reaper(reap: bool) -> Self {
+        Self { reap, work: false }
+    }
+
     /// Either.
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -262,8 +268,7 @@ impl Soft {
 
     /// Whether others have locks by now that conflict with these, which a session names when it comes back: its time was over.
     pub fn has_lost(&self, session: u64, locks: &[v1::Lock]) -> bool {
-        let mut locks = locks.iter();
-        locks.any(|lock| self.locks.is_lost(session, lock))
+        locks.iter().any(|lock| self.locks.is_lost(session, lock))
     }
 
     /// Whether the session has attached with a later hello than this one, which was under way for long.
@@ -289,14 +294,9 @@ impl Soft {
         if self.sessions.get(&session).is_none_or(|known| known.ending) {
             return false;
         }
-        if let Some(before) = self
-            .sessions
-            .get(&session)
-            .and_then(|known| known.attached.as_ref())
-        {
+        if let Some(before) = self.attached(session) {
             before.outbox.send(Outgoing::Close);
-            let before = before.stream;
-            self.detach(session, before, now);
+            self.detach(session, before.stream, now);
         }
         if let Some(leader) = &self.moved {
             // The others were told before this one came.
@@ -304,18 +304,13 @@ impl Soft {
         }
         self.interest.begin(stream);
         self.streams.insert(stream, (session, outbox.clone()));
-        self.sessions.insert(
-            session,
-            Session {
-                facts,
-                heard: now,
-                attached: Some(Attached { stream, outbox }),
-                left: false,
-                ending: false,
-                lock_waits: 0,
-                storing: storing::Storing::met(),
-            },
-        );
+        let known = Session {
+            facts,
+            attached: Some(Attached { stream, outbox }),
+            met: true,
+            ..Session::silent_since(now)
+        };
+        self.sessions.insert(session, known);
         true
     }
 
@@ -363,17 +358,11 @@ impl Soft {
             } else {
                 self.decide_lock(ticket, &lock)
             };
-            if let (Some(response), Some(known)) =
-                (response, self.sessions.get_mut(&ticket.session))
-            {
-                known.lock_waits = known.lock_waits.saturating_sub(1);
-                self.respond(ticket.session, response);
+            if let Some(response) = response {
+                self.end_wait(ticket, response);
             }
         }
-        Wake {
-            reap: true,
-            work: false,
-        }
+        Wake::reaper(true)
     }
 
     /// Looks at the clock: ends the grace period, and wakes the reaper once when orphans need not rest any more.
@@ -389,32 +378,22 @@ impl Soft {
         } else {
             self.end_grace(now)
         };
-        ended.and(Wake {
-            reap: rested,
-            work: false,
-        })
+        ended.and(Wake::reaper(rested))
     }
 
     /// A stream ended. The session lives on until it is back or its time is over.
     pub fn detach(&mut self, session: u64, stream: StreamId, now: Instant) {
         self.interest.end(stream);
         self.streams.remove(&stream);
-        let Some(known) = self.sessions.get_mut(&session) else {
-            return;
-        };
-        if known
-            .attached
-            .as_ref()
-            .is_some_and(|attached| attached.stream == stream)
+        if let Some(known) = self.sessions.get_mut(&session)
+            && known.attached.take_if(|it| it.stream == stream).is_some()
         {
-            known.attached = None;
             known.left = true;
             known.heard = now;
             known.lock_waits = 0;
             // Nobody could be told of a grant; the client asks again on its next stream.
             self.locks.forget_waits(session);
-            self.deferred
-                .retain(|deferred| deferred.ticket.session != session);
+            self.deferred.retain(|it| it.ticket.session != session);
         }
     }
 
@@ -485,8 +464,7 @@ impl Soft {
             self.streams.remove(&attached.stream);
             attached.outbox.send(Outgoing::SessionEnded);
         }
-        self.deferred
-            .retain(|deferred| deferred.ticket.session != session);
+        self.deferred.retain(|it| it.ticket.session != session);
         let granted = self.locks.end_session(session);
         self.granted(granted);
         self.deletions.end_session(session);
@@ -515,17 +493,13 @@ impl Soft {
         }
     }
 
-    fn respond(&self, session: u64, response: v1::Response) {
-        self.send(session, Outgoing::Response(response));
+    fn attached(&self, session: u64) -> Option<&Attached> {
+        self.sessions.get(&session)?.attached.as_ref()
     }
 
     /// Nothing happens when the session is away.
     fn send(&self, session: u64, outgoing: Outgoing) {
-        let attached = self
-            .sessions
-            .get(&session)
-            .and_then(|known| known.attached.as_ref());
-        if let Some(attached) = attached {
+        if let Some(attached) = self.attached(session) {
             attached.outbox.send(outgoing);
         }
     }

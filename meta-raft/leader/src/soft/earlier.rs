@@ -48,21 +48,14 @@ impl Soft {
 
     /// What `by` has to wait for of such leases, for these inodes.
     pub fn wait_for_earlier(&mut self, by: u64, inos: impl FnOnce() -> Vec<u64>) -> Vec<Returned> {
-        let inos = if self.has_earlier_leases() {
-            inos()
-        } else {
-            Vec::new()
-        };
+        if !self.has_earlier_leases() {
+            return Vec::new();
+        }
         let wait = |ino| {
-            let hold = self
-                .earlier
-                .get(&ino)
-                .filter(|it| it.hold.session != by)?
-                .hold;
-            let recall = self.recalls.ask(hold);
-            self.ask(hold, recall)
+            let hold = self.earlier.get(&ino)?.hold;
+            (hold.session != by).then(|| self.ask(hold))
         };
-        inos.into_iter().filter_map(wait).collect()
+        inos().into_iter().filter_map(wait).collect()
     }
 
     pub(super) fn return_earlier(&mut self, session: u64, ino: u64) {
@@ -74,10 +67,8 @@ impl Soft {
     }
 
     pub(super) fn forget_earlier(&mut self, session: u64) {
-        for (_, lease) in self
-            .earlier
-            .extract_if(|_, lease| lease.hold.session == session)
-        {
+        let own = |_: &u64, lease: &mut Lease| lease.hold.session == session;
+        for (_, lease) in self.earlier.extract_if(own) {
             self.recalls.answered(lease.hold);
         }
     }

@@ -9,7 +9,7 @@ use heliofs_proto::v1::{self, FileKind, Grant, change::Op as Change, command::Op
 use super::{Session, Soft};
 use crate::interest::StreamId;
 use crate::outbox::Outgoing;
-use crate::recalls::{Recall, Returned, at_once};
+use crate::recalls::{Returned, at_once};
 
 /// Nobody else has asked about a directory for so long before it is held: whoever works there would only recall it.
 pub(super) const ALONE_FOR: Duration = Duration::from_secs(5);
@@ -21,7 +21,7 @@ pub(super) const STANDSTILL: Duration = Duration::from_secs(10);
 impl Session {
     /// Unless it has attached in this term and said otherwise.
     pub(super) fn may_hold(&self) -> bool {
-        !self.storing.met || self.facts.takes_leases || self.facts.takes_directories
+        !self.met || self.facts.takes_leases || self.facts.takes_directories
     }
 }
 
@@ -101,28 +101,26 @@ impl Soft {
         if !self.knows(hold.session) {
             return (at < self.seen).then(at_once);
         }
-        let recall = self.recalls.recall(hold, at.seq);
-        self.ask(hold, recall)
+        match self.recalls.meet(hold) {
+            Some(over_since) => (at.seq < over_since).then(at_once),
+            None => Some(self.ask(hold)),
+        }
     }
 
-    pub(super) fn ask(&self, hold: Grant, recall: Recall) -> Option<Returned> {
-        match recall {
-            Recall::Over => None,
-            Recall::Wait(returned) => Some(returned),
-            Recall::Ask(returned) => {
-                self.send_recall(hold);
-                Some(returned)
-            }
+    /// Waits for a hold; its session is asked once, however many wait.
+    pub(super) fn ask(&mut self, hold: Grant) -> Returned {
+        let (returned, is_first) = self.recalls.ask(hold);
+        if is_first {
+            self.send_recall(hold);
         }
+        returned
     }
 
     /// One that is away is asked when it is back.
     pub(super) fn send_recall(&self, hold: Grant) {
         let (ino, grant) = (hold.ino, hold.number);
-        self.send(
-            hold.session,
-            Outgoing::Recall(v1::WriteLease { ino, grant }),
-        );
+        let recall = Outgoing::Recall(v1::WriteLease { ino, grant });
+        self.send(hold.session, recall);
     }
 
     /// Recalls `all` from the other sessions: [`ALL_DIRECTORIES`] or [`ALL_HOLDS`].
@@ -138,11 +136,7 @@ impl Soft {
             })
             .collect();
         holds.extend(self.earlier_leases().filter(|hold| hold.session != by));
-        let ask = |hold| {
-            let recall = self.recalls.ask(hold);
-            self.ask(hold, recall)
-        };
-        holds.into_iter().filter_map(ask).collect()
+        holds.into_iter().map(|hold| self.ask(hold)).collect()
     }
 
     /// A session returns a hold, or all that was recalled at once.

@@ -6,6 +6,7 @@ use heliofs_proto::v1::{self, FsError, LockKind};
 
 use super::{Deferred, LOCK_WAITS_MAX, Soft};
 use crate::locks::{Owner, Ticket, Verdict};
+use crate::outbox::Outgoing;
 use crate::reads;
 
 impl Soft {
@@ -40,14 +41,7 @@ impl Soft {
         let before = self.deferred.len();
         self.deferred.retain(|deferred| deferred.ticket != ticket);
         if self.deferred.len() < before || self.locks.cancel(ticket) {
-            self.waits(ticket.session, -1);
-            self.respond(
-                ticket.session,
-                v1::Response {
-                    id: ticket.request,
-                    ..reads::refusal(FsError::Interrupted)
-                },
-            );
+            self.end_wait(ticket, lock_refusal(ticket, FsError::Interrupted));
         }
     }
 
@@ -104,10 +98,15 @@ impl Soft {
         }
     }
 
+    /// Answers a request that has waited.
+    pub(super) fn end_wait(&mut self, ticket: Ticket, response: v1::Response) {
+        self.waits(ticket.session, -1);
+        self.send(ticket.session, Outgoing::Response(response));
+    }
+
     pub(super) fn granted(&mut self, tickets: Vec<Ticket>) {
         for ticket in tickets {
-            self.waits(ticket.session, -1);
-            self.respond(ticket.session, self.lock_granted(ticket));
+            self.end_wait(ticket, self.lock_granted(ticket));
         }
     }
 

@@ -36,10 +36,7 @@ impl Soft {
 
     /// Most files that are closed still have a name: only an orphan among them is worth a look.
     pub(super) fn freed(&mut self, inos: &[u64]) -> Wake {
-        Wake {
-            reap: self.orphans.freed(inos),
-            work: false,
-        }
+        Wake::reaper(self.orphans.freed(inos))
     }
 
     /// At most `max` orphans that nobody holds; from now on nobody can open them. Fewer than `max`: those are all that are

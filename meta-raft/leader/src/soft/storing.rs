@@ -12,21 +12,9 @@ use crate::outbox::Outgoing;
 /// What a session was asked to store, and what it answered.
 #[derive(Default)]
 pub(super) struct Storing {
-    /// It is known whether it may hold anything back: it has attached in this term.
-    pub(super) met: bool,
     /// On its stream of now.
     asked: u64,
     answer: v1::Stored,
-}
-
-impl Storing {
-    /// Of a session that attaches.
-    pub(super) fn met() -> Self {
-        Self {
-            met: true,
-            ..Self::default()
-        }
-    }
 }
 
 impl Session {
@@ -48,7 +36,7 @@ impl Soft {
     /// Sessions of the records that have yet to attach here hold nothing back.
     pub fn expect_nothing(&mut self) {
         for known in self.sessions.values_mut() {
-            known.storing.met = true;
+            known.met = true;
         }
     }
 
@@ -121,31 +109,19 @@ impl Soft {
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroUsize;
-    use std::time::Duration;
-
-    use futures::StreamExt;
-
     use super::*;
-    use crate::grace::Grace;
-    use crate::outbox::{Frames, outbox};
+    use crate::outbox::Frames;
     use crate::soft::ClientFacts;
-
-    fn soft(known: &[u64], now: Instant) -> Soft {
-        let grace = Grace::new(known.iter().copied(), now, Duration::from_secs(30));
-        Soft::new(known, grace, NonZeroUsize::new(100).unwrap())
-    }
+    use crate::soft::tests::{attach_as, next, soft};
 
     fn attach(soft: &mut Soft, session: u64, stores_when_asked: bool, now: Instant) -> Frames {
-        let (outbox, frames) = outbox();
         let facts = ClientFacts {
             host: format!("host-{session}"),
             takes_leases: true,
             stores_when_asked,
             ..ClientFacts::default()
         };
-        assert!(soft.attach(session, session + 100, outbox, facts, now));
-        frames
+        attach_as(soft, session, facts, now)
     }
 
     fn holders(unstored: &[v1::Unstored]) -> Vec<&str> {
@@ -169,41 +145,40 @@ mod tests {
         soft.stored(1, answer(50, 0));
         let call = soft.begin_call(0);
         assert_eq!(holders(&soft.unstored(call, now)), ["", "host-1"]);
-        assert_eq!(first.next().await.unwrap().unwrap().store, call);
+        assert_eq!(next(&mut first).await.store, call);
         soft.stored(1, answer(call, 0));
         assert_eq!(holders(&soft.unstored(call, now)), [""]);
         // It was away, and may have written meanwhile; nobody knows what its answer was for.
         let mut second = attach(&mut soft, 2, true, now);
         let mut first = attach(&mut soft, 1, true, now);
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1", "host-2"]);
-        assert_eq!(first.next().await.unwrap().unwrap().store, call);
-        assert_eq!(second.next().await.unwrap().unwrap().store, call);
+        assert_eq!(next(&mut first).await.store, call);
+        assert_eq!(next(&mut second).await.store, call);
         soft.stored(1, answer(call, 0));
         soft.stored(2, answer(call, 3));
         let unstored = soft.unstored(call, now);
         assert_eq!((holders(&unstored), unstored[0].files), (vec!["host-2"], 3));
         // The next call is another question.
-        let next = soft.begin_call(0);
-        assert!(next > call && soft.begin_call(call) == call);
-        assert_eq!(holders(&soft.unstored(next, now)), ["host-1", "host-2"]);
+        let later = soft.begin_call(0);
+        assert!(later > call && soft.begin_call(call) == call);
+        assert_eq!(holders(&soft.unstored(later, now)), ["host-1", "host-2"]);
     }
 
     #[tokio::test]
     async fn without_holds_nothing_is_held_back_behind_the_answer() {
         let now = Instant::now();
         let mut soft = soft(&[1], now);
-        soft.knows_holders = true;
         let mut mount = attach(&mut soft, 1, true, now);
         assert!(soft.may_hold_file(1, 7));
         soft.begin_stop();
         let call = soft.begin_call(0);
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
-        let frame = mount.next().await.unwrap().unwrap();
+        let frame = next(&mut mount).await;
         assert_eq!((frame.recalls[0].ino, frame.store), (ALL_HOLDS, 0));
         soft.return_lease(1, frame.recalls[0]);
         assert!(!soft.may_hold_file(1, 7));
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
-        assert_eq!(mount.next().await.unwrap().unwrap().store, call);
+        assert_eq!(next(&mut mount).await.store, call);
         soft.stored(1, answer(call, 0));
         assert!(soft.unstored(call, now).is_empty());
         soft.end_stop();
@@ -214,6 +189,7 @@ mod tests {
     async fn a_mount_of_an_earlier_release_returns_the_leases_that_it_had() {
         let now = Instant::now();
         let mut soft = soft(&[1], now);
+        soft.knows_holders = false;
         let mut mount = attach(&mut soft, 1, false, now);
         let hello = v1::Hello {
             leases: vec![v1::WriteLease { ino: 7, grant: 3 }],
@@ -222,7 +198,7 @@ mod tests {
         soft.bring_along(1, &hello, false);
         let call = soft.begin_call(0);
         assert_eq!(holders(&soft.unstored(call, now)), ["host-1"]);
-        let recalls = mount.next().await.unwrap().unwrap().recalls;
+        let recalls = next(&mut mount).await.recalls;
         soft.return_lease(1, recalls[0]);
         assert!(soft.unstored(call, now).is_empty());
     }

@@ -1,12 +1,13 @@
 //! What clients were told, what changed, and how the two are kept in one order.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1::{self, FsError};
+use heliofs_proto::v1::{self, FsError, command::Op};
 
-use super::{Makes, RECENT_MAX, Session, Soft, Telling, Wake};
+use super::{Makes, RECENT_MAX, Soft, Telling, Wake};
 use crate::Pinned;
 use crate::interest::{Effects, StreamId, Told, everything};
 use crate::observer::AppliedItem;
@@ -16,44 +17,27 @@ use crate::reads;
 impl Soft {
     /// A command was applied; called in the order of positions, before anybody is sent its reply.
     pub fn applied(&mut self, applied: &AppliedItem<'_>, now: Instant) -> Wake {
-        use v1::command::Op;
         let command: &v1::Command = &applied.command;
         let position = applied.position;
         self.seen = self.seen.max(position);
-        let attached = |session: u64| {
-            self.sessions
-                .get(&session)
-                .and_then(|known| known.attached.as_ref())
-        };
-        let by = attached(command.session).map(|attached| attached.stream);
-        let streams = &self.streams;
-        let wire_position = Some(v1::Position::from(position));
-        let mut send = |stream: StreamId, message: v1::Invalidation| {
-            if let Some((_, outbox)) = streams.get(&stream) {
-                let message = v1::Invalidation {
-                    position: wire_position,
-                    ..message
-                };
-                outbox.send(Outgoing::Invalidation(message));
-            }
-        };
+        let by = self.attached(command.session).map(|it| it.stream);
+        let send = invalidator(&self.streams, position);
         let crowded = |stream| {
-            streams
-                .get(&stream)
-                .is_some_and(|(_, outbox)| outbox.is_crowded())
+            let found = self.streams.get(&stream);
+            found.is_some_and(|(_, outbox)| outbox.is_crowded())
         };
         let effects = match &command.op {
             // Nothing has changed, but what others know may be outdated at any moment.
             Some(Op::Hold(hold)) if !self.mirror => {
-                let holder = attached(hold.session).map(|attached| attached.stream);
+                let holder = self.attached(hold.session).map(|it| it.stream);
                 for ino in &applied.reply.holds {
-                    self.interest.drop_copies(*ino, holder, &mut send);
+                    self.interest.drop_copies(*ino, holder, send);
                 }
                 Effects::held(&applied.reply.holds)
             }
             _ => {
                 let effects = Effects::of(&applied.touched);
-                self.interest.change(by, &effects, now, crowded, &mut send);
+                self.interest.change(by, &effects, now, crowded, send);
                 effects
             }
         };
@@ -74,7 +58,7 @@ impl Soft {
                 .is_some_and(|first| first.seq != position.seq);
         if let Some(stream) = by {
             for told in reads::told_by_mutation(command, reply) {
-                self.interest.tell(stream, told, &mut send);
+                self.interest.tell(stream, told, send);
                 if repeated {
                     send(stream, everything(told.ino, told.what));
                 }
@@ -88,7 +72,7 @@ impl Soft {
             if refused {
                 return wake;
             }
-            if self.sessions.contains_key(&command.session) {
+            if self.knows(command.session) {
                 self.made(command, reply);
             }
             for ino in &reply.orphans {
@@ -118,34 +102,21 @@ impl Soft {
         }
         match &command.op {
             // Known from its begin on, so that it expires also if its client never heard of it.
-            Some(Op::SessionBegin(_)) if !refused => {
-                self.sessions
-                    .entry(reply.value)
-                    .or_insert_with(|| Session::silent_since(now));
-                Wake::default()
-            }
+            Some(Op::SessionBegin(_)) if !refused => self.admit(reply.value, now),
             Some(
                 Op::SettingsUpdate(v1::SettingsUpdate { settings })
                 | Op::VolumeInit(v1::VolumeInit { settings, .. }),
-            ) if !refused => {
-                self.saw_settings(*settings);
-                Wake::default()
-            }
-            Some(Op::SessionEnd(end)) if !refused => self.end_session(end.session, now),
-            Some(Op::Yielded(ended)) => {
-                self.recalls.logged(&ended.grants);
-                Wake::default()
-            }
+            ) if !refused => self.saw_settings(*settings),
+            Some(Op::SessionEnd(end)) if !refused => return self.end_session(end.session, now),
+            Some(Op::Yielded(ended)) => self.recalls.logged(&ended.grants),
             // Whatever it unlinked.
             Some(Op::RemoveTreeStep(_)) => {
                 self.orphans.search_all();
-                Wake {
-                    reap: true,
-                    work: false,
-                }
+                return Wake::reaper(true);
             }
-            _ => Wake::default(),
+            _ => {}
         }
+        Wake::default()
     }
 
     /// Sends a command's reply on its stream: the files that it `makes` count as open from here on.
@@ -188,20 +159,17 @@ impl Soft {
         if self.seen < position {
             return Telling::TooEarly;
         }
-        let (Some((session, own)), streams) = (self.streams.get(&stream), &self.streams) else {
+        let Some((session, own)) = self.streams.get(&stream) else {
             // The stream is gone: there is nobody to tell.
             *response = None;
             return Telling::Told;
         };
-        let seen = Some(v1::Position::from(self.seen));
-        let send = |stream: StreamId, message: v1::Invalidation| {
-            if let Some((_, outbox)) = streams.get(&stream) {
-                let message = v1::Invalidation {
-                    position: seen,
-                    ..message
-                };
-                outbox.send(Outgoing::Invalidation(message));
-            }
+        let seen = self.seen;
+        let send = invalidator(&self.streams, seen);
+        // A change is told at its own position to those who are not shown it yet.
+        let changed_at = |seq: u64, message| {
+            let seq = if own.is_pinned() { seq } else { seen.seq };
+            invalidate(own, Position { seq, ..seen }, message);
         };
         let forgotten = self
             .recent
@@ -209,19 +177,9 @@ impl Soft {
             .is_none_or(|(seq, _)| *seq > position.seq + 1);
         for told in told {
             self.interest.tell(stream, *told, send);
-            if forgotten && self.seen > position {
+            if forgotten && seen > position {
                 // What changed since is not known any more: everything may have, at once after what a stream is shown.
-                let at = match own.is_pinned() {
-                    true => Position {
-                        seq: position.seq + 1,
-                        ..self.seen
-                    },
-                    false => self.seen,
-                };
-                own.send(Outgoing::Invalidation(v1::Invalidation {
-                    position: Some(at.into()),
-                    ..everything(told.ino, told.what)
-                }));
+                changed_at(position.seq + 1, everything(told.ino, told.what));
             }
         }
         if !told.is_empty() {
@@ -229,20 +187,8 @@ impl Soft {
                 if *seq <= position.seq {
                     break;
                 }
-                // Told at its own position to those who are not shown it yet.
-                let at = match own.is_pinned() {
-                    true => Position {
-                        seq: *seq,
-                        ..self.seen
-                    },
-                    false => self.seen,
-                };
-                self.interest.change_for(stream, effects, |message| {
-                    own.send(Outgoing::Invalidation(v1::Invalidation {
-                        position: Some(at.into()),
-                        ..message
-                    }));
-                });
+                self.interest
+                    .change_for(stream, effects, |message| changed_at(*seq, message));
             }
         }
         if let Some(mut response) = response.take() {
@@ -256,12 +202,29 @@ impl Soft {
     }
 }
 
+fn invalidate(outbox: &Outbox, at: Position, mut message: v1::Invalidation) {
+    message.position = Some(at.into());
+    outbox.send(Outgoing::Invalidation(message));
+}
+
+/// Sends invalidations as of `at` to streams that are still there.
+fn invalidator(
+    streams: &HashMap<StreamId, (u64, Outbox)>,
+    at: Position,
+) -> impl Fn(StreamId, v1::Invalidation) + Copy {
+    move |stream, message| {
+        if let Some((_, outbox)) = streams.get(&stream) {
+            invalidate(outbox, at, message);
+        }
+    }
+}
+
 /// The inode that lost its last name by a command whose reply says `orphaned`. `None`: the reply does not name it.
 fn orphaned_by(command: &v1::Command, reply: &v1::Reply) -> Option<u64> {
     let attr = match &command.op {
-        Some(v1::command::Op::Unlink(_)) => &reply.attr,
-        Some(v1::command::Op::Put(put)) if put.remove => &reply.attr,
-        Some(v1::command::Op::Rename(_) | v1::command::Op::Put(_)) => &reply.replaced,
+        Some(Op::Unlink(_)) => &reply.attr,
+        Some(Op::Put(put)) if put.remove => &reply.attr,
+        Some(Op::Rename(_) | Op::Put(_)) => &reply.replaced,
         _ => &None,
     };
     attr.as_ref().map(|attr| attr.ino)
