@@ -7,9 +7,10 @@ use std::time::Duration;
 use heliofs_proto::ids::VolumeId;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
+use prometheus::core::Collector;
 use prometheus::{
     GaugeVec, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
-    TextEncoder,
+    TextEncoder, exponential_buckets,
 };
 
 use crate::mirrors::MirrorBoard;
@@ -49,76 +50,52 @@ pub struct Metrics {
     looking: Mutex<()>,
 }
 
-fn gauge(registry: &Registry, name: &str, help: &str) -> IntGauge {
-    let gauge = IntGauge::new(name, help).expect("the name is a valid metric name");
+fn register<C: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<C>) -> C {
+    let metric = made.expect("the name is a valid metric name");
     registry
-        .register(Box::new(gauge.clone()))
+        .register(Box::new(metric.clone()))
         .expect("the name is registered once");
-    gauge
-}
-
-fn by_volume(registry: &Registry, name: &str, help: &str) -> GaugeVec {
-    let gauges =
-        GaugeVec::new(Opts::new(name, help), &["volume"]).expect("the name is a valid metric name");
-    registry
-        .register(Box::new(gauges.clone()))
-        .expect("the name is registered once");
-    gauges
-}
-
-/// Times from 50 µs, less than one synced write, to 3 s, more than an election; each bucket twice the one before.
-fn seconds(name: &str, help: &str) -> Histogram {
-    let buckets =
-        prometheus::exponential_buckets(50e-6, 2.0, 17).expect("start and factor are positive");
-    Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets))
-        .expect("the name is a valid metric name")
+    metric
 }
 
 impl Metrics {
     /// All zero.
     pub fn new() -> Arc<Self> {
         let registry = Registry::new();
+        let gauge = |name, help| register(&registry, IntGauge::new(name, help));
+        let counter = |name, help| register(&registry, IntCounter::new(name, help));
+        let by_volume =
+            |name, help| register(&registry, GaugeVec::new(Opts::new(name, help), &["volume"]));
+        // Each bucket is twice the one before.
+        let histogram = |name, help, first, count| {
+            let buckets =
+                exponential_buckets(first, 2.0, count).expect("start and factor are positive");
+            let options = HistogramOpts::new(name, help).buckets(buckets);
+            register(&registry, Histogram::with_opts(options))
+        };
+        // Times from 50 µs, less than one synced write, to 3 s, more than an election.
+        let seconds = |name, help| histogram(name, help, 50e-6, 17);
         let commands = Opts::new("heliofs_meta_commands_total", "Replicated commands applied");
-        let commands =
-            IntCounterVec::new(commands, &["outcome"]).expect("the name is a valid metric name");
-        let group = HistogramOpts::new(
-            "heliofs_meta_apply_group_commands",
-            "Commands applied and written as one group",
-        )
-        .buckets(vec![
-            1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0,
-        ]);
-        let group_commands = Histogram::with_opts(group).expect("the name is a valid metric name");
-        let apply_seconds = seconds(
-            "heliofs_meta_apply_seconds",
-            "Applying and writing one group of log entries",
-        );
-        let read_round_seconds = seconds(
-            "heliofs_meta_read_index_seconds",
-            "One round that makes waiting reads linearizable",
-        );
-        let read_rounds_failed = IntCounter::new(
-            "heliofs_meta_read_index_failed_total",
-            "Rounds that found no leader or no quorum",
-        )
-        .expect("the name is a valid metric name");
-        let scrapes = IntCounter::new("heliofs_meta_scrapes_total", "Times that these were read")
-            .expect("the name is a valid metric name");
-        let collectors: [Box<dyn prometheus::core::Collector>; 6] = [
-            Box::new(commands.clone()),
-            Box::new(group_commands.clone()),
-            Box::new(apply_seconds.clone()),
-            Box::new(read_round_seconds.clone()),
-            Box::new(read_rounds_failed.clone()),
-            Box::new(scrapes.clone()),
-        ];
-        for collector in collectors {
-            registry
-                .register(collector)
-                .expect("the name is registered once");
-        }
-        let gauge = |name, help| gauge(&registry, name, help);
         Arc::new(Self {
+            commands: register(&registry, IntCounterVec::new(commands, &["outcome"])),
+            group_commands: histogram(
+                "heliofs_meta_apply_group_commands",
+                "Commands applied and written as one group",
+                1.0,
+                11,
+            ),
+            apply_seconds: seconds(
+                "heliofs_meta_apply_seconds",
+                "Applying and writing one group of log entries",
+            ),
+            read_round_seconds: seconds(
+                "heliofs_meta_read_index_seconds",
+                "One round that makes waiting reads linearizable",
+            ),
+            read_rounds_failed: counter(
+                "heliofs_meta_read_index_failed_total",
+                "Rounds that found no leader or no quorum",
+            ),
             sessions: gauge("heliofs_meta_sessions_count", "Sessions, on the leader"),
             connected: gauge("heliofs_meta_streams_count", "Sessions with a stream here"),
             opens: gauge("heliofs_meta_opens_count", "Inodes held open by sessions"),
@@ -141,22 +118,15 @@ impl Metrics {
                 "Free space of the disk with the data directory",
             ),
             mirror_lag_seconds: by_volume(
-                &registry,
                 "heliofs_meta_mirror_lag_seconds",
                 "How far a mirrored volume is behind its source, on the mirror's leader",
             ),
             mirror_lag_entries: by_volume(
-                &registry,
                 "heliofs_meta_mirror_lag_entries",
                 "Changes of the source that a mirrored volume lacks, as far as known",
             ),
+            scrapes: counter("heliofs_meta_scrapes_total", "Times that these were read"),
             looking: Mutex::default(),
-            commands,
-            group_commands,
-            apply_seconds,
-            read_round_seconds,
-            read_rounds_failed,
-            scrapes,
             registry,
         })
     }
