@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use super::grant::{Grant, Rights};
 use crate::read_gate::ReadGate;
-use crate::store::objects::Objects;
+use crate::store::objects::{Objects, TOKEN};
 
 /// Metadata of a refusal that another node would repeat: the token itself is why.
 pub const REFUSED: &str = "heliofs-refused";
@@ -132,34 +132,26 @@ impl Authority {
             return Err(refused(Code::Unauthenticated, why, UNKNOWN));
         };
         let hash = hash(text);
-        let found = match self.find(&hash, from) {
-            Err(Refusal::Unknown) => {
-                let current = self.gate.linearizable().await;
-                match self.find(&hash, from) {
-                    Err(Refusal::Unknown) if current.is_err() => {
-                        return Err(match self.keeps_tokens() {
-                            true => Status::unavailable(
-                                "this node can't tell now which tokens there are: try another one",
-                            ),
-                            // One that has just begun to join knows none. Others may let the caller in.
-                            false => Status::unauthenticated(WRONG),
-                        });
-                    }
-                    found => found,
-                }
+        let mut found = self.find(&hash, from);
+        if matches!(found, Err(Refusal::Unknown)) {
+            let current = self.gate.linearizable().await;
+            found = self.find(&hash, from);
+            if matches!(found, Err(Refusal::Unknown)) && current.is_err() {
+                return Err(match self.keeps_tokens() {
+                    true => Status::unavailable(
+                        "this node can't tell now which tokens there are: try another one",
+                    ),
+                    // One that has just begun to join knows none. Others may let the caller in.
+                    false => Status::unauthenticated(WRONG),
+                });
             }
-            found => found,
-        };
+        }
         let found = found.map_err(Refusal::status)?;
         Ok(Grant::new(found, hash, from, self.clone()))
     }
 
     fn keeps_tokens(&self) -> bool {
-        self.objects
-            .borrow()
-            .of_kind(crate::store::objects::TOKEN)
-            .next()
-            .is_some()
+        self.objects.borrow().of_kind(TOKEN).next().is_some()
     }
 
     pub(super) fn find(&self, hash: &Bytes, from: Option<IpAddr>) -> Result<Found, Refusal> {
@@ -182,22 +174,18 @@ impl Authority {
         let Some(Is::Token(token)) = &object.is else {
             return Err(Refusal::Unknown);
         };
+        let name = &object.name;
         if token.expires != 0 && token.expires <= now() {
-            return Err(Refusal::Known(format!(
-                "the token `{}` has expired",
-                object.name
-            )));
+            return Err(Refusal::Known(format!("the token `{name}` has expired")));
         }
         if !is_from(&token.networks, from) {
             let from =
                 from.map_or_else(|| "an unknown address".to_owned(), |from| from.to_string());
-            return Err(Refusal::Known(format!(
-                "the token `{}` is not good for calls from {from}",
-                object.name
-            )));
+            let why = format!("the token `{name}` is not good for calls from {from}");
+            return Err(Refusal::Known(why));
         }
         Ok(Found {
-            name: object.name.clone(),
+            name: name.clone(),
             rights: Rights::of(token),
             expires: token.expires,
             seal: objects.seal(),

@@ -14,6 +14,7 @@ use heliofs_proto::v1::{self, TokenKind};
 use meta_leader::Caller;
 pub use meta_leader::Rights;
 use meta_leader::clock::now;
+use subtle::ConstantTimeEq;
 use tokio::sync::mpsc;
 use tonic::{Code, Request, Status};
 
@@ -58,11 +59,6 @@ impl Grant {
         grant.ok_or_else(|| Status::internal("nobody has asked for the caller's token"))
     }
 
-    /// The token's name; empty: the nodes' own.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     /// Everything is allowed.
     pub fn is_admin(&self) -> bool {
         self.rights.is_admin()
@@ -83,29 +79,6 @@ impl Grant {
         self.rights.directory
     }
 
-    /// Errors: the mount is of a release that would not know what it shows, or it has shown something else until now.
-    pub fn check_directory(&self, hello: &v1::Hello) -> Result<(), Status> {
-        let name = &self.name;
-        let directory = self.rights.directory.map_or(0, |directory| directory.0);
-        if directory != 0 && !hello.heeds_directory {
-            return Err(Status::invalid_argument(format!(
-                "the token `{name}` opens one directory, which this mount's release does not know: upgrade it"
-            )));
-        }
-        if hello.directory.is_some_and(|shown| shown != directory) {
-            let why = format!(
-                "the token `{name}` opens another directory than the mount shows: give it one for the same, or mount anew"
-            );
-            return Err(refused(Code::PermissionDenied, why, KNOWN));
-        }
-        Ok(())
-    }
-
-    /// What a mount must heed.
-    pub fn flags(&self) -> v1::MountFlags {
-        self.rights.flags
-    }
-
     /// Whether the caller may know that this volume exists.
     pub fn sees(&self, volume: VolumeId) -> bool {
         self.rights.sees(volume)
@@ -116,25 +89,8 @@ impl Grant {
         self.is_admin() || kinds.contains(&self.rights.kind)
     }
 
-    /// What only the one who began a session can say of it.
-    pub fn proof(&self, volume: VolumeId, session: u64) -> Bytes {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.seal);
-        let mut named = [&volume.0.to_be_bytes()[..], &session.to_be_bytes()].concat();
-        if let Some(directory) = self.rights.directory {
-            named.extend(directory.0.to_be_bytes());
-        }
-        Bytes::copy_from_slice(hmac::sign(&key, &named).as_ref())
-    }
-
-    /// Whether the caller may go on with a session. With a token that changes everything he could end it anyway.
-    pub fn may_resume(&self, volume: VolumeId, session: u64, proof: &[u8]) -> bool {
-        use subtle::ConstantTimeEq;
-        let is_limited = self.is_read_only() || self.rights.directory.is_some();
-        !is_limited || bool::from(self.proof(volume, session).ct_eq(proof))
-    }
-
     /// Completes when the token is no longer good for what it was when this call began; says why.
-    pub async fn lapsed(&self) -> Status {
+    async fn lapse(&self) -> Status {
         let (mut objects, mut own) = self.authority.changes();
         loop {
             objects.borrow_and_update();
@@ -168,7 +124,7 @@ impl Grant {
         self,
         frames: mpsc::Receiver<Result<T, Status>>,
     ) -> BoxStream<'static, Result<T, Status>> {
-        let lapsed = Box::pin(async move { self.lapsed().await });
+        let lapsed = Box::pin(async move { self.lapse().await });
         let frames = unfold(Some((frames, lapsed)), |state| async move {
             let (mut frames, mut lapsed) = state?;
             tokio::select! {
@@ -190,19 +146,40 @@ impl Caller for Grant {
         &self.rights
     }
 
+    /// Errors: the mount is of a release that would not know what it shows, or it has shown something else until now.
     fn check_directory(&self, hello: &v1::Hello) -> Result<(), Status> {
-        Self::check_directory(self, hello)
+        let name = &self.name;
+        let directory = self.rights.directory.map_or(0, |directory| directory.0);
+        if directory != 0 && !hello.heeds_directory {
+            return Err(Status::invalid_argument(format!(
+                "the token `{name}` opens one directory, which this mount's release does not know: upgrade it"
+            )));
+        }
+        if hello.directory.is_some_and(|shown| shown != directory) {
+            let why = format!(
+                "the token `{name}` opens another directory than the mount shows: give it one for the same, or mount anew"
+            );
+            return Err(refused(Code::PermissionDenied, why, KNOWN));
+        }
+        Ok(())
     }
 
     fn proof(&self, volume: VolumeId, session: u64) -> Bytes {
-        Self::proof(self, volume, session)
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.seal);
+        let mut named = [&volume.0.to_be_bytes()[..], &session.to_be_bytes()].concat();
+        if let Some(directory) = self.rights.directory {
+            named.extend(directory.0.to_be_bytes());
+        }
+        Bytes::copy_from_slice(hmac::sign(&key, &named).as_ref())
     }
 
+    /// With a token that changes everything he could end the session anyway.
     fn may_resume(&self, volume: VolumeId, session: u64, proof: &[u8]) -> bool {
-        Self::may_resume(self, volume, session, proof)
+        let is_limited = self.is_read_only() || self.rights.directory.is_some();
+        !is_limited || bool::from(self.proof(volume, session).ct_eq(proof))
     }
 
     fn lapsed(&self) -> BoxFuture<'_, Status> {
-        Box::pin(Self::lapsed(self))
+        Box::pin(self.lapse())
     }
 }

@@ -1,12 +1,12 @@
 //! Stands in front of a service and lets those calls in that their caller's token is good for.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use futures::future::BoxFuture;
 use heliofs_proto::v1::TokenKind;
+use meta_leader::Caller as _;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::server::NamedService;
@@ -51,18 +51,13 @@ impl Caller {
         let said = request.headers().get(http::header::AUTHORIZATION);
         // What is no token is a wrong one.
         let text = |said: &http::HeaderValue| {
-            let text = said
-                .to_str()
-                .ok()
-                .and_then(|said| said.strip_prefix("Bearer "));
-            text.unwrap_or_default().to_owned()
+            let said = said.to_str().unwrap_or_default();
+            said.strip_prefix("Bearer ").unwrap_or_default().to_owned()
         };
         let from = request.extensions().get::<TcpConnectInfo>();
         Self {
             text: said.map(text),
-            from: from
-                .and_then(|from| from.remote_addr())
-                .map(|from| from.ip()),
+            from: from.and_then(|from| Some(from.remote_addr()?.ip())),
             takers: rules::takers(request.uri().path()),
             heeds_directories: rules::heeds_directories(request.uri().path()),
         }
@@ -92,7 +87,7 @@ where
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(context)
