@@ -1,7 +1,7 @@
 //! The projection of the log to one volume's commands; pure.
 
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
-use heliofs_proto::v1::{self, local_command, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 use openraft::EntryPayload;
 use tonic::Status;
 
@@ -80,57 +80,48 @@ impl Projection {
     }
 
     fn batch(&mut self, index: u64, batch: &v1::LogBatch, found: &mut Found) {
+        let volume = self.volume.0;
         for item in &batch.items {
             let born = self.next.seq > 1;
             match &item.item {
                 Some(Item::Command(command))
-                    if command.volume == self.volume.0 && born && !self.mirrored =>
+                    if command.volume == volume && born && !self.mirrored =>
                 {
                     self.command(item.time, command.clone(), found);
                 }
-                Some(Item::Replay(replay)) if replay.volume == self.volume.0 && self.mirrored => {
+                Some(Item::Replay(replay)) if replay.volume == volume && self.mirrored => {
                     self.replay(replay, found);
                 }
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::VolumeDemote(demote)),
-                })) if demote.volume == self.volume.0 && demote.seal => {
-                    let here = demote.at.map(Position::from) == Some(self.met());
-                    if here && self.mirrored {
-                        self.command(item.time, sealed(self.volume), found);
-                    }
-                }
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::VolumeDemote(demote)),
-                })) if demote.volume == self.volume.0 => {
-                    let undone = demote.undo && demote.at.map(Position::from) == Some(self.met());
-                    self.mirrored = !undone && (self.mirrored || !demote.undo);
-                }
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::MirrorPromote(promote)),
-                })) if promote.volume == self.volume.0 && self.mirrored => {
-                    self.promote(item.time, promote.clone(), found);
-                }
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::MirrorLoadEnd(end)),
-                })) if end.volume == self.volume.0 && index <= self.loaded => {
-                    self.reloaded = true;
-                    return;
-                }
-                Some(Item::Beat(beat)) if beat.volume == self.volume.0 && born => {
+                Some(Item::Beat(beat)) if beat.volume == volume && born => {
                     found.digests.push(beat.clone());
                 }
-                // A volume's first command is not in the log as such: it follows from its creation.
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::VolumeCreate(create)),
-                })) if create.name == self.name && !born => {
-                    self.command(item.time, volume_init(self.volume, create), found);
-                }
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(local_command::Op::VolumeDestroy(destroy)),
-                })) if destroy.volume == self.volume.0 => {
-                    self.destroyed = true;
-                    return;
-                }
+                Some(Item::Local(v1::LocalCommand { op: Some(op) })) => match op {
+                    Op::VolumeDemote(demote) if demote.volume == volume => {
+                        let here = demote.at.map(Position::from) == Some(self.met());
+                        if !demote.seal {
+                            let undone = demote.undo && here;
+                            self.mirrored = !undone && (self.mirrored || !demote.undo);
+                        } else if here && self.mirrored {
+                            self.command(item.time, sealed(self.volume), found);
+                        }
+                    }
+                    Op::MirrorPromote(promote) if promote.volume == volume && self.mirrored => {
+                        self.promote(item.time, promote.clone(), found);
+                    }
+                    Op::MirrorLoadEnd(end) if end.volume == volume && index <= self.loaded => {
+                        self.reloaded = true;
+                        return;
+                    }
+                    // A volume's first command is not in the log as such: it follows from its creation.
+                    Op::VolumeCreate(create) if create.name == self.name && !born => {
+                        self.command(item.time, volume_init(self.volume, create), found);
+                    }
+                    Op::VolumeDestroy(destroy) if destroy.volume == volume => {
+                        self.destroyed = true;
+                        return;
+                    }
+                    _ => {}
+                },
                 _ => {}
             }
         }
@@ -197,25 +188,46 @@ mod tests {
 
     use super::*;
 
-    fn command(volume: u32, sequence: u64, time: i64) -> v1::LogItem {
-        let command = v1::Command {
-            volume,
-            sequence,
-            ..Default::default()
-        };
+    fn log_item(item: Item, time: i64) -> v1::LogItem {
         v1::LogItem {
             time,
-            item: Some(Item::Command(command)),
+            item: Some(item),
             ..Default::default()
         }
     }
 
-    fn local(op: local_command::Op, time: i64) -> v1::LogItem {
-        v1::LogItem {
-            time,
-            item: Some(Item::Local(v1::LocalCommand { op: Some(op) })),
+    fn numbered(volume: u32, sequence: u64) -> v1::Command {
+        v1::Command {
+            volume,
+            sequence,
             ..Default::default()
         }
+    }
+
+    fn command(volume: u32, sequence: u64, time: i64) -> v1::LogItem {
+        log_item(Item::Command(numbered(volume, sequence)), time)
+    }
+
+    fn local(op: Op, time: i64) -> v1::LogItem {
+        log_item(Item::Local(v1::LocalCommand { op: Some(op) }), time)
+    }
+
+    fn demote(undo: bool, seal: bool, at: Option<u64>) -> Op {
+        Op::VolumeDemote(v1::VolumeDemote {
+            volume: 3,
+            undo,
+            seal,
+            at: at.map(|seq| v1::Position { epoch: 0, seq }),
+            ..Default::default()
+        })
+    }
+
+    fn hand_over(time: i64) -> v1::LogItem {
+        local(demote(false, false, None), time)
+    }
+
+    fn undo(seq: u64, time: i64) -> v1::LogItem {
+        local(demote(true, false, Some(seq)), time)
     }
 
     fn projection(seq: u64, time: i64, after: u64) -> Projection {
@@ -297,12 +309,12 @@ mod tests {
     #[test]
     fn a_volume_begins_with_its_creation_and_ends_with_its_destruction() {
         let create = |name: &str| {
-            local_command::Op::VolumeCreate(v1::VolumeCreate {
+            Op::VolumeCreate(v1::VolumeCreate {
                 name: name.into(),
                 ..Default::default()
             })
         };
-        let destroy = local_command::Op::VolumeDestroy(v1::VolumeDestroy {
+        let destroy = Op::VolumeDestroy(v1::VolumeDestroy {
             volume: 3,
             ..Default::default()
         });
@@ -325,39 +337,28 @@ mod tests {
     fn a_promotion_opens_an_epoch_and_a_demotion_ends_what_commands_do() {
         let mut projection = projection(10, 100, 9);
         let promote = |seq, epoch| {
-            local_command::Op::MirrorPromote(v1::MirrorPromote {
+            Op::MirrorPromote(v1::MirrorPromote {
                 volume: 3,
                 at: Some(v1::Position { epoch: 0, seq }),
                 epoch,
                 ..Default::default()
             })
         };
-        let replay = |seq| v1::LogItem {
-            time: 0,
-            level: 0,
-            item: Some(Item::Replay(v1::Replay {
-                pin: false,
-                shown: None,
+        let replay = |seq| {
+            let replay = v1::Replay {
                 volume: 3,
                 entries: vec![v1::ChangelogEntry {
                     position: Some(v1::Position { epoch: 0, seq }),
                     time: 150,
-                    command: Some(v1::Command {
-                        volume: 3,
-                        sequence: seq,
-                        ..Default::default()
-                    }),
+                    command: Some(numbered(3, seq)),
                 }],
-                beats: Vec::new(),
-            })),
+                ..Default::default()
+            };
+            log_item(Item::Replay(replay), 0)
         };
-        let demote = local_command::Op::VolumeDemote(v1::VolumeDemote {
-            volume: 3,
-            ..Default::default()
-        });
         let items = vec![
             command(3, 1, 110),
-            local(demote, 111),
+            hand_over(111),
             // Refused when it was applied.
             command(3, 2, 112),
             replay(11),
@@ -387,7 +388,7 @@ mod tests {
                     volume,
                     ..Default::default()
                 };
-                local(local_command::Op::MirrorLoadEnd(end), 111)
+                local(Op::MirrorLoadEnd(end), 111)
             };
             let items = vec![command(3, 1, 110), end(4), end(3), command(3, 2, 112)];
             let told = told(&mut projection, items);
@@ -398,56 +399,29 @@ mod tests {
 
     #[test]
     fn of_an_undo_and_a_seal_at_one_position_the_first_counts() {
-        let demote = |undo, seal| {
-            local_command::Op::VolumeDemote(v1::VolumeDemote {
-                volume: 3,
-                undo,
-                seal,
-                at: (undo || seal).then_some(v1::Position { epoch: 0, seq: 10 }),
-                ..Default::default()
-            })
-        };
-        let handed_over = || {
-            vec![
-                command(3, 1, 110),
-                local(demote(false, false), 111),
-                command(3, 2, 112),
-            ]
-        };
+        let seal = |time| local(demote(false, true, Some(10)), time);
+        let handed_over = || vec![command(3, 1, 110), hand_over(111), command(3, 2, 112)];
         let mut told_to = projection(10, 100, 9);
         let mut items = handed_over();
-        items.push(local(demote(false, true), 113));
-        items.push(local(demote(false, true), 114));
-        items.push(local(demote(true, false), 115));
-        items.push(command(3, 3, 116));
+        items.extend([seal(113), seal(114), undo(10, 115), command(3, 3, 116)]);
         assert_eq!(told(&mut told_to, items), [(10, 110, 1), (11, 113, 0)]);
         let mut told_to = projection(10, 100, 9);
         let mut items = handed_over();
-        items.push(local(demote(true, false), 113));
-        items.push(local(demote(false, true), 114));
-        items.push(command(3, 3, 116));
+        items.extend([undo(10, 113), seal(114), command(3, 3, 116)]);
         assert_eq!(told(&mut told_to, items), [(10, 110, 1), (11, 116, 3)]);
     }
 
     #[test]
     fn a_demotion_that_is_undone_where_it_was_leaves_the_history_as_it_is() {
         let mut projection = projection(10, 100, 9);
-        let demote = |undo, seq| {
-            local_command::Op::VolumeDemote(v1::VolumeDemote {
-                volume: 3,
-                undo,
-                at: undo.then_some(v1::Position { epoch: 0, seq }),
-                ..Default::default()
-            })
-        };
         let items = vec![
             command(3, 1, 110),
-            local(demote(false, 0), 111),
+            hand_over(111),
             command(3, 2, 112),
             // Of another hand-over: refused.
-            local(demote(true, 9), 113),
+            undo(9, 113),
             command(3, 3, 114),
-            local(demote(true, 10), 115),
+            undo(10, 115),
             command(3, 4, 116),
         ];
         assert_eq!(told(&mut projection, items), [(10, 110, 1), (11, 116, 4)]);
