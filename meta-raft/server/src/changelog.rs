@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
-use heliofs_proto::ids::{Epoch, Position, VolumeId};
+use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::packing::{self, Packer};
 use heliofs_proto::v1::{self, changelog_server::Changelog};
 use meta_core::query;
@@ -16,6 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::auth::Grant;
 use crate::context::NodeContext;
 use crate::damage::Damage;
+use crate::grpc::checks::{Answer, internal, no_volume};
 use crate::grpc::status;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::raft::purge::LogHolds;
@@ -48,34 +49,22 @@ const DIRTY_STALLED: Duration = Duration::from_secs(120);
 /// Says that something was applied; cheap to clone.
 #[derive(Clone, Default)]
 pub struct Applies {
-    shared: Arc<Bell>,
-}
-
-struct Bell {
     rung: watch::Sender<()>,
-}
-
-impl Default for Bell {
-    fn default() -> Self {
-        Self {
-            rung: watch::Sender::new(()),
-        }
-    }
 }
 
 impl Applies {
     /// What the apply task calls.
     pub fn observer(&self) -> Arc<dyn ApplyObserver> {
-        self.shared.clone()
+        Arc::new(self.clone())
     }
 
     /// Changes whenever something was applied.
     pub fn subscribe(&self) -> watch::Receiver<()> {
-        self.shared.rung.subscribe()
+        self.rung.subscribe()
     }
 }
 
-impl ApplyObserver for Bell {
+impl ApplyObserver for Applies {
     fn applied(&self, _: &[AppliedItem<'_>]) {
         self.rung.send_replace(());
     }
@@ -118,9 +107,9 @@ impl ChangelogService {
             return Ok(found);
         }
         // Perhaps this replica has not heard of it yet.
-        self.ctx.gate.linearizable().await.map_err(status::read)?;
+        self.ctx.catch_up().await?;
         let found = self.ctx.state.volume_named(name).filter(sees);
-        found.ok_or_else(|| Status::not_found(format!("no volume `{name}` in this cluster")))
+        found.ok_or_else(|| no_volume(name))
     }
 
     /// A volume that is complete here.
@@ -142,8 +131,7 @@ impl ChangelogService {
         let mut rung = self.applies.subscribe();
         loop {
             rung.borrow_and_update();
-            let head = self.ctx.state.head(volume).map(|(head, _)| head);
-            let head = head.unwrap_or_default();
+            let head = self.ctx.position_of(volume);
             if head == at {
                 return Ok(());
             }
@@ -159,52 +147,29 @@ impl ChangelogService {
     /// Where to begin reading. Errors: `OUT_OF_RANGE` before what the log has; `ABORTED` after what there is, and for positions
     /// of another history.
     async fn place(&self, volume: VolumeId, after: Position) -> Result<Place, Status> {
-        let head = || {
-            self.ctx
-                .state
-                .head(volume)
-                .map_or(Position::START, |(position, _)| position)
-        };
-        if after > head() {
-            self.ctx.gate.linearizable().await.map_err(status::read)?;
+        if after > self.ctx.position_of(volume) {
+            self.ctx.catch_up().await?;
         }
-        let at = head();
+        let at = self.ctx.position_of(volume);
         if after > at {
             return Err(Status::aborted(format!(
                 "position {after} lies in the future: the volume is at {at}"
             )));
         }
-        let epochs = self
-            .ctx
-            .state
-            .snapshot_view(|view| query::head(view, volume))
-            .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's epochs", &found))?
-            .map_or_else(Vec::new, |head| head.epochs);
-        if let Some((epoch, first)) = query::other_epoch(&epochs, after) {
-            return Err(not_of_this_history(after, *epoch, *first));
-        }
+        self.ctx.check_history(volume, after)?;
         if let Some(next) = self.ctx.state.next_place(volume)
             && next.seq == after.seq + 1
         {
             // Nothing is missing, wherever the last command is in the log.
             return Ok(next);
         }
-        let place = self
-            .ctx
-            .state
-            .place(volume, after.seq + 1)
-            .map_err(|error| Status::internal(error.to_string()))?;
+        let place = self.ctx.state.place(volume, after.seq + 1);
+        let place = place.map_err(internal)?;
         let purged = self.log.purged().map(|purged| purged.index);
         place
             .filter(|place| purged.is_none_or(|purged| place.index > purged))
             .ok_or_else(|| trimmed(after))
     }
-}
-
-pub(crate) fn not_of_this_history(position: Position, epoch: Epoch, first: u64) -> Status {
-    Status::aborted(format!(
-        "position {position} is not of this history: epoch {epoch} began at {first}"
-    ))
 }
 
 /// Sends a volume's records until all are sent or nobody listens; `opened` is called when it is certain which. Blocks.
@@ -217,15 +182,15 @@ fn copy(
     opened: impl FnOnce(),
 ) {
     let volume = VolumeId(record.id);
+    let fail = |status| {
+        frames.blocking_send(Err(status)).ok();
+    };
+    let corrupt = |found| fail(status::corrupt(damage, "a volume that is copied", &found));
     let counters = state.snapshot_view(|view| query::counters(view, volume));
     // As they are now, and not as the volume was created: an older build must see a level that it does not know before it begins.
     match state.snapshot_view(|view| query::settings(view, volume)) {
         Ok(settings) => record.settings = settings.or(record.settings),
-        Err(found) => {
-            let status = status::corrupt(damage, "a volume that is copied", &found);
-            frames.blocking_send(Err(status)).ok();
-            return;
-        }
+        Err(found) => return corrupt(found),
     }
     let inodes = counters.map_or(0, |counters| counters.used_inodes);
     let packer = std::cell::RefCell::new(packer);
@@ -263,30 +228,23 @@ fn copy(
             ..Default::default()
         })
     };
-    match state.copy(volume, begin, page) {
-        Ok(None) => {}
-        Ok(Some(copied)) => {
-            if let Err(status) =
-                wait_for_bucket(state, volume, at, || send(v1::CopyFrame::default()))
-            {
-                frames.blocking_send(Err(status)).ok();
-                return;
-            }
-            let end = v1::CopyEnd {
-                digest: copied.digest.to_le_bytes().to_vec().into(),
-                head: copied.head,
-                records: copied.records,
-            };
-            send(v1::CopyFrame {
-                end: Some(end),
-                ..Default::default()
-            });
-        }
-        Err(found) => {
-            let status = status::corrupt(damage, "a volume that is copied", &found);
-            frames.blocking_send(Err(status)).ok();
-        }
+    let copied = match state.copy(volume, begin, page) {
+        Ok(Some(copied)) => copied,
+        Ok(None) => return,
+        Err(found) => return corrupt(found),
+    };
+    if let Err(status) = wait_for_bucket(state, volume, at, || send(v1::CopyFrame::default())) {
+        return fail(status);
     }
+    let end = v1::CopyEnd {
+        digest: copied.digest.to_le_bytes().to_vec().into(),
+        head: copied.head,
+        records: copied.records,
+    };
+    send(v1::CopyFrame {
+        end: Some(end),
+        ..Default::default()
+    });
 }
 
 /// Waits until the bucket has all that the volume names at a position, while `keep_alive` says that somebody listens. Blocks.
@@ -333,21 +291,14 @@ fn trimmed(after: Position) -> Status {
 impl Changelog for ChangelogService {
     type CopyStream = BoxStream<'static, Result<v1::CopyFrame, Status>>;
 
-    async fn copy(
-        &self,
-        request: Request<v1::CopyRequest>,
-    ) -> Result<Response<Self::CopyStream>, Status> {
+    async fn copy(&self, request: Request<v1::CopyRequest>) -> Answer<Self::CopyStream> {
         let grant = Grant::of(&request)?;
-        let v1::CopyRequest {
-            volume: name,
-            packing,
-            hold,
-            at,
-        } = request.into_inner();
-        let packer = packer(&packing)?;
+        let ask = request.into_inner();
+        let hold = ask.hold;
+        let packer = packer(&ask.packing)?;
         // Not older than what anybody was told, so that a slot made before is not older either.
-        self.ctx.gate.linearizable().await.map_err(status::read)?;
-        let record = self.served(&name, &grant).await?;
+        self.ctx.catch_up().await?;
+        let record = self.served(&ask.volume, &grant).await?;
         let (frames, receiver) = mpsc::channel(FRAMES_MAX);
         let (state, damage) = (self.ctx.state.clone(), self.ctx.damage.clone());
         if hold == 0 {
@@ -357,7 +308,7 @@ impl Changelog for ChangelogService {
             return Ok(Response::new(grant.stream(receiver)));
         }
         let service = self.clone();
-        let at = at.map(Position::from).unwrap_or_default();
+        let at = ask.at.map(Position::from).unwrap_or_default();
         tokio::spawn(async move {
             let volume = VolumeId(record.id);
             let reached = tokio::select! {
@@ -378,18 +329,10 @@ impl Changelog for ChangelogService {
 
     type HoldStream = BoxStream<'static, Result<v1::HoldFrame, Status>>;
 
-    async fn hold(
-        &self,
-        request: Request<v1::HoldRequest>,
-    ) -> Result<Response<Self::HoldStream>, Status> {
+    async fn hold(&self, request: Request<v1::HoldRequest>) -> Answer<Self::HoldStream> {
         let grant = Grant::of(&request)?;
         let record = self.served(&request.into_inner().volume, &grant).await?;
-        {
-            let leadership = self.ctx.leadership.borrow();
-            if leadership.leading().is_none() {
-                return Err(status::not_leader(leadership.other_leader()));
-            }
-        }
+        self.ctx.check_lead()?;
         let held = self.ctx.mirrors.holds().hold(VolumeId(record.id));
         let (frames, receiver) = mpsc::channel(1);
         let frame = v1::HoldFrame { hold: held.id() };
@@ -405,24 +348,16 @@ impl Changelog for ChangelogService {
 
     type FollowStream = BoxStream<'static, Result<v1::ChangelogFrame, Status>>;
 
-    async fn follow(
-        &self,
-        request: Request<v1::FollowRequest>,
-    ) -> Result<Response<Self::FollowStream>, Status> {
+    async fn follow(&self, request: Request<v1::FollowRequest>) -> Answer<Self::FollowStream> {
         let grant = Grant::of(&request)?;
-        let v1::FollowRequest {
-            volume,
-            after,
-            follow,
-            packing,
-        } = request.into_inner();
-        let packer = packer(&packing)?;
-        let record = self.served(&volume, &grant).await?;
+        let ask = request.into_inner();
+        let packer = packer(&ask.packing)?;
+        let record = self.served(&ask.volume, &grant).await?;
         let id = VolumeId(record.id);
-        let after = after.map(Position::from).unwrap_or_default();
-        if !follow {
+        let after = ask.after.map(Position::from).unwrap_or_default();
+        if !ask.follow {
             // The end is what is committed now, not what this replica has heard of.
-            self.ctx.gate.linearizable().await.map_err(status::read)?;
+            self.ctx.catch_up().await?;
         }
         let place = self.place(id, after).await?;
         let (frames, receiver) = mpsc::channel(FRAMES_MAX);
@@ -430,19 +365,15 @@ impl Changelog for ChangelogService {
             state: self.ctx.state.clone(),
             log: self.log.clone(),
             holds: self.holds.clone(),
-            rung: self.applies.shared.rung.subscribe(),
+            rung: self.applies.subscribe(),
             next_index: place.index,
             projection: Projection::new(id, record.name, place, after),
-            follow,
+            follow: ask.follow,
             frames,
             packer,
             confined: grant.directory().map(|directory| {
-                Confined::new(
-                    Arc::clone(self.ctx.hub.records()),
-                    self.ctx.damage.clone(),
-                    id,
-                    directory,
-                )
+                let records = Arc::clone(self.ctx.hub.records());
+                Confined::new(records, self.ctx.damage.clone(), id, directory)
             }),
         };
         let cancel = self.cancel.clone();
@@ -486,9 +417,7 @@ impl Follower {
             self.rung.borrow_and_update();
             let applied = self.state.applied().0.map_or(0, |applied| applied.index);
             while self.next_index <= applied {
-                if !self.read(applied).await? {
-                    return Ok(());
-                }
+                self.read(applied).await?;
                 hold.advance(self.next_index);
             }
             if !self.follow {
@@ -502,17 +431,13 @@ impl Follower {
             match waited {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Status::unavailable("the node is stopping")),
-                Err(_) => {
-                    if !self.beat().await? {
-                        return Ok(());
-                    }
-                }
+                Err(_) => self.beat().await?,
             }
         }
     }
 
-    /// Sends what the next entries hold. `false`: the follower is gone.
-    async fn read(&mut self, applied: u64) -> Result<bool, Status> {
+    /// Sends what the next entries hold.
+    async fn read(&mut self, applied: u64) -> Result<(), Status> {
         let entries = self
             .log
             .read(self.next_index, applied + 1, READ_BYTES)
@@ -529,9 +454,7 @@ impl Follower {
             self.next_index = entry.log_id.index + 1;
         }
         while !found.entries.is_empty() || !found.digests.is_empty() {
-            let Some(ready) = self.in_bucket(&found.entries).await? else {
-                return Ok(false);
-            };
+            let ready = self.in_bucket(&found.entries).await?;
             let rest = found.entries.split_off(ready.min(FRAME_ENTRIES_MAX));
             let mut entries = std::mem::replace(&mut found.entries, rest);
             if let Some(confined) = &self.confined {
@@ -548,9 +471,7 @@ impl Follower {
                 head: self.head(),
                 ..Default::default()
             };
-            if !self.send(frame).await? {
-                return Ok(false);
-            }
+            self.send(frame).await?;
         }
         if self.projection.reloaded {
             return Err(Status::unavailable("the mirror is loaded anew"));
@@ -558,22 +479,22 @@ impl Follower {
         if self.projection.destroyed {
             return Err(Status::not_found("the volume was destroyed"));
         }
-        Ok(true)
+        Ok(())
     }
 
     /// How many of the entries may be sent, as soon as that is any. Mirrors know nothing of the source's proxies: they get an entry
-    /// when the bucket has its data. `None`: the follower is gone.
-    async fn in_bucket(&mut self, entries: &[v1::ChangelogEntry]) -> Result<Option<usize>, Status> {
+    /// when the bucket has its data.
+    async fn in_bucket(&mut self, entries: &[v1::ChangelogEntry]) -> Result<usize, Status> {
         let mut told = Instant::now();
         loop {
             let since = self.state.dirty_since(self.projection.volume);
             let Some(since) = since.filter(|_| self.follow && !entries.is_empty()) else {
-                return Ok(Some(entries.len()));
+                return Ok(entries.len());
             };
             let ready =
                 entries.partition_point(|entry| entry.position.map(Position::from) < Some(since));
             if ready > 0 {
-                return Ok(Some(ready));
+                return Ok(ready);
             }
             if told.elapsed() >= BEAT_EVERY {
                 told = Instant::now();
@@ -581,9 +502,7 @@ impl Follower {
                     head: self.head(),
                     ..Default::default()
                 };
-                if !self.send(frame).await? {
-                    return Ok(None);
-                }
+                self.send(frame).await?;
             }
             tokio::time::sleep(DIRTY_LOOK).await;
         }
@@ -599,18 +518,16 @@ impl Follower {
         })
     }
 
-    /// Says that nothing happened. `false`: the follower is gone.
-    async fn beat(&mut self) -> Result<bool, Status> {
-        let (Some(beat), Some((position, time))) = (
-            self.state.beat(self.projection.volume),
-            self.state.head(self.projection.volume),
-        ) else {
-            return Ok(true);
+    /// Says that nothing happened.
+    async fn beat(&mut self) -> Result<(), Status> {
+        let (state, volume) = (&self.state, self.projection.volume);
+        let (Some(beat), Some((position, time))) = (state.beat(volume), state.head(volume)) else {
+            return Ok(());
         };
         if beat.position.map(Position::from) != Some(position) || position != self.projection.last()
         {
             // Something has just happened: it is sent as what it is.
-            return Ok(true);
+            return Ok(());
         }
         let beat = v1::ChangelogBeat {
             position: beat.position,
@@ -625,8 +542,8 @@ impl Follower {
         self.send(frame).await
     }
 
-    /// `false`: the follower is gone.
-    async fn send(&mut self, frame: v1::ChangelogFrame) -> Result<bool, Status> {
+    /// Errors: the follower is gone, which ends its task.
+    async fn send(&mut self, frame: v1::ChangelogFrame) -> Result<(), Status> {
         let frame = match &mut self.packer {
             None => frame,
             Some(packer) => v1::ChangelogFrame {
@@ -634,6 +551,7 @@ impl Follower {
                 ..Default::default()
             },
         };
-        Ok(self.frames.send(Ok(frame)).await.is_ok())
+        let sent = self.frames.send(Ok(frame)).await;
+        sent.map_err(|_| Status::cancelled("the follower is gone"))
     }
 }

@@ -1,10 +1,12 @@
 //! The services that clients and operators call.
 //!
 //! - [`admin`]: cluster and volumes; `loads`: volumes from kept records; [`mirrors`]: slots and mirrors; `objects`: what operators make;
-//!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; [`status`]: how failures look
+//!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; `checks`: what services share;
+//!   [`status`]: how failures look
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
+pub(crate) mod checks;
 mod dirty;
 mod inherit;
 mod loads;

@@ -1,13 +1,16 @@
 //! The Admin service: the cluster's nodes, its volumes, their digests.
 
+use std::fmt::{Debug, Display};
+use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::{NodeId, Position, VolumeId};
 use heliofs_proto::v1::admin_server::Admin;
-use heliofs_proto::v1::{self, FsError, command::Op, local_command, log_item::Item};
+use heliofs_proto::v1::{self, FsError, command, local_command::Op, log_item::Item};
 use meta_core::{limits::core_level_known, query};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::checks::{Answer, no_volume};
 use super::objects::CLUSTER_SECRET;
 use super::status;
 use crate::auth::{Authority, Grant};
@@ -15,8 +18,7 @@ use crate::changelog::Applies;
 use crate::proposer::{LocalReply, Proposed};
 use crate::raft::admin::{AdminError, Joining, RaftAdmin};
 use crate::sessions::Context;
-use crate::store::LogStore;
-use crate::store::objects::TOKEN;
+use crate::store::objects::{Objects, TOKEN};
 
 /// Segments are this large unless the volume says otherwise: large enough that a request's overhead does not count, small
 /// enough that a retry does not hurt.
@@ -28,11 +30,8 @@ pub struct AdminService {
     pub(super) ctx: Context,
     pub(super) raft: RaftAdmin,
     pub(super) authority: Authority,
-    pub(super) log: LogStore,
     pub(super) applies: Applies,
 }
-
-pub(super) type Answer<T> = Result<Response<T>, Status>;
 
 fn admin_status(error: AdminError) -> Status {
     match error {
@@ -45,45 +44,70 @@ fn admin_status(error: AdminError) -> Status {
 
 /// JuiceFS's rule, so that a name can be a bucket's prefix and a host's label: 3 to 63 lower-case letters, digits and
 /// dashes, no dash at either end.
-pub(super) fn is_name(name: &str) -> bool {
-    (3..=63).contains(&name.len())
-        && name
-            .bytes()
-            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-        && !name.starts_with('-')
-        && !name.ends_with('-')
+pub(super) fn check_name_as(name: &str, what: &str) -> Result<(), Status> {
+    let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+    let dash_at_end = name.starts_with('-') || name.ends_with('-');
+    if (3..=63).contains(&name.len()) && name.bytes().all(is_allowed) && !dash_at_end {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "`{name}` can't be {what}: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end"
+    )))
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Status> {
-    if is_name(name) {
-        Ok(())
-    } else {
-        Err(Status::invalid_argument(format!(
-            "`{name}` can't be a volume's name: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end"
-        )))
-    }
+    check_name_as(name, "a volume's name")
 }
 
 /// A level that a node does not know stops it when the command is applied, and it would stop all of them. The core can't
 /// refuse: a newer build would accept, and the replicas would go separate ways. So it is refused before it is in the log.
 pub(super) fn check_core_level(settings: Option<&v1::VolumeSettings>) -> Result<(), Status> {
-    match settings {
-        Some(settings) if settings.core_level > core_level_known() => {
-            Err(Status::invalid_argument(format!(
-                "core level {} is above what this build supports ({}): upgrade all metadata nodes first",
-                settings.core_level,
-                core_level_known()
-            )))
+    let level = settings.map_or(0, |settings| settings.core_level);
+    let known = core_level_known();
+    if level > known {
+        return Err(Status::invalid_argument(format!(
+            "core level {level} is above what this build supports ({known}): upgrade all metadata nodes first"
+        )));
+    }
+    Ok(())
+}
+
+/// Errors: the new storage would not find or read the volume's objects.
+fn check_storage(storage: &mut v1::StorageConfig, before: v1::StorageConfig) -> Result<(), Status> {
+    if storage.uuid != before.uuid {
+        return Err(Status::invalid_argument(format!(
+            "the storage's uuid is {} and can't be changed: it says which objects are this volume's",
+            before.uuid
+        )));
+    }
+    let same_key = match (&mut storage.encryption, before.encryption) {
+        (Some(now), Some(before)) => {
+            // Who does not know of commitments leaves it out.
+            if now.commitment.is_empty() {
+                now.commitment.clone_from(&before.commitment);
+            }
+            let recommitted = !before.commitment.is_empty() && now.commitment != before.commitment;
+            now.cipher == before.cipher && now.key_id == before.key_id && !recommitted
         }
-        Some(_) | None => Ok(()),
+        (now, before) => now.is_none() && before.is_none(),
+    };
+    if !same_key {
+        return Err(Status::invalid_argument(
+            "whether and with which key a volume is encrypted can't be changed: its objects are",
+        ));
+    }
+    Ok(())
+}
+
+/// For a command that has nothing to tell.
+pub(super) fn done(reply: LocalReply) -> Result<(), Status> {
+    match reply {
+        LocalReply::Done => Ok(()),
+        other => Err(unexpected(&other)),
     }
 }
 
-pub(super) fn no_volume(what: impl std::fmt::Display) -> Status {
-    Status::not_found(format!("no volume `{what}` in this cluster"))
-}
-
-pub(super) fn unexpected(answer: &dyn std::fmt::Debug) -> Status {
+pub(super) fn unexpected(answer: &dyn Debug) -> Status {
     tracing::error!(?answer, "a proposal was answered with something else");
     Status::internal(format!("unexpected answer {answer:?}"))
 }
@@ -91,36 +115,40 @@ pub(super) fn unexpected(answer: &dyn std::fmt::Debug) -> Status {
 impl AdminService {
     /// Over the node's parts.
     pub fn new(ctx: Context, raft: RaftAdmin, authority: Authority, applies: Applies) -> Self {
-        let log = raft.log.clone();
         Self {
             ctx,
             raft,
             authority,
-            log,
             applies,
         }
     }
 
-    pub(super) async fn propose_local(&self, op: local_command::Op) -> Result<LocalReply, Status> {
+    pub(super) async fn propose_local(&self, op: Op) -> Result<LocalReply, Status> {
         let item = Item::Local(v1::LocalCommand { op: Some(op) });
-        match self
-            .ctx
-            .proposer
-            .propose(item)
-            .await
-            .map_err(status::propose)?
-        {
+        let proposed = self.ctx.proposer.propose(item).await;
+        match proposed.map_err(status::propose)? {
             Proposed::Local(LocalReply::Invalid(why)) => Err(Status::invalid_argument(why)),
             Proposed::Local(reply) => Ok(reply),
             other => Err(unexpected(&other)),
         }
     }
 
+    /// Proposes a change of a volume that may be gone by then.
+    pub(super) async fn change(&self, volume: impl Display, op: Op) -> Result<LocalReply, Status> {
+        match self.propose_local(op).await? {
+            LocalReply::NoSuchVolume => Err(no_volume(volume)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// What operators have made, as of now.
+    pub(super) fn objects(&self) -> Arc<Objects> {
+        self.ctx.state.objects().borrow().clone()
+    }
+
     pub(super) fn named(&self, name: &str) -> Result<v1::Volume, Status> {
-        self.ctx
-            .state
-            .volume_named(name)
-            .ok_or_else(|| no_volume(name))
+        let volume = self.ctx.state.volume_named(name);
+        volume.ok_or_else(|| no_volume(name))
     }
 
     /// As [`AdminService::named`]; what the caller may not see is not there for him.
@@ -142,8 +170,7 @@ impl AdminService {
             }
             false => self.ctx.hub.status(),
         };
-        let objects = self.ctx.state.objects().borrow().clone();
-        if objects.get(TOKEN, CLUSTER_SECRET).is_some() {
+        if self.objects().get(TOKEN, CLUSTER_SECRET).is_some() {
             // Those who came before it had a name.
             let unnamed = sessions.iter_mut().filter(|it| it.token.is_empty());
             unnamed.for_each(|session| session.token = CLUSTER_SECRET.to_owned());
@@ -158,10 +185,8 @@ impl AdminService {
 
     /// With what is in the replicated records.
     fn describe(&self, record: v1::Volume) -> Result<v1::Volume, Status> {
-        let id = VolumeId(record.id);
-        let (head, settings, counters) = self
-            .ctx
-            .state
+        let (state, id) = (&self.ctx.state, VolumeId(record.id));
+        let (head, settings, counters) = state
             .snapshot_view(|view| {
                 Ok((
                     query::head(view, id)?,
@@ -182,18 +207,14 @@ impl AdminService {
             used_bytes: counters.used_bytes,
             used_inodes: counters.used_inodes,
             segments: counters.segments,
-            deletions_waiting: self.ctx.state.deletions_waiting(id),
-            dirty_segments: self.ctx.state.dirty_count(id),
+            deletions_waiting: state.deletions_waiting(id),
+            dirty_segments: state.dirty_count(id),
             fenced: match self.ctx.leadership.borrow().leading() {
                 Some(_) => self.ctx.proposer.fences().shut(id).unwrap_or_default(),
                 None => String::new(),
             },
             ..record
         })
-    }
-
-    pub(super) async fn current(&self) -> Result<(), Status> {
-        self.ctx.gate.linearizable().await.map_err(status::read)
     }
 }
 
@@ -219,24 +240,18 @@ impl Admin for AdminService {
         &self,
         _: Request<v1::InitClusterRequest>,
     ) -> Answer<v1::InitClusterResponse> {
-        let cluster = self.raft.init().await.map_err(admin_status)?;
-        Ok(Response::new(v1::InitClusterResponse {
-            cluster_id: cluster.0,
-        }))
+        let cluster_id = self.raft.init().await.map_err(admin_status)?.0;
+        Ok(Response::new(v1::InitClusterResponse { cluster_id }))
     }
 
     async fn add_node(&self, request: Request<v1::AddNodeRequest>) -> Answer<v1::AddNodeResponse> {
-        let v1::AddNodeRequest {
-            node,
-            address,
-            moved,
-        } = request.into_inner();
-        if node == 0 {
+        let ask = request.into_inner();
+        if ask.node == 0 {
             return Err(Status::invalid_argument("a node's id is not 0"));
         }
-        let added = match moved {
-            true => self.raft.move_node(NodeId(node), &address).await,
-            false => self.raft.add_node(NodeId(node), &address).await,
+        let added = match ask.moved {
+            true => self.raft.move_node(NodeId(ask.node), &ask.address).await,
+            false => self.raft.add_node(NodeId(ask.node), &ask.address).await,
         };
         let behind = match added.map_err(admin_status)? {
             Joining::Votes => 0,
@@ -285,15 +300,7 @@ impl Admin for AdminService {
         };
         let store = &create.block_store;
         // Also because nodes that know no block stores would stop at this volume. They are gone once there is one.
-        if !store.is_empty()
-            && self
-                .ctx
-                .state
-                .objects()
-                .borrow()
-                .block_store(store)
-                .is_none()
-        {
+        if !store.is_empty() && self.objects().block_store(store).is_none() {
             return Err(Status::invalid_argument(format!(
                 "there is no block-store `{store}`: see `heliofs admin list block-store`"
             )));
@@ -309,10 +316,7 @@ impl Admin for AdminService {
             settings.core_level = settings.core_level.max(known);
         }
         let name = create.name.clone();
-        match self
-            .propose_local(local_command::Op::VolumeCreate(create))
-            .await?
-        {
+        match self.propose_local(Op::VolumeCreate(create)).await? {
             LocalReply::VolumeCreated(_) => {
                 let volume = self.describe(self.named(&name)?)?;
                 tracing::info!(volume = name, "a volume was created");
@@ -334,50 +338,16 @@ impl Admin for AdminService {
             unfence,
         } = request.into_inner();
         check_core_level(settings.as_ref())?;
-        self.current().await?;
+        self.ctx.catch_up().await?;
         let record = self.named(&name)?;
         if let Some(mut storage) = storage {
-            let before = record.storage.clone().unwrap_or_default();
-            if storage.uuid != before.uuid {
-                return Err(Status::invalid_argument(format!(
-                    "the storage's uuid is {} and can't be changed: it says which objects are this volume's",
-                    before.uuid
-                )));
-            }
-            let key = |storage: &v1::StorageConfig| {
-                let encryption = storage.encryption.as_ref();
-                encryption.map(|encryption| (encryption.cipher.clone(), encryption.key_id))
-            };
-            let commitment = |storage: &v1::StorageConfig| {
-                let encryption = storage.encryption.as_ref();
-                encryption.map_or_else(Default::default, |it| it.commitment.clone())
-            };
-            // Who does not know of commitments leaves it out.
-            if commitment(&storage).is_empty()
-                && let Some(encryption) = &mut storage.encryption
-            {
-                encryption.commitment = commitment(&before);
-            }
-            let recommitted =
-                !commitment(&before).is_empty() && commitment(&storage) != commitment(&before);
-            if key(&storage) != key(&before) || recommitted {
-                return Err(Status::invalid_argument(
-                    "whether and with which key a volume is encrypted can't be changed: its objects are",
-                ));
-            }
+            check_storage(&mut storage, record.storage.unwrap_or_default())?;
             let update = v1::VolumeUpdate {
                 volume: record.id,
                 storage: Some(storage),
                 second: None,
             };
-            match self
-                .propose_local(local_command::Op::VolumeUpdate(update))
-                .await?
-            {
-                LocalReply::Done => {}
-                LocalReply::NoSuchVolume => return Err(no_volume(name)),
-                other => return Err(unexpected(&other)),
-            }
+            done(self.change(&name, Op::VolumeUpdate(update)).await?)?;
         }
         let limits = |it: v1::VolumeSettings| it.trash_days != 0 || it.inodes_max != 0;
         let sessions = self.ctx.hub.volume(VolumeId(record.id));
@@ -388,16 +358,12 @@ impl Admin for AdminService {
             None => None,
         };
         if fence.is_some() || unfence {
-            let op = local_command::Op::VolumeFence(v1::VolumeFence {
+            let op = Op::VolumeFence(v1::VolumeFence {
                 volume: record.id,
                 fence,
                 of_source: false,
             });
-            match self.propose_local(op).await? {
-                LocalReply::Done => {}
-                LocalReply::NoSuchVolume => return Err(no_volume(name)),
-                other => return Err(unexpected(&other)),
-            }
+            done(self.change(&name, op).await?)?;
         }
         if settings.is_some() && record.mirror.is_some() {
             return Err(Status::invalid_argument(format!(
@@ -407,29 +373,25 @@ impl Admin for AdminService {
         if let Some(mut settings) = settings {
             let _settings = self.ctx.core_levels.settings.lock().await;
             // It may have been raised since the caller looked.
-            let now = self
-                .describe(self.named(&name)?)?
-                .settings
-                .unwrap_or_default();
+            let now = self.describe(self.named(&name)?)?;
+            let now = now.settings.unwrap_or_default();
             settings.core_level = settings.core_level.max(now.core_level);
             let settings = Some(settings);
             let command = v1::Command {
                 volume: record.id,
-                op: Some(Op::SettingsUpdate(v1::SettingsUpdate { settings })),
+                op: Some(command::Op::SettingsUpdate(v1::SettingsUpdate { settings })),
                 ..Default::default()
             };
             let proposed = self.ctx.proposer.propose(Item::Command(command)).await;
             match proposed.map_err(status::propose)? {
-                Proposed::Reply(reply) if reply.error() == FsError::None => {}
-                Proposed::Reply(reply) if reply.error() == FsError::Stale => {
-                    return Err(no_volume(name));
-                }
-                Proposed::Reply(reply) => {
-                    return Err(Status::invalid_argument(format!(
-                        "the settings are refused: {:?}",
-                        reply.error()
-                    )));
-                }
+                Proposed::Reply(reply) => match reply.error() {
+                    FsError::None => {}
+                    FsError::Stale => return Err(no_volume(name)),
+                    error => {
+                        let why = format!("the settings are refused: {error:?}");
+                        return Err(Status::invalid_argument(why));
+                    }
+                },
                 other => return Err(unexpected(&other)),
             }
         }
@@ -441,31 +403,21 @@ impl Admin for AdminService {
         request: Request<v1::VolumeDestroy>,
     ) -> Answer<v1::DestroyVolumeResponse> {
         let mut destroy = request.into_inner();
-        let volume = destroy.volume;
-        self.current().await?;
+        let id = VolumeId(destroy.volume);
+        self.ctx.catch_up().await?;
         // Mirrored, or promoted: nodes that still run with --mirror-of would load it again.
-        let found = self.ctx.state.volume(VolumeId(volume));
-        let promoted = self.ctx.state.head(VolumeId(volume));
-        let name = self.ctx.state.name(VolumeId(volume));
+        let found = self.ctx.state.volume(id);
+        let promoted = self.ctx.state.head(id);
+        let name = self.ctx.state.name(id);
         destroy.stays_away = found.is_some_and(|found| found.mirror.is_some())
             || promoted.is_some_and(|(head, _)| head.epoch.0 > 0);
         // Tokens name it by its id, which a volume that is loaded or mirrored later may bring along.
-        let objects = self.ctx.state.objects().borrow().clone();
-        for token in objects.tokens_of(VolumeId(volume)) {
-            self.propose_local(local_command::Op::ObjectDelete(token))
-                .await?;
+        for token in self.objects().tokens_of(id) {
+            self.propose_local(Op::ObjectDelete(token)).await?;
         }
-        match self
-            .propose_local(local_command::Op::VolumeDestroy(destroy))
-            .await?
-        {
-            LocalReply::Done => {
-                tracing::info!(volume = name, "a volume was destroyed");
-                Ok(Response::new(v1::DestroyVolumeResponse {}))
-            }
-            LocalReply::NoSuchVolume => Err(no_volume(volume)),
-            other => Err(unexpected(&other)),
-        }
+        done(self.change(id.0, Op::VolumeDestroy(destroy)).await?)?;
+        tracing::info!(volume = name, "a volume was destroyed");
+        Ok(Response::new(v1::DestroyVolumeResponse {}))
     }
 
     async fn load_volume(
@@ -480,7 +432,7 @@ impl Admin for AdminService {
         ask: Request<v1::ListVolumesRequest>,
     ) -> Answer<v1::ListVolumesResponse> {
         let grant = Grant::of(&ask)?;
-        self.current().await?;
+        self.ctx.catch_up().await?;
         let volumes = self.ctx.state.volumes().into_iter();
         let volumes = volumes.filter(|record| grant.sees(VolumeId(record.id)));
         let volumes = volumes.map(|record| {
@@ -509,7 +461,7 @@ impl Admin for AdminService {
 
     async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Answer<v1::Volume> {
         let grant = Grant::of(&request)?;
-        self.current().await?;
+        self.ctx.catch_up().await?;
         let record = self.seen(&request.into_inner().name, &grant)?;
         let mut volume = self.describe(record)?;
         volume.read_only = !grant.writes();
@@ -549,8 +501,8 @@ impl Admin for AdminService {
     ) -> Answer<v1::ListOpensResponse> {
         let grant = Grant::of(&ask)?;
         let ask = ask.into_inner();
-        self.leads()?;
-        self.current().await?;
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
         let volume = VolumeId(self.seen(&ask.volume, &grant)?.id);
         let sessions = self.ctx.hub.volume(volume);
         let sessions = sessions
@@ -680,7 +632,8 @@ impl Admin for AdminService {
     ) -> Answer<v1::ListProxyGroupsResponse> {
         let grant = Grant::of(&ask)?;
         let volume = self.seen(&ask.into_inner().volume, &grant)?;
-        self.proxy_groups_listed(VolumeId(volume.id))
+        let groups = self.objects().groups_of(VolumeId(volume.id));
+        Ok(Response::new(v1::ListProxyGroupsResponse { groups }))
     }
 }
 
@@ -693,17 +646,8 @@ mod tests {
         for good in ["abc", "my-volume-2", "000", &"x".repeat(63)] {
             assert!(check_name(good).is_ok(), "{good}");
         }
-        for bad in [
-            "",
-            "ab",
-            "Abc",
-            "a_b",
-            "-ab",
-            "ab-",
-            "a b",
-            "ä-b",
-            &"x".repeat(64),
-        ] {
+        let long = "x".repeat(64);
+        for bad in ["", "ab", "Abc", "a_b", "-ab", "ab-", "a b", "ä-b", &long] {
             assert!(check_name(bad).is_err(), "{bad}");
         }
     }

@@ -6,7 +6,8 @@ use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1::{self, local_command::Op};
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, Answer};
+use super::admin::AdminService;
+use super::checks::Answer;
 use crate::auth::Grant;
 
 /// Bounds the entry that settles them.
@@ -21,8 +22,8 @@ impl AdminService {
         ask: v1::SettleDirtyRequest,
         grant: &Grant,
     ) -> Answer<v1::DirtySegments> {
-        self.leads()?;
-        self.current().await?;
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
         let record = self.seen(&ask.volume, grant)?;
         let (state, volume) = (&self.ctx.state, VolumeId(record.id));
         let mut segments = ask.settled;

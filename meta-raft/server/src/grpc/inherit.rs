@@ -2,10 +2,12 @@
 
 use std::collections::HashMap;
 
+use heliofs_proto::ids::ClusterId;
 use heliofs_proto::v1::{self, admin_object::Is, inherit_request::Claim, local_command::Op};
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, Answer};
+use super::admin::AdminService;
+use super::checks::Answer;
 use crate::levels::DEPLOYMENTS_AND_WRITEBACK;
 use crate::store::objects::{DEPLOYMENT, Objects};
 
@@ -25,10 +27,10 @@ fn placed(volume: v1::Volume) -> v1::AdminObject {
 
 impl AdminService {
     pub(super) async fn inherited(&self, ask: v1::InheritRequest) -> Answer<v1::InheritResponse> {
-        self.leads()?;
-        self.current().await?;
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
         let (claim, mut inheritance) = (ask.claim(), ask.inheritance.unwrap_or_default());
-        let own = self.ctx.state.objects().borrow().clone();
+        let own = self.objects();
         let mut refused = HashMap::new();
         inheritance.objects.retain(|object| match &object.is {
             // Only this store can look at the directory.
@@ -59,12 +61,7 @@ impl AdminService {
     /// Errors: why this cluster is not the store that the caller takes it for.
     fn check_claim(&self, claim: Claim, own: &Objects, wanted: &Objects) -> Result<(), String> {
         let (name, caller) = wanted.deployment().ok_or("no deployment is named")?;
-        if self
-            .ctx
-            .state
-            .cluster_id()
-            .is_some_and(|id| id.0 == caller.cluster_id)
-        {
+        if self.ctx.state.cluster_id() == Some(ClusterId(caller.cluster_id)) {
             return Err(
                 "these are nodes of the first meta store itself: name those of another cluster"
                     .to_owned(),
@@ -99,7 +96,7 @@ impl AdminService {
 
     /// Errors: this is a further meta store, whose objects are copies.
     pub(super) fn keeps_own_objects(&self) -> Result<(), Status> {
-        match self.ctx.state.objects().borrow().deployment() {
+        match self.objects().deployment() {
             Some((name, _)) => Err(Status::invalid_argument(format!(
                 "this cluster is the meta store `{name}` of a deployment: give the address of its first meta store"
             ))),

@@ -6,7 +6,8 @@ use meta_core::keys::Tag;
 use meta_core::records::{Record, SettingsRecord};
 use tonic::{Response, Status, Streaming};
 
-use super::admin::{AdminService, Answer, check_core_level, check_name, unexpected};
+use super::admin::{AdminService, check_core_level, check_name, done, unexpected};
+use super::checks::Answer;
 use crate::proposer::LocalReply;
 
 /// What such a volume is a mirror of, until it is whole.
@@ -24,10 +25,10 @@ impl AdminService {
     ) -> Answer<v1::LoadVolumeResponse> {
         let first = frames.message().await?.and_then(|frame| frame.begin);
         let begin = first.ok_or_else(|| Status::invalid_argument("a load says first of what"))?;
-        self.leads()?;
+        self.ctx.check_lead()?;
         check_name(&begin.name)?;
         check_core_level(begin.settings.as_ref())?;
-        self.current().await?;
+        self.ctx.catch_up().await?;
         let id = VolumeId(begin.volume);
         let taken = [
             self.ctx.state.volume_named(&begin.name),
@@ -116,10 +117,8 @@ impl AdminService {
                 part,
                 records: frame.records,
             };
-            match self.propose_local(Op::MirrorLoad(records)).await? {
-                LocalReply::Done => part += 1,
-                other => return Err(unexpected(&other)),
-            }
+            done(self.propose_local(Op::MirrorLoad(records)).await?)?;
+            part += 1;
         }
         Err(Status::invalid_argument("the load was broken off"))
     }

@@ -16,7 +16,8 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, Answer};
+use super::admin::AdminService;
+use super::checks::{Answer, no_volume};
 use super::status::LEADER;
 use crate::auth::Grant;
 use crate::raft::admin::{AdminError, unanswered};
@@ -61,7 +62,7 @@ impl AdminService {
             let mut last = Round::default();
             loop {
                 sleep(ROUND_EVERY).await;
-                if self.leads().is_err() {
+                if self.ctx.check_lead().is_err() {
                     continue;
                 }
                 let round = self.round(ROUND_WITHIN).await;
@@ -73,11 +74,8 @@ impl AdminService {
                         "a meta store keeps the tokens and keys that it has until it is reached"
                     );
                 }
-                for volume in round
-                    .namesakes
-                    .iter()
-                    .filter(|it| !last.namesakes.contains(it))
-                {
+                let is_new = |it: &&String| !last.namesakes.contains(it);
+                for volume in round.namesakes.iter().filter(is_new) {
                     tracing::warn!(
                         volume,
                         "another volume has this name; this one is found only at its own meta store"
@@ -92,7 +90,7 @@ impl AdminService {
     /// Tells all further stores the objects, and takes note of their volumes.
     pub(super) async fn round(&self, within: Duration) -> Round {
         // From before the stores answer: a volume that is noted meanwhile is not taken for gone.
-        let known = self.ctx.state.objects().borrow().clone();
+        let known = self.objects();
         let told = known.meta_stores().map(async |(name, store)| {
             (name, self.hand_down(name, store, Claim::Keep, within).await)
         });
@@ -164,10 +162,8 @@ impl AdminService {
                 Ok(answer) => return Ok(answer.into_inner()),
                 Err(status) => status,
             };
-            let leader = status
-                .metadata()
-                .get(LEADER)
-                .and_then(|it| it.to_str().ok());
+            let leader = status.metadata().get(LEADER);
+            let leader = leader.and_then(|it| it.to_str().ok());
             match leader.map(str::to_owned) {
                 Some(leader)
                     if store.addresses.contains(&address) && !store.addresses.contains(&leader) =>
@@ -187,13 +183,8 @@ impl AdminService {
                 name: name.to_owned(),
             };
             let call = async {
-                self.raft
-                    .client(address)
-                    .await
-                    .ok()?
-                    .delete_object(ask)
-                    .await
-                    .ok()
+                let mut client = self.raft.client(address).await.ok()?;
+                client.delete_object(ask).await.ok()
             };
             matches!(timeout(WHILE_ASKED, call).await, Ok(Some(_)))
         });
@@ -262,7 +253,7 @@ impl AdminService {
 
     /// A number that no volume has, and no token of a volume that is gone.
     fn free_number(&self) -> u32 {
-        let objects = self.ctx.state.objects().borrow().clone();
+        let objects = self.objects();
         loop {
             let number = PLACED | rand::random::<u32>();
             if !objects.names_volume(number) {
@@ -272,19 +263,20 @@ impl AdminService {
     }
 
     /// The name of the volume that objects mean by this number, in whichever store it is.
-    pub(super) fn name_of(&self, number: u32) -> Option<String> {
-        let own = self.ctx.state.volume(VolumeId(number));
-        own.map(|volume| volume.name).or_else(|| {
-            let objects = self.ctx.state.objects().borrow().clone();
-            let found = objects.placed().find(|(_, it)| it.number == number);
-            found.map(|(object, _)| object.name.clone())
-        })
+    pub(super) fn name_of(&self, number: u32) -> Result<String, Status> {
+        if let Some(own) = self.ctx.state.volume(VolumeId(number)) {
+            return Ok(own.name);
+        }
+        match self.objects().placed().find(|(_, it)| it.number == number) {
+            Some((object, _)) => Ok(object.name.clone()),
+            None => Err(no_volume(number)),
+        }
     }
 
     /// Without addresses: the volume is here, nowhere, or none of the caller's business.
     pub(super) async fn located(&self, name: &str, grant: &Grant) -> Answer<v1::MetaStore> {
         let look = || {
-            let objects = self.ctx.state.objects().borrow().clone();
+            let objects = self.objects();
             let (_, placed) = objects
                 .placed()
                 .find(|(it, placed)| it.name == name && grant.sees(VolumeId(placed.number)))?;
@@ -295,7 +287,7 @@ impl AdminService {
         };
         // What is known is told without a majority, too: volumes don't move.
         if self.seen(name, grant).is_err() && look().is_none() {
-            self.current().await?;
+            self.ctx.catch_up().await?;
         }
         Ok(Response::new(look().unwrap_or_default()))
     }

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use heliofs_proto::ids::{Position, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1::{self, change_slot_request, local_command::Op, slot_change};
-use meta_core::query;
+use meta_core::{Corruption, query};
 use meta_leader::clock::now;
 use meta_leader::gather::{self, Stop};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, Answer, no_volume, unexpected};
+use super::admin::{AdminService, check_name, done, unexpected};
+use super::checks::{Answer, internal, no_volume};
 use super::status;
-use crate::changelog::not_of_this_history;
 use crate::drivers::slots::bytes_from;
 use crate::proposer::LocalReply;
 use crate::sessions::Context;
@@ -34,12 +34,7 @@ const LISTED_MAX: usize = 4096;
 /// Which mounts hold a hand-over up, for clients that read no more than an error.
 fn told(unstored: &[v1::Unstored]) -> String {
     let each = unstored.iter().map(|mount| {
-        let v1::Unstored {
-            host,
-            mount_point,
-            why,
-            ..
-        } = mount;
+        let (host, mount_point, why) = (&mount.host, &mount.mount_point, &mount.why);
         format!("the mount {host}:{mount_point} has not stored what was written there ({why})")
     });
     each.collect::<Vec<_>>().join("; ")
@@ -49,22 +44,18 @@ fn no_slot(volume: &str, mirror: &str) -> Status {
     Status::not_found(format!("volume `{volume}` has no slot `{mirror}`"))
 }
 
-impl AdminService {
-    pub(super) fn leads(&self) -> Result<(), Status> {
-        let now = self.ctx.leadership.borrow();
-        match now.leading() {
-            Some(_) => Ok(()),
-            None => Err(status::not_leader(now.other_leader())),
-        }
-    }
+fn no_mirror(volume: &str) -> Status {
+    Status::failed_precondition(format!("volume `{volume}` is no mirror"))
+}
 
+impl AdminService {
     async fn named_now(&self, name: &str) -> Result<v1::Volume, Status> {
-        self.current().await?;
+        self.ctx.catch_up().await?;
         self.named(name)
     }
 
     pub(super) async fn slot_created(&self, ask: v1::CreateSlotRequest) -> Answer<v1::MirrorSlot> {
-        super::admin::check_name(&ask.mirror)?;
+        check_name(&ask.mirror)?;
         let volume = self.named_now(&ask.volume).await?;
         let create = v1::SlotCreate {
             slot: Some(v1::MirrorSlot {
@@ -76,14 +67,13 @@ impl AdminService {
             }),
             reset: ask.reset,
         };
-        match self.propose_local(Op::SlotCreate(create)).await? {
+        match self.change(&ask.volume, Op::SlotCreate(create)).await? {
             LocalReply::Slot(slot, created) => {
                 if created {
                     tracing::info!(volume = ask.volume, mirror = ask.mirror, "a slot was made");
                 }
                 Ok(Response::new(*slot))
             }
-            LocalReply::NoSuchVolume => Err(no_volume(ask.volume)),
             other => Err(unexpected(&other)),
         }
     }
@@ -92,7 +82,7 @@ impl AdminService {
         &self,
         ask: v1::ListSlotsRequest,
     ) -> Answer<v1::ListSlotsResponse> {
-        self.current().await?;
+        self.ctx.catch_up().await?;
         let volumes = match ask.volume.as_str() {
             "" => self.ctx.state.volumes(),
             name => vec![self.named(name)?],
@@ -104,14 +94,13 @@ impl AdminService {
             let head = self.ctx.state.head(id).map(|(head, _)| head.into());
             for slot in self.ctx.state.slots(id) {
                 let index = match slot.invalid.is_empty() {
-                    true => self.ctx.state.slot_index(&slot),
-                    false => Ok(None),
+                    true => self.ctx.state.slot_index(&slot).map_err(internal)?,
+                    false => None,
                 };
-                let index = index.map_err(|error| Status::internal(error.to_string()))?;
                 slots.push(v1::SlotStatus {
                     volume: volume.name.clone(),
                     head,
-                    log_bytes: index.map_or(0, |index| bytes_from(&self.log, index)),
+                    log_bytes: index.map_or(0, |index| bytes_from(&self.raft.log, index)),
                     silent_ms: u64::try_from((now - slot.reported) / 1_000_000).unwrap_or(0),
                     slot: Some(slot),
                 });
@@ -135,9 +124,8 @@ impl AdminService {
             name: ask.mirror.clone(),
             change: Some(change),
         };
-        match self.propose_local(Op::SlotChange(change)).await? {
+        match self.change(&ask.volume, Op::SlotChange(change)).await? {
             LocalReply::Slot(..) | LocalReply::Done => Ok(Response::new(v1::ChangeSlotResponse {})),
-            LocalReply::NoSuchVolume => Err(no_volume(ask.volume)),
             LocalReply::NoSuchSlot => Err(no_slot(&ask.volume, &ask.mirror)),
             other => Err(unexpected(&other)),
         }
@@ -146,7 +134,7 @@ impl AdminService {
     pub(super) async fn slot_reported(&self, report: v1::SlotReport) -> Answer<v1::MirrorSlot> {
         let (volume, mirror) = (report.volume, report.name.clone());
         let core_level = report.core_level;
-        match self.propose_local(Op::SlotReport(report)).await? {
+        match self.change(volume, Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
                 self.ctx.core_levels.reported(&slot, core_level);
                 let head = self.ctx.state.head(VolumeId(slot.volume));
@@ -160,7 +148,6 @@ impl AdminService {
                     ..*slot
                 }))
             }
-            LocalReply::NoSuchVolume => Err(no_volume(volume)),
             LocalReply::NoSuchSlot => Err(no_slot(&volume.to_string(), &mirror)),
             other => Err(unexpected(&other)),
         }
@@ -170,8 +157,8 @@ impl AdminService {
         &self,
         ask: v1::MirrorStatusRequest,
     ) -> Answer<v1::MirrorStatusResponse> {
-        self.current().await?;
-        self.leads()?;
+        self.ctx.catch_up().await?;
+        self.ctx.check_lead()?;
         let volumes = match ask.volume.as_str() {
             "" => self.ctx.state.volumes(),
             name if self.ctx.state.is_away(name) => {
@@ -228,10 +215,7 @@ impl AdminService {
         });
         let mirrors: Vec<_> = mirrors.collect();
         if mirrors.is_empty() && !ask.volume.is_empty() {
-            return Err(Status::failed_precondition(format!(
-                "volume `{}` is no mirror",
-                ask.volume
-            )));
+            return Err(no_mirror(&ask.volume));
         }
         Ok(Response::new(v1::MirrorStatusResponse { mirrors }))
     }
@@ -242,7 +226,7 @@ impl AdminService {
         ask: v1::MirrorWaitRequest,
     ) -> Answer<v1::MirrorWaitResponse> {
         let volume = self.named_now(&ask.volume).await?;
-        self.leads()?;
+        self.ctx.check_lead()?;
         let id = VolumeId(volume.id);
         let wanted = ask.position.map(Position::from).unwrap_or_default();
         let wait = Duration::from_millis(ask.wait_ms.into()).min(WAIT_MAX);
@@ -250,22 +234,14 @@ impl AdminService {
         let mut rung = self.applies.subscribe();
         loop {
             rung.borrow_and_update();
-            self.of_this_history(id, wanted)?;
-            let loading = self
-                .ctx
-                .state
-                .mirror(id)
-                .is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
-            let applied = self
-                .ctx
-                .state
-                .head(id)
-                .map_or(Position::START, |(head, _)| head);
+            self.ctx.check_history(id, wanted)?;
+            let mirror = self.ctx.state.mirror(id);
+            let loading = mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
+            let applied = self.ctx.position_of(id);
             let complete = match ask.data {
-                true => self.ctx.state.complete(id),
-                false => Ok(applied),
+                true => self.ctx.state.complete(id).map_err(internal)?,
+                false => applied,
             };
-            let complete = complete.map_err(|error| Status::internal(error.to_string()))?;
             let reached = !loading && applied >= wanted && complete >= wanted;
             // Copies are reported without a command of the volume, which alone would ring.
             let look_at = match ask.data {
@@ -288,52 +264,21 @@ impl AdminService {
         }
     }
 
-    /// Errors: `ABORTED` for a position behind which another epoch began: what it names was lost, and will not come.
-    fn of_this_history(&self, id: VolumeId, wanted: Position) -> Result<(), Status> {
-        let head = self
-            .ctx
-            .state
-            .snapshot_view(|view| meta_core::query::head(view, id))
-            .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's epochs", &found))?;
-        let epochs = head.map_or_else(Vec::new, |head| head.epochs);
-        match query::other_epoch(&epochs, wanted) {
-            Some((epoch, first)) => Err(not_of_this_history(wanted, *epoch, *first)),
-            None => Ok(()),
-        }
-    }
-
     pub(super) async fn demoted(
         &self,
         ask: v1::DemoteVolumeRequest,
     ) -> Answer<v1::DemoteVolumeResponse> {
         let volume = self.named_now(&ask.volume).await?;
-        if ask.undo
-            && !volume
-                .mirror
-                .as_ref()
-                .is_none_or(v1::MirrorOf::was_handed_over)
-        {
-            return Err(Status::failed_precondition(format!(
-                "volume `{}` is a mirror: there is nothing to take back",
-                ask.volume
-            )));
+        let mirror = volume.mirror.as_ref();
+        let refuse = |why| Status::failed_precondition(format!("volume `{}` {why}", ask.volume));
+        if ask.undo && !mirror.is_none_or(v1::MirrorOf::was_handed_over) {
+            return Err(refuse("is a mirror: there is nothing to take back"));
         }
-        if ask.undo && volume.mirror.as_ref().is_some_and(|mirror| mirror.sealed) {
-            return Err(Status::failed_precondition(format!(
-                "volume `{}` was handed over for good",
-                ask.volume
-            )));
+        if ask.undo && mirror.is_some_and(|mirror| mirror.sealed) {
+            return Err(refuse("was handed over for good"));
         }
-        if ask.seal
-            && !volume
-                .mirror
-                .as_ref()
-                .is_some_and(v1::MirrorOf::was_handed_over)
-        {
-            return Err(Status::failed_precondition(format!(
-                "volume `{}` is not handed over: somebody has taken it back",
-                ask.volume
-            )));
+        if ask.seal && !mirror.is_some_and(v1::MirrorOf::was_handed_over) {
+            return Err(refuse("is not handed over: somebody has taken it back"));
         }
         let sessions = self.ctx.hub.volume(VolumeId(volume.id));
         let sessions = sessions
@@ -381,17 +326,14 @@ impl AdminService {
             }
             demoted
         });
-        let demoted = demoted
-            .await
-            .map_err(|error| Status::internal(error.to_string()))?;
-        match demoted? {
+        match demoted.await.map_err(internal)?? {
             LocalReply::Replayed(position) => {
-                let done = match (ask.undo, ask.seal) {
+                let outcome = match (ask.undo, ask.seal) {
                     (true, _) => "taken back",
                     (false, true) => "handed over for good",
                     (false, false) => "demoted",
                 };
-                tracing::warn!(volume = ask.volume, %position, "the volume was {done}");
+                tracing::warn!(volume = ask.volume, %position, "the volume was {outcome}");
                 Ok(Response::new(v1::DemoteVolumeResponse {
                     position: Some(position.into()),
                     unstored,
@@ -452,19 +394,22 @@ impl AdminService {
             },
             fence: ask.fence,
         };
-        match self.propose_local(Op::MirrorPromote(promote)).await? {
+        match self.change(&ask.volume, Op::MirrorPromote(promote)).await? {
             LocalReply::Replayed(position) => {
                 tracing::warn!(volume = ask.volume, %position, "the mirror was promoted");
                 if ask.forced {
                     // Not here: each of them is an entry of the log, and whoever asked waits only so long.
                     let (ctx, id) = (self.ctx.clone(), VolumeId(volume.id));
-                    tokio::spawn(async move { end_sessions_of_the_source(&ctx, id).await });
+                    tokio::spawn(async move {
+                        if let Err(found) = end_sessions_of_the_source(&ctx, id).await {
+                            ctx.damage.report("sessions of the source", &found);
+                        }
+                    });
                 }
                 Ok(Response::new(v1::PromoteMirrorResponse {
                     position: Some(position.into()),
                 }))
             }
-            LocalReply::NoSuchVolume => Err(no_volume(ask.volume)),
             other => Err(unexpected(&other)),
         }
     }
@@ -481,11 +426,8 @@ impl AdminService {
             retry: ask.retry,
             emptied: ask.emptied,
         };
-        match self.propose_local(Op::SecondBucket(set)).await? {
-            LocalReply::Done => Ok(Response::new(v1::SetBucketResponse {})),
-            LocalReply::NoSuchVolume => Err(no_volume(ask.volume)),
-            other => Err(unexpected(&other)),
-        }
+        done(self.change(&ask.volume, Op::SecondBucket(set)).await?)?;
+        Ok(Response::new(v1::SetBucketResponse {}))
     }
 
     pub(super) async fn missing_listed(
@@ -497,25 +439,19 @@ impl AdminService {
             0 => LISTED_MAX,
             max => max.min(LISTED_MAX),
         };
-        let after = SegmentId(ask.after);
-        let found = self
-            .ctx
-            .state
-            .all_missing(VolumeId(volume.id), after, max)
-            .map_err(|error| Status::internal(error.to_string()))?;
+        let (id, after) = (VolumeId(volume.id), SegmentId(ask.after));
+        let found = self.ctx.state.all_missing(id, after, max);
+        let found = found.map_err(internal)?;
         let end = found.len() < max;
-        let wanted =
-            |missing: &v1::MissingSegment| !ask.quarantined || !missing.quarantine.is_empty();
+        let after = found.last().map_or(ask.after, |(segment, _)| segment.0);
         let missing = found
             .into_iter()
+            .filter(|(_, missing)| !ask.quarantined || !missing.quarantine.is_empty())
             .map(|(segment, missing)| v1::ListedMissing {
                 segment: segment.0,
                 missing: Some(missing),
             })
-            .collect::<Vec<_>>();
-        let after = missing.last().map_or(ask.after, |last| last.segment);
-        let mut missing = missing;
-        missing.retain(|listed| listed.missing.as_ref().is_some_and(wanted));
+            .collect();
         Ok(Response::new(v1::ListMissingResponse {
             missing,
             end,
@@ -527,7 +463,7 @@ impl AdminService {
         &self,
         ask: v1::MirrorReloadRequest,
     ) -> Answer<v1::MirrorReloadResponse> {
-        self.current().await?;
+        self.ctx.catch_up().await?;
         if self.ctx.state.is_away(&ask.volume) {
             let wanted = v1::MirrorWanted { name: ask.volume };
             return match self.propose_local(Op::MirrorWanted(wanted)).await? {
@@ -539,12 +475,7 @@ impl AdminService {
             };
         }
         let volume = self.named(&ask.volume)?;
-        let Some(mirror) = volume.mirror else {
-            return Err(Status::failed_precondition(format!(
-                "volume `{}` is no mirror",
-                ask.volume
-            )));
-        };
+        let mirror = volume.mirror.ok_or_else(|| no_mirror(&ask.volume))?;
         // A load that broke off goes on with the same source only: that another one is right must be said.
         if mirror.state() == v1::MirrorState::Loading || mirror.reload {
             return Ok(Response::new(v1::MirrorReloadResponse {}));
@@ -555,45 +486,31 @@ impl AdminService {
             reason: "to be loaded anew, as an operator asked".to_owned(),
             reload: true,
         };
-        match self.propose_local(Op::MirrorStop(stop)).await? {
-            LocalReply::Done => Ok(Response::new(v1::MirrorReloadResponse {})),
-            other => Err(unexpected(&other)),
-        }
+        done(self.propose_local(Op::MirrorStop(stop)).await?)?;
+        Ok(Response::new(v1::MirrorReloadResponse {}))
     }
 }
 
 /// Nobody of the source comes back for what it was not told: its clients get EIO for it, and ESTALE for what they hold.
 /// Whatever is left here when the lead is lost ends with the session time-out.
-async fn end_sessions_of_the_source(ctx: &Context, id: VolumeId) {
-    let own = ctx.state.cluster_id();
+async fn end_sessions_of_the_source(ctx: &Context, id: VolumeId) -> Result<(), Corruption> {
+    let state = &ctx.state;
+    let own = state.cluster_id();
     let mut after = SessionId::SYSTEM;
     loop {
-        let page = ctx
-            .state
-            .snapshot_view(|view| meta_core::query::sessions(view, id, after, SESSIONS_PAGE));
-        let page = match page {
-            Ok(page) => page,
-            Err(found) => {
-                ctx.damage.report("sessions of the source", &found);
-                return;
-            }
+        let page = state.snapshot_view(|view| query::sessions(view, id, after, SESSIONS_PAGE))?;
+        let Some((last, _)) = page.last() else {
+            return Ok(());
         };
-        let Some((last, _)) = page.last() else { return };
         after = *last;
         for (session, _) in page {
             if Some(session.cluster()) == own {
                 continue;
             }
-            match ctx.hub.volume(id) {
-                Ok(Some(volume)) => {
-                    ctx.leader().end_session(&volume, session.0).await;
-                }
-                Ok(None) => return,
-                Err(found) => {
-                    ctx.damage.report("sessions of the source", &found);
-                    return;
-                }
-            }
+            let Some(volume) = ctx.hub.volume(id)? else {
+                return Ok(());
+            };
+            ctx.leader().end_session(&volume, session.0).await;
         }
     }
 }

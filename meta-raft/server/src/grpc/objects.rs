@@ -12,7 +12,8 @@ use meta_core::query::{self, QueryError};
 use meta_leader::clock::now;
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, Answer, is_name, no_volume, unexpected};
+use super::admin::{AdminService, check_name_as, unexpected};
+use super::checks::Answer;
 use super::meta_stores::WHILE_ASKED;
 use crate::auth::authority::hash;
 use crate::grpc::status;
@@ -33,11 +34,8 @@ fn no_object(kind: &str, name: &str) -> Status {
 
 /// Bytes that nobody guesses, in hex.
 fn random_text() -> String {
-    format!(
-        "{:032x}{:032x}",
-        rand::random::<u128>(),
-        rand::random::<u128>()
-    )
+    let (high, low): (u128, u128) = (rand::random(), rand::random());
+    format!("{high:032x}{low:032x}")
 }
 
 /// The storage of a block store: what each volume decides by itself is not kept, and keys that are not said anew stay.
@@ -107,8 +105,8 @@ impl AdminService {
         &self,
         ask: v1::PutObjectRequest,
     ) -> Answer<v1::PutObjectResponse> {
-        self.leads()?;
-        self.current().await?;
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
         self.keeps_own_objects()?;
         let mut object = ask.object.unwrap_or_default();
         self.all_know_tokens().await?;
@@ -128,19 +126,11 @@ impl AdminService {
             _ => format!("{kind}s"),
         };
         self.all_know(levels::of_object(&object), &kinds).await?;
-        let before = self
-            .ctx
-            .state
-            .objects()
-            .borrow()
-            .get(kind, &object.name)
-            .cloned();
+        let before = self.objects().get(kind, &object.name).cloned();
+        let was = before.as_ref().and_then(|it| it.is.as_ref());
         object.created = before.as_ref().map_or_else(now, |before| before.created);
         let mut secret = String::new();
-        match (
-            &mut object.is,
-            before.as_ref().and_then(|it| it.is.as_ref()),
-        ) {
+        match (&mut object.is, was) {
             (Some(Is::Token(token)), Some(Is::Token(before))) if ask.replaces != 0 => {
                 let purpose = |token: &v1::AccessToken| {
                     (token.kind, token.volume, token.directory, token.mount)
@@ -157,7 +147,7 @@ impl AdminService {
             (Some(Is::Token(token)), _) => {
                 secret = format!("hfs_{}", random_text());
                 token.hash = hash(&secret);
-                token.seal = self.ctx.state.objects().borrow().seal();
+                token.seal = self.objects().seal();
                 if token.seal.is_empty() {
                     token.seal = hash(&random_text());
                 }
@@ -172,14 +162,10 @@ impl AdminService {
                 }
             }
             Some(Is::VolumeProxyGroup(of)) => {
-                let volume = self
-                    .name_of(of.volume)
-                    .ok_or_else(|| no_volume(of.volume))?;
+                let volume = self.name_of(of.volume)?;
                 object.name = format!("{volume}/{}", of.group);
             }
-            Some(Is::BlockStore(store)) => {
-                check_store(store, before.as_ref().and_then(|it| it.is.as_ref()))?;
-            }
+            Some(Is::BlockStore(store)) => check_store(store, was)?,
             _ => {}
         }
         if let Some(Is::Token(token)) = &object.is
@@ -190,17 +176,14 @@ impl AdminService {
             self.no_node_uses(&object.name).await?;
         }
         // This one was made of two.
-        if kind != objects::VOLUME_PROXY_GROUP && !is_name(&object.name) {
-            return Err(Status::invalid_argument(format!(
-                "`{}` can't be a name: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end",
-                object.name
-            )));
+        if kind != objects::VOLUME_PROXY_GROUP {
+            check_name_as(&object.name, "a name")?;
         }
         let name = object.name.clone();
         // Only if the log will take it: the other cluster belongs to this one afterwards.
         if let Some(Is::MetaStore(store)) = &object.is
             && before.as_ref().map_or(0, |it| it.revision) == ask.replaces
-            && self.ctx.state.objects().borrow().lacks(&object).is_none()
+            && self.objects().lacks(&object).is_none()
         {
             let claim = before.map_or(Claim::Join, |_| Claim::Renew);
             self.hand_down(&name, store, claim, WHILE_ASKED).await?;
@@ -244,9 +227,7 @@ impl AdminService {
             ));
         }
         if token.kind() == TokenKind::Volume {
-            let name = self
-                .name_of(token.volume)
-                .ok_or_else(|| no_volume(token.volume))?;
+            let name = self.name_of(token.volume)?;
             // A further meta store looks at its own directories.
             if token.directory != 0 && self.ctx.state.volume(VolumeId(token.volume)).is_some() {
                 self.check_enclosure(token)?;
@@ -266,11 +247,8 @@ impl AdminService {
     /// Errors: a token can't open this directory alone, since what is in it could come to be outside.
     pub(super) fn check_enclosure(&self, token: &v1::AccessToken) -> Result<(), Status> {
         let (volume, directory) = (VolumeId(token.volume), Ino(token.directory));
-        let found = self
-            .ctx
-            .state
-            .snapshot_view(|view| query::enclosure(view, volume, directory));
-        match found {
+        let state = &self.ctx.state;
+        match state.snapshot_view(|view| query::enclosure(view, volume, directory)) {
             Ok(enclosure) if enclosure == directory => Ok(()),
             Ok(_) | Err(QueryError::Refused(_)) => Err(Status::invalid_argument(format!(
                 "{} was not made for a token: move it away, make the token, and copy back what was in it",
@@ -356,7 +334,7 @@ impl AdminService {
 
     /// As [`AdminService::ask_members`], of the further meta stores.
     async fn ask_further_nodes(&self) -> Vec<(String, Option<v1::StatusResponse>)> {
-        let objects = self.ctx.state.objects().borrow().clone();
+        let objects = self.objects();
         let mut asked = Vec::new();
         for (name, store) in objects.meta_stores() {
             for address in &store.addresses {
@@ -371,14 +349,14 @@ impl AdminService {
         &self,
         ask: v1::ListObjectsRequest,
     ) -> Answer<v1::ListObjectsResponse> {
-        self.current().await?;
+        self.ctx.catch_up().await?;
         if ask.kind == objects::VOLUME {
-            self.leads()?;
+            self.ctx.check_lead()?;
             // Of a store that does not answer, what it said last is listed.
             self.round(WHILE_ASKED).await;
         }
-        let objects = self.ctx.state.objects().borrow().clone();
-        let found: Vec<_> = objects
+        let found: Vec<_> = self
+            .objects()
             .of_kind(&ask.kind)
             .filter(|object| ask.name.is_empty() || ask.name == object.name)
             .map(|object| shown(object, ask.secrets))
@@ -389,28 +367,19 @@ impl AdminService {
         Ok(Response::new(v1::ListObjectsResponse { objects: found }))
     }
 
-    pub(super) fn proxy_groups_listed(
-        &self,
-        volume: VolumeId,
-    ) -> Answer<v1::ListProxyGroupsResponse> {
-        let objects = self.ctx.state.objects().borrow().clone();
-        let groups = objects.groups_of(volume);
-        Ok(Response::new(v1::ListProxyGroupsResponse { groups }))
-    }
-
     pub(super) async fn object_deleted(
         &self,
         ask: v1::DeleteObjectRequest,
     ) -> Answer<v1::DeleteObjectResponse> {
-        self.leads()?;
-        self.current().await?;
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
         let v1::DeleteObjectRequest { mut kind, name } = ask;
         match self.keeps_own_objects() {
             // A further meta store leaves its deployment.
             Err(_) if kind == objects::META_STORE => kind = objects::DEPLOYMENT.to_owned(),
             own => own?,
         }
-        let known = self.ctx.state.objects().borrow().get(&kind, &name).cloned();
+        let known = self.objects().get(&kind, &name).cloned();
         let known = known.ok_or_else(|| no_object(&kind, &name))?;
         match &known.is {
             Some(Is::Token(token)) if token.kind() == TokenKind::Admin => {

@@ -1,0 +1,56 @@
+//! What the services make sure of before they answer, and the statuses that they share.
+
+use std::fmt::Display;
+
+use heliofs_proto::ids::{Position, VolumeId};
+use meta_core::query;
+use tonic::{Response, Status};
+
+use super::status;
+use crate::sessions::Context;
+
+pub(crate) type Answer<T> = Result<Response<T>, Status>;
+
+pub(crate) fn no_volume(what: impl Display) -> Status {
+    Status::not_found(format!("no volume `{what}` in this cluster"))
+}
+
+pub(crate) fn internal(error: impl Display) -> Status {
+    Status::internal(error.to_string())
+}
+
+impl Context {
+    /// Errors: this node does not lead; says who does.
+    pub(crate) fn check_lead(&self) -> Result<(), Status> {
+        let now = self.leadership.borrow();
+        match now.leading() {
+            Some(_) => Ok(()),
+            None => Err(status::not_leader(now.other_leader())),
+        }
+    }
+
+    /// Waits until this replica has all that is committed now.
+    pub(crate) async fn catch_up(&self) -> Result<(), Status> {
+        self.gate.linearizable().await.map_err(status::read)
+    }
+
+    /// How far this replica has applied a volume.
+    pub(crate) fn position_of(&self, volume: VolumeId) -> Position {
+        let head = self.state.head(volume);
+        head.map_or(Position::START, |(position, _)| position)
+    }
+
+    /// Errors: `ABORTED` for a position behind which another epoch began: what it names was lost, and will not come.
+    pub(crate) fn check_history(&self, volume: VolumeId, position: Position) -> Result<(), Status> {
+        let head = self.state.snapshot_view(|view| query::head(view, volume));
+        let epochs = head
+            .map_err(|found| status::corrupt(&self.damage, "a volume's epochs", &found))?
+            .map_or_else(Vec::new, |head| head.epochs);
+        match query::other_epoch(&epochs, position) {
+            Some((epoch, first)) => Err(Status::aborted(format!(
+                "position {position} is not of this history: epoch {epoch} began at {first}"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
