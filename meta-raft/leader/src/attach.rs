@@ -310,7 +310,7 @@ impl Leader {
             confined,
         };
         tracing::debug!(session, volume = %hello.volume, host = %hello.host, "a session attached");
-        tokio::spawn(stream.run(inbound, peers, caller));
+        tokio::spawn(Arc::new(stream).run(inbound, peers, caller));
         Ok(frames)
     }
 

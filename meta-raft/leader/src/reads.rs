@@ -1,7 +1,7 @@
 //! Answers reads from a view, and says what each answer tells. Pure.
 
 use heliofs_proto::ids::{Ino, Position, VolumeId};
-use heliofs_proto::v1::{self, FsError, request, response};
+use heliofs_proto::v1::{self, FsError, command::Op, request::Body, response};
 use meta_core::query::{self, QueryError};
 use meta_core::{Corruption, View};
 
@@ -26,11 +26,10 @@ pub fn answer(
     view: &impl View,
     volume: VolumeId,
     enclosure: Option<Ino>,
-    body: &request::Body,
+    body: &Body,
     was_held: bool,
 ) -> Result<Option<Answer>, Corruption> {
-    use request::Body;
-    let mut told = Told::list();
+    let mut told = ToldList::default();
     let mut looked_at = Vec::new();
     let outcome = match body {
         Body::Lookup(ask) => {
@@ -52,23 +51,18 @@ pub fn answer(
             told.push(ask.ino, What::ATTR.and(What::CONTENT));
             response::Body::Opened(opened)
         }),
-        Body::ReadDir(ask) => query::read_dir(
-            view,
-            volume,
-            Ino(ask.ino),
-            ask.after,
-            ask.entries_max,
-            ask.plus,
-        )
-        .map(|page| {
-            told.push(ask.ino, What::ENTRIES.and(What::ATTR));
-            for entry in &page.entries {
-                if entry.attr.is_some() {
-                    told.push(entry.ino, What::ATTR);
+        Body::ReadDir(ask) => {
+            let ino = Ino(ask.ino);
+            query::read_dir(view, volume, ino, ask.after, ask.entries_max, ask.plus).map(|page| {
+                told.push(ask.ino, What::ENTRIES.and(What::ATTR));
+                for entry in &page.entries {
+                    if entry.attr.is_some() {
+                        told.push(entry.ino, What::ATTR);
+                    }
                 }
-            }
-            response::Body::DirPage(page)
-        }),
+                response::Body::DirPage(page)
+            })
+        }
         // A symlink's target never changes.
         Body::ReadLink(ask) => {
             query::read_link(view, volume, Ino(ask.ino)).map(response::Body::Bytes)
@@ -87,18 +81,15 @@ pub fn answer(
             told.push(ask.ino, What::XATTR);
             response::Body::Names(names)
         }),
-        Body::GetExtents(ask) => query::get_extents(
-            view,
-            volume,
-            Ino(ask.ino),
-            ask.offset,
-            ask.length,
-            ask.extents_max,
-        )
-        .map(|page| {
-            told.push(ask.ino, What::ATTR.and(What::CONTENT));
-            response::Body::Extents(page)
-        }),
+        Body::GetExtents(ask) => {
+            let ino = Ino(ask.ino);
+            query::get_extents(view, volume, ino, ask.offset, ask.length, ask.extents_max).map(
+                |page| {
+                    told.push(ask.ino, What::ATTR.and(What::CONTENT));
+                    response::Body::Extents(page)
+                },
+            )
+        }
         // Usage changes with every write: nobody caches it for longer than a moment, so nobody is told.
         Body::StatFs(ask) => match enclosure {
             None => query::stat_fs(view, volume, Ino(ask.ino)),
@@ -110,11 +101,9 @@ pub fn answer(
             let top = enclosure.unwrap_or(Ino::ROOT);
             query::walk_below(view, volume, top, &ask.path).map(|reply| {
                 for attr in &reply.attrs {
-                    let entries = attr.kind() == v1::FileKind::Directory;
-                    let what = if entries {
-                        What::ATTR.and(What::ENTRIES)
-                    } else {
-                        What::ATTR
+                    let what = match attr.kind() {
+                        v1::FileKind::Directory => What::ATTR.and(What::ENTRIES),
+                        _ => What::ATTR,
                     };
                     told.push(attr.ino, what);
                 }
@@ -139,19 +128,30 @@ pub fn answer(
         | Body::ReturnLease(_)
         | Body::Summary(_) => return Ok(None),
     };
-    let response = match outcome {
-        Ok(body) => v1::Response {
-            body: Some(body),
-            ..Default::default()
-        },
-        Err(QueryError::Refused(error)) => refusal(error),
-        Err(QueryError::Corrupt(corruption)) => return Err(corruption),
-    };
     Ok(Some(Answer {
-        response,
+        response: response(outcome)?,
         told: told.0,
         looked_at,
     }))
+}
+
+/// The response to a query, which may have been refused.
+pub(crate) fn response(
+    outcome: Result<response::Body, QueryError>,
+) -> Result<v1::Response, Corruption> {
+    match outcome {
+        Ok(body) => Ok(carrying(body)),
+        Err(QueryError::Refused(error)) => Ok(refusal(error)),
+        Err(QueryError::Corrupt(corruption)) => Err(corruption),
+    }
+}
+
+/// A response that says yes.
+pub(crate) fn carrying(body: response::Body) -> v1::Response {
+    v1::Response {
+        body: Some(body),
+        ..Default::default()
+    }
 }
 
 /// A response that says no.
@@ -173,7 +173,8 @@ fn open(
     ask: v1::Open,
     was_held: bool,
 ) -> Result<v1::Opened, QueryError> {
-    let (attr, version) = query::get_version(view, volume, Ino(ask.ino))?;
+    let ino = Ino(ask.ino);
+    let (attr, version) = query::get_version(view, volume, ino)?;
     if attr.nlink == 0 && !was_held && !ask.was_open {
         // Nobody kept it: it may be reaped at any moment.
         return Err(FsError::Stale.into());
@@ -181,22 +182,12 @@ fn open(
     if ask.write && attr.flags & v1::AttrFlag::Snapshot as u32 != 0 {
         return Err(FsError::ReadOnly.into());
     }
-    let extents = if ask.extents_max > 0 && attr.kind() == v1::FileKind::File {
-        let ino = Ino(ask.ino);
-        Some(query::get_extents(
-            view,
-            volume,
-            ino,
-            0,
-            u64::MAX,
-            ask.extents_max,
-        )?)
-    } else {
-        None
-    };
+    let extents = (ask.extents_max > 0 && attr.kind() == v1::FileKind::File)
+        .then(|| query::get_extents(view, volume, ino, 0, u64::MAX, ask.extents_max))
+        .transpose()?;
     // A mount that may hold back what is written must know how much would be taken.
     let quota_room = match ask.write {
-        true => query::quota_room(view, volume, Ino(ask.ino))?,
+        true => query::quota_room(view, volume, ino)?,
         false => None,
     };
     Ok(v1::Opened {
@@ -209,8 +200,7 @@ fn open(
 
 /// What the reply of an applied mutation tells the session that made it.
 pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
-    use v1::command::Op;
-    let mut told = Told::list();
+    let mut told = ToldList::default();
     if reply.error() != FsError::None || matches!(command.op, Some(Op::Put(_))) {
         return told.0;
     }
@@ -307,6 +297,7 @@ fn told_by_change(change: &v1::Change, told: &mut ToldList) {
     }
 }
 
+#[derive(Default)]
 struct ToldList(Vec<Told>);
 
 impl ToldList {
@@ -315,17 +306,10 @@ impl ToldList {
     }
 }
 
-impl Told {
-    fn list() -> ToldList {
-        ToldList(Vec::new())
-    }
-}
-
 /// Why a client's command is not proposed; `None`: it may be.
 ///
 /// Everything about names, sizes and ids is the core's verdict; here is only who may ask for what.
 pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError> {
-    use v1::command::Op;
     let Some(op) = &command.op else {
         return Some(FsError::NotSupported);
     };
@@ -358,31 +342,25 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::Relocate(_)
         | Op::QuotaSet(_)
         | Op::QuotaRemove(_)
-        | Op::RemoveTree(_) => {
-            if read_only {
-                Some(FsError::ReadOnly)
-            } else if command.sequence == 0 {
-                // Without a number a retry could not be told from a new command.
-                Some(FsError::Invalid)
-            } else {
-                None
-            }
-        }
+        | Op::RemoveTree(_) => match read_only {
+            true => Some(FsError::ReadOnly),
+            // Without a number a retry could not be told from a new command.
+            false => (command.sequence == 0).then_some(FsError::Invalid),
+        },
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use heliofs_proto::v1::command::Op;
-
     use super::*;
 
-    fn command(sequence: u64, op: Option<Op>) -> v1::Command {
-        v1::Command {
+    fn refused(sequence: u64, op: Option<Op>, read_only: bool) -> Option<FsError> {
+        let command = v1::Command {
             sequence,
             op,
             ..Default::default()
-        }
+        };
+        refuse_command(&command, read_only)
     }
 
     #[test]
@@ -401,24 +379,12 @@ mod tests {
             Op::EpochBegin(Default::default()),
         ];
         for op in system {
-            assert_eq!(
-                refuse_command(&command(1, Some(op)), false),
-                Some(FsError::NotPermitted)
-            );
+            assert_eq!(refused(1, Some(op), false), Some(FsError::NotPermitted));
         }
         let unlink = Some(Op::Unlink(Default::default()));
-        assert_eq!(refuse_command(&command(1, unlink.clone()), false), None);
-        assert_eq!(
-            refuse_command(&command(0, unlink.clone()), false),
-            Some(FsError::Invalid)
-        );
-        assert_eq!(
-            refuse_command(&command(1, unlink), true),
-            Some(FsError::ReadOnly)
-        );
-        assert_eq!(
-            refuse_command(&command(1, None), false),
-            Some(FsError::NotSupported)
-        );
+        assert_eq!(refused(1, unlink.clone(), false), None);
+        assert_eq!(refused(0, unlink.clone(), false), Some(FsError::Invalid));
+        assert_eq!(refused(1, unlink, true), Some(FsError::ReadOnly));
+        assert_eq!(refused(1, None, false), Some(FsError::NotSupported));
     }
 }

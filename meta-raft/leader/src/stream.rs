@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
-use futures::{StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
@@ -25,7 +25,7 @@ use crate::hub::VolumeSessions;
 use crate::interest::StreamId;
 use crate::locks::Ticket;
 use crate::outbox::{Outbox, Outgoing};
-use crate::reads::refusal;
+use crate::reads::{self, refusal};
 use crate::recalls::Returned;
 use crate::soft::{Makes, Soft, Wake};
 use crate::{Caller, Failed, Inbound, Leader, Rights, summary};
@@ -37,7 +37,7 @@ const IN_FLIGHT_MAX: usize = 4 * heliofs_proto::limits::IN_FLIGHT_MAX;
 /// could not even return its own. More are refused.
 const HELD_MAX: usize = 16_384;
 
-/// The stream of an attached session.
+/// The stream of an attached session, shared with the work that is under way on it.
 pub(crate) struct SessionStream {
     pub leader: Arc<Leader>,
     pub volume: Arc<VolumeSessions>,
@@ -53,7 +53,7 @@ pub(crate) struct SessionStream {
     pub confined: Option<Confined>,
 }
 
-/// What ended, of what was under way.
+/// What ended, of what was under way. An error instead: the stream can't go on here.
 #[expect(
     clippy::large_enum_variant,
     reason = "most are mutations, and a box each would cost more than the room"
@@ -65,48 +65,51 @@ enum Done {
     Mutation {
         id: u64,
         makes: Makes,
-        outcome: Result<v1::Reply, Failed>,
+        reply: v1::Reply,
     },
     /// All of a round's reads are answered but these, which wait for leases to be returned.
     Held(Round, Vec<(Read, Vec<Returned>)>),
     /// … and that is over: they take another round.
     Returned(Round),
-    /// The stream can't go on here.
-    Leave(Failed),
 }
 
 /// What is under way.
 #[derive(Default)]
-struct Load {
+struct Work {
+    futures: FuturesUnordered<BoxFuture<'static, Result<Done, Failed>>>,
     /// See [`weight`].
     weight: usize,
     /// Reads that wait for leases.
     held: usize,
 }
 
-type Work = FuturesUnordered<BoxFuture<'static, Done>>;
+impl Work {
+    fn begin(&mut self, weight: usize, future: BoxFuture<'static, Result<Done, Failed>>) {
+        self.weight += weight;
+        self.futures.push(future);
+    }
+}
 
 impl SessionStream {
     /// Runs until either side ends the stream. Afterwards the session goes on without a stream, or has ended. `peers`: where the
     /// nodes are after the client's welcome.
     pub(crate) async fn run(
-        self,
+        self: Arc<Self>,
         mut inbound: Inbound,
         mut peers: BoxStream<'static, Vec<String>>,
         caller: Box<dyn Caller>,
     ) {
-        let mut work = Work::new();
+        let mut work = Work::default();
         let mut backlog = VecDeque::new();
-        let mut load = Load::default();
         let mut bye = false;
         let mut lapsed = caller.lapsed();
         loop {
-            self.admit(&mut backlog, &mut work, &mut load.weight);
-            if bye && work.is_empty() && backlog.is_empty() {
+            self.admit(&mut backlog, &mut work);
+            if bye && work.futures.is_empty() && backlog.is_empty() {
                 self.leave_for_good().await;
                 return;
             }
-            let may_read = !bye && backlog.is_empty() && load.weight < IN_FLIGHT_MAX;
+            let may_read = !bye && backlog.is_empty() && work.weight < IN_FLIGHT_MAX;
             let has_room = self.outbox.has_room();
             tokio::select! {
                 status = &mut lapsed => {
@@ -116,8 +119,8 @@ impl SessionStream {
                     self.leave(Failed::MOVED);
                     break;
                 }
-                Some(done) = work.next(), if !work.is_empty() => {
-                    if let Err(leave) = self.finish(done, &mut load, &work) {
+                Some(done) = work.futures.next(), if !work.futures.is_empty() => {
+                    if let Err(leave) = done.and_then(|done| self.finish(done, &mut work)) {
                         self.leave(leave);
                         break;
                     }
@@ -141,14 +144,19 @@ impl SessionStream {
         self.volume
             .soft()
             .detach(self.session, self.stream, Instant::now());
-        if !work.is_empty() {
+        if !work.futures.is_empty() {
             // Proposals must not be dropped half-way: they carry other sessions' commands, too.
-            tokio::spawn(async move { while work.next().await.is_some() {} });
+            tokio::spawn(async move { while work.futures.next().await.is_some() {} });
         }
     }
 
     /// A frame's parts: what needs no answer at once, requests to the backlog.
-    fn take(&self, frame: v1::ClientFrame, backlog: &mut VecDeque<v1::Request>, work: &mut Work) {
+    fn take(
+        self: &Arc<Self>,
+        frame: v1::ClientFrame,
+        backlog: &mut VecDeque<v1::Request>,
+        work: &mut Work,
+    ) {
         {
             let Some(mut soft) = self.soft() else {
                 return;
@@ -158,10 +166,7 @@ impl SessionStream {
                 soft.use_proxies(self.session, proxies);
             }
             for request in &frame.cancels {
-                soft.cancel(Ticket {
-                    session: self.session,
-                    request: *request,
-                });
+                soft.cancel(self.ticket(*request));
             }
         }
         backlog.extend(frame.requests);
@@ -170,14 +175,14 @@ impl SessionStream {
                 ping: frame.ping,
                 ..Round::default()
             };
-            work.push(Box::pin(self.round(round)));
+            self.begin_round(round, work);
         }
     }
 
     /// Begins requests of the backlog, as many as may be under way.
-    fn admit(&self, backlog: &mut VecDeque<v1::Request>, work: &mut Work, in_flight: &mut usize) {
+    fn admit(self: &Arc<Self>, backlog: &mut VecDeque<v1::Request>, work: &mut Work) {
         let mut round = Round::default();
-        while *in_flight < IN_FLIGHT_MAX
+        while work.weight + round.weight < IN_FLIGHT_MAX
             && let Some(request) = backlog.pop_front()
         {
             let Some(mut body) = request.body else {
@@ -196,11 +201,12 @@ impl SessionStream {
                 self.respond(id, refusal(error));
                 continue;
             }
+            let mut begin_chore =
+                |chore| work.begin(weight, self.clone().chore(id, weight, chore).boxed());
             match body {
                 Body::Command(command) => {
                     if let Some(future) = self.mutation(id, command, refused) {
-                        *in_flight += 1;
-                        work.push(Box::pin(future));
+                        work.begin(weight, future.boxed());
                     }
                 }
                 Body::ReturnLease(returned) => {
@@ -228,23 +234,15 @@ impl SessionStream {
                     self.respond(id, v1::Response::default());
                 }
                 Body::Lock(lock) => {
-                    let ticket = Ticket {
-                        session: self.session,
-                        request: id,
-                    };
                     if let Some(mut soft) = self.soft() {
-                        let decided = soft.lock(ticket, &lock, Instant::now());
+                        let decided = soft.lock(self.ticket(id), &lock, Instant::now());
                         round.confirmed.extend(decided);
                     }
                 }
                 Body::TestLock(test) => {
-                    let ticket = Ticket {
-                        session: self.session,
-                        request: id,
-                    };
                     let lock = test.lock.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {
-                        let decided = soft.test(ticket, &lock, Instant::now());
+                        let decided = soft.test(self.ticket(id), &lock, Instant::now());
                         round.confirmed.extend(decided);
                     }
                 }
@@ -254,35 +252,15 @@ impl SessionStream {
                         None => continue,
                     };
                     match registered {
-                        Ok(registered) => {
-                            round.weight += weight;
-                            *in_flight += weight;
-                            let opened = Some(registered);
-                            round.reads.push(Read {
-                                id,
-                                body: Body::Open(open),
-                                opened,
-                                grant: 0,
-                            });
-                        }
+                        Ok(opened) => round.add(id, Body::Open(open), Some(opened)),
                         Err(error) => self.respond(id, refusal(error)),
                     }
                 }
-                Body::TakeDeletions(ask) => {
-                    *in_flight += weight;
-                    work.push(self.chore(id, weight, Chore::Deletions(ask)));
-                }
-                Body::TakeCopies(ask) => {
-                    *in_flight += weight;
-                    work.push(self.chore(id, weight, Chore::Copies(Box::new(ask))));
-                }
-                Body::Maintain(ask) => {
-                    *in_flight += weight;
-                    work.push(self.chore(id, weight, Chore::Maintain(ask)));
-                }
+                Body::TakeDeletions(ask) => begin_chore(Chore::Deletions(ask)),
+                Body::TakeCopies(ask) => begin_chore(Chore::Copies(Box::new(ask))),
+                Body::Maintain(ask) => begin_chore(Chore::Maintain(ask)),
                 Body::Summary(ask) => {
-                    *in_flight += weight;
-                    work.push(Box::pin(self.summary(id, ask.ino)));
+                    work.begin(weight, self.clone().summary(id, weight, ask.ino).boxed())
                 }
                 body @ (Body::Lookup(_)
                 | Body::GetAttr(_)
@@ -294,21 +272,21 @@ impl SessionStream {
                 | Body::StatFs(_)
                 | Body::Walk(_)
                 | Body::Find(_)
-                | Body::ListKeys(_)) => {
-                    round.weight += weight;
-                    *in_flight += weight;
-                    round.reads.push(Read {
-                        id,
-                        body,
-                        opened: None,
-                        grant: 0,
-                    });
-                }
+                | Body::ListKeys(_)) => round.add(id, body, None),
             }
         }
         if !round.reads.is_empty() || !round.confirmed.is_empty() {
-            work.push(Box::pin(self.round(round)));
+            self.begin_round(round, work);
         }
+    }
+
+    fn begin_round(self: &Arc<Self>, round: Round, work: &mut Work) {
+        work.begin(round.weight, self.clone().round(round).boxed());
+    }
+
+    fn ticket(&self, request: u64) -> Ticket {
+        let session = self.session;
+        Ticket { session, request }
     }
 
     /// The soft state, for as long as the session has no later stream: what still comes on this one then was given up, or is said anew
@@ -327,81 +305,56 @@ impl SessionStream {
         self.leader.hub.wake(&self.volume, wake);
     }
 
-    fn finish(&self, done: Done, load: &mut Load, work: &Work) -> Result<(), Failed> {
+    fn finish(self: &Arc<Self>, done: Done, work: &mut Work) -> Result<(), Failed> {
         match done {
-            Done::Answered(weight) => load.weight -= weight,
+            Done::Answered(weight) => work.weight -= weight,
             Done::Held(mut round, waits) => {
-                load.weight -= std::mem::take(&mut round.weight);
-                if load.held + waits.len() > HELD_MAX {
+                work.weight -= std::mem::take(&mut round.weight);
+                if work.held + waits.len() > HELD_MAX {
                     for (read, _) in waits {
                         self.refuse_read(&read, FsError::Busy);
                     }
                     return Ok(());
                 }
-                load.held += waits.len();
+                work.held += waits.len();
                 let outbox = self.outbox.clone();
-                work.push(Box::pin(async move {
+                work.futures.push(Box::pin(async move {
                     for (read, recalled) in waits {
-                        if !all_returned(recalled, &outbox).await {
-                            return Done::Leave(Failed::MOVED);
-                        }
+                        all_returned(recalled, &outbox).await?;
                         round.reads.push(read);
                     }
-                    Done::Returned(round)
+                    Ok(Done::Returned(round))
                 }));
             }
             Done::Returned(mut round) => {
-                load.held -= round.reads.len();
+                work.held -= round.reads.len();
                 round.attempt += 1;
                 round.weight = round.reads.iter().map(|read| weight(&read.body)).sum();
-                load.weight += round.weight;
-                work.push(Box::pin(self.round(round)));
+                self.begin_round(round, work);
             }
-            Done::Leave(leave) => return Err(leave),
-            Done::Mutation { id, makes, outcome } => {
-                load.weight -= 1;
-                // No reply: the client sends it again elsewhere, under the same sequence.
-                self.answer_mutation(id, makes, outcome?)?;
+            Done::Mutation { id, makes, reply } => {
+                work.weight -= 1;
+                self.answer_mutation(id, makes, reply)?;
             }
         }
         Ok(())
     }
 
-    fn chore(&self, id: u64, weight: usize, chore: Chore) -> BoxFuture<'static, Done> {
-        let (leader, volume) = (Arc::clone(&self.leader), Arc::clone(&self.volume));
-        let (session, outbox, read_only) = (self.session, self.outbox.clone(), self.read_only);
-        Box::pin(async move {
-            match leader.node.serve(&volume, session, read_only, chore).await {
-                Ok(response) => {
-                    outbox.send(Outgoing::Response(v1::Response { id, ..response }));
-                    Done::Answered(weight)
-                }
-                Err(failed) => Done::Leave(failed),
-            }
-        })
+    async fn chore(self: Arc<Self>, id: u64, weight: usize, chore: Chore) -> Result<Done, Failed> {
+        let node = &self.leader.node;
+        let served = node.serve(&self.volume, self.session, self.read_only, chore);
+        self.respond(id, served.await?);
+        Ok(Done::Answered(weight))
     }
 
-    fn summary(&self, id: u64, ino: u64) -> impl Future<Output = Done> + Send + use<> {
-        let (leader, volume) = (self.leader.clone(), Arc::clone(&self.volume));
-        let (session, outbox) = (self.session, self.outbox.clone());
-        let weight = weight(&Body::Summary(v1::Summary::default()));
-        async move {
-            // Sizes count that somebody holds back, wherever they are.
-            let recalled = volume.soft().recall_all(session, ALL_HOLDS);
-            if !all_returned(recalled, &outbox).await {
-                return Done::Leave(Failed::MOVED);
-            }
-            if let Err(error) = leader.node.linearizable().await {
-                return Done::Leave(error.into());
-            }
-            match summary::walk(leader.records(), volume.id, ino).await {
-                Ok(response) => {
-                    outbox.send(Outgoing::Response(v1::Response { id, ..response }));
-                    Done::Answered(weight)
-                }
-                Err(corruption) => Done::Leave(Failed::Corrupt(corruption)),
-            }
-        }
+    async fn summary(self: Arc<Self>, id: u64, weight: usize, ino: u64) -> Result<Done, Failed> {
+        // Sizes count that somebody holds back, wherever they are.
+        let recalled = self.volume.soft().recall_all(self.session, ALL_HOLDS);
+        all_returned(recalled, &self.outbox).await?;
+        self.leader.node.linearizable().await?;
+        let counted = summary::walk(self.leader.records(), self.volume.id, ino).await;
+        self.respond(id, reads::response(counted)?);
+        Ok(Done::Answered(weight))
     }
 
     fn leave(&self, leave: Failed) {
@@ -428,18 +381,18 @@ impl SessionStream {
     }
 }
 
-/// Waits until leases are returned. `false`: the stream has ended, and nobody waits any more; the client asks again on its next one.
+/// Waits until leases are returned. Errors: the stream has ended, and nobody waits any more; the client asks again on its next one.
 /// A wait that went on would keep a volume that is led elsewhere by now, and end holders for nobody.
-async fn all_returned(recalled: Vec<Returned>, outbox: &Outbox) -> bool {
+async fn all_returned(recalled: Vec<Returned>, outbox: &Outbox) -> Result<(), Failed> {
     for returned in recalled {
         tokio::select! {
             biased;
             // An error is how the wait ends, too.
             _ = returned => {}
-            () = outbox.closed() => return false,
+            () = outbox.closed() => return Err(Failed::MOVED),
         }
     }
-    true
+    Ok(())
 }
 
 /// What a request counts towards [`IN_FLIGHT_MAX`]: large answers count for more.

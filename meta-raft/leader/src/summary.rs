@@ -3,12 +3,11 @@
 use std::collections::HashSet;
 
 use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::v1::{self, FileKind};
+use heliofs_proto::v1::{self, FileKind, response::Body};
 use meta_core::query::{self, QueryError};
 use meta_core::{Corruption, View};
 
 use crate::Records;
-use crate::reads::refusal;
 
 /// Entries looked at before others get the thread.
 const ENTRIES_PER_TURN: usize = 256;
@@ -18,12 +17,8 @@ pub(crate) async fn walk(
     records: &dyn Records,
     volume: VolumeId,
     ino: u64,
-) -> Result<v1::Response, Corruption> {
-    let attr = match records.snapshot_view(|view| query::get_attr(view, volume, Ino(ino))) {
-        Ok(attr) => attr,
-        Err(QueryError::Refused(error)) => return Ok(refusal(error)),
-        Err(QueryError::Corrupt(corruption)) => return Err(corruption),
-    };
+) -> Result<Body, QueryError> {
+    let attr = records.snapshot_view(|view| query::get_attr(view, volume, Ino(ino)))?;
     let mut count = Count::default();
     count.reply.size_bytes = attr.size;
     count.reply.allocated_bytes = attr.allocated;
@@ -37,10 +32,7 @@ pub(crate) async fn walk(
     while records.snapshot_view(|view| count.turn(view, volume))? {
         tokio::task::yield_now().await;
     }
-    Ok(v1::Response {
-        body: Some(v1::response::Body::Summary(count.reply)),
-        ..Default::default()
-    })
+    Ok(Body::Summary(count.reply))
 }
 
 #[derive(Default)]
@@ -65,8 +57,7 @@ impl Count {
             self.open.push((dir, last.cookie));
         }
         for child in children {
-            let directory = child.kind == FileKind::Directory;
-            if directory {
+            if child.kind == FileKind::Directory {
                 self.reply.directories += 1;
                 self.open.push((child.ino, 0));
             } else if child.nlink > 1 && !self.linked.insert(child.ino) {

@@ -9,12 +9,12 @@ use heliofs_proto::v1::{self, AttrFlag, FileKind, Grant, command::Op, request::B
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
 use meta_core::{Corruption, View, query};
 
+use super::SessionStream;
 use super::round::Read;
 use crate::hub::VolumeSessions;
-use crate::interest::StreamId;
 use crate::reads::Answer;
 use crate::recalls::Returned;
-use crate::{Failed, Leader, ProposeError};
+use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
 const SETTINGS_WAIT: Duration = Duration::from_secs(3);
@@ -78,59 +78,61 @@ impl VolumeSessions {
     }
 }
 
-/// Logs the holds that reads ask for and may have, before they are answered. Returns whether a command was committed.
-pub(super) async fn grant(
-    leader: &Leader,
-    volume: &VolumeSessions,
-    (session, stream): (u64, StreamId),
-    reads: &mut [Read],
-) -> Result<bool, Failed> {
-    let mut asking = Vec::new();
-    for read in reads {
-        read.grant = 0;
-        let ino = match &mut read.body {
-            Body::Open(open) if open.write && volume.soft().may_hold_file(session, open.ino) => {
-                open.ino
-            }
-            Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
-                // What is answered ahead is answered without a look at the fence store.
-                let is_plain = |record: v1::Volume| record.fence.is_none();
-                let may_defer = |view: &&dyn View| query::may_defer(view, volume.id, Ino(ask.ino));
-                let may_hold = Ino(ask.ino) != Ino::ROOT
-                    && leader.records().volume(volume.id).is_some_and(is_plain)
-                    && volume
-                        .soft()
-                        .may_hold_directory((session, stream), ask.ino, Instant::now());
-                if !(may_hold && leader.records().snapshot_view(may_defer)?) {
-                    // Nobody wants the page.
-                    (ask.hold, ask.entries_max) = (false, 1);
-                    continue;
+impl SessionStream {
+    /// Logs the holds that reads ask for and may have, before they are answered. Returns whether a command was committed.
+    pub(super) async fn grant(&self, reads: &mut [Read]) -> Result<bool, Failed> {
+        let (leader, volume) = (&self.leader, &self.volume);
+        let (session, stream) = (self.session, self.stream);
+        let mut asking = Vec::new();
+        for read in reads {
+            read.grant = 0;
+            let ino = match &mut read.body {
+                Body::Open(open)
+                    if open.write && volume.soft().may_hold_file(session, open.ino) =>
+                {
+                    open.ino
                 }
-                ask.ino
-            }
-            _ => continue,
+                Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
+                    // What is answered ahead is answered without a look at the fence store.
+                    let is_plain = |record: v1::Volume| record.fence.is_none();
+                    let may_defer =
+                        |view: &&dyn View| query::may_defer(view, volume.id, Ino(ask.ino));
+                    let may_hold = Ino(ask.ino) != Ino::ROOT
+                        && leader.records().volume(volume.id).is_some_and(is_plain)
+                        && volume.soft().may_hold_directory(
+                            (session, stream),
+                            ask.ino,
+                            Instant::now(),
+                        );
+                    if !(may_hold && leader.records().snapshot_view(may_defer)?) {
+                        // Nobody wants the page.
+                        (ask.hold, ask.entries_max) = (false, 1);
+                        continue;
+                    }
+                    ask.ino
+                }
+                _ => continue,
+            };
+            asking.push((ino, &mut read.grant));
+        }
+        asking.truncate(HOLDS_PER_COMMAND_MAX);
+        if asking.is_empty() {
+            return Ok(false);
+        }
+        let inos = asking.iter().map(|(ino, _)| *ino).collect();
+        let hold = Op::Hold(v1::Hold { session, inos });
+        let hold = leader.node.propose(volume.id, hold);
+        let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
+            Err(ProposeError::Fenced(_)) => return Ok(false),
+            reply => reply?,
         };
-        asking.push((ino, &mut read.grant));
+        for (ino, grant) in asking {
+            if reply.holds.contains(&ino) {
+                *grant = reply.position.unwrap_or_default().seq;
+            }
+        }
+        Ok(true)
     }
-    asking.truncate(HOLDS_PER_COMMAND_MAX);
-    if asking.is_empty() {
-        return Ok(false);
-    }
-    let inos = asking.iter().map(|(ino, _)| *ino).collect();
-    let hold = leader
-        .node
-        .propose(volume.id, Op::Hold(v1::Hold { session, inos }));
-    let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
-        Err(ProposeError::Fenced(_)) => return Ok(false),
-        reply => reply?,
-    };
-    for (_, grant) in asking
-        .into_iter()
-        .filter(|(ino, _)| reply.holds.contains(ino))
-    {
-        *grant = reply.position.unwrap_or_default().seq;
-    }
-    Ok(true)
 }
 
 /// One session's look at the records, as of `at`.
@@ -154,12 +156,8 @@ impl<V: View> Look<'_, V> {
             let (inos, mut held) = (depends_on(&read.body, answer), Vec::new());
             for (ino, _) in inos.iter().filter(|(_, may_be_held)| *may_be_held) {
                 let is_others = |hold: &Grant| hold.session != self.wanted.session;
-                held.extend(
-                    self.holds(*ino)?
-                        .into_iter()
-                        .flatten()
-                        .take_while(is_others),
-                );
+                let holds = self.holds(*ino)?.into_iter().flatten();
+                held.extend(holds.take_while(is_others));
             }
             recalled = self.wanted.recall(&held, self.at);
             let inos = || inos.iter().map(|(ino, _)| *ino).collect();

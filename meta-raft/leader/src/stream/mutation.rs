@@ -11,10 +11,9 @@ use prost::Message;
 use super::holds::Wanted;
 use super::{Done, SessionStream, all_returned};
 use crate::confined::numbers_of_command;
-use crate::hub::VolumeSessions;
-use crate::outbox::{Outbox, Outgoing};
+use crate::outbox::Outgoing;
 use crate::soft::Makes;
-use crate::{Failed, Leader, reads};
+use crate::{Failed, reads};
 
 /// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.
 const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(1);
@@ -22,11 +21,11 @@ const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(1);
 impl SessionStream {
     /// Proposes a mutation, unless it is refused at once. `forbidden`: the client's token does not allow it.
     pub(super) fn mutation(
-        &self,
+        self: &Arc<Self>,
         id: u64,
         mut command: v1::Command,
         forbidden: Option<FsError>,
-    ) -> Option<impl Future<Output = Done> + Send + use<>> {
+    ) -> Option<impl Future<Output = Result<Done, Failed>> + Send + use<>> {
         command.volume = self.volume.id.0;
         command.session = self.session;
         command.asks_again = self.asks_again;
@@ -38,9 +37,7 @@ impl SessionStream {
         let refused = reads::refuse_command(&command, self.read_only);
         let refused = refused.or(forbidden).or(late.then_some(FsError::Stale));
         let again = match refused {
-            Some(FsError::ReadOnly | FsError::Stale) => {
-                answered_before(&self.leader, &self.volume, &command)
-            }
+            Some(FsError::ReadOnly | FsError::Stale) => self.answered_before(&command),
             _ => None,
         };
         if again.is_none()
@@ -52,25 +49,18 @@ impl SessionStream {
                 error: error as i32,
                 ..Default::default()
             };
-            let body = Some(v1::response::Body::Reply(reply));
-            self.respond(
-                id,
-                v1::Response {
-                    body,
-                    ..Default::default()
-                },
-            );
+            self.respond(id, reads::carrying(v1::response::Body::Reply(reply)));
             return None;
         }
         let makes = Makes::of(&command);
-        let (leader, volume) = (self.leader.clone(), Arc::clone(&self.volume));
-        let outbox = self.outbox.clone();
+        let stream = Arc::clone(self);
         Some(async move {
-            let outcome = match again {
-                Some(reply) => Ok(reply),
-                None => propose(&leader, &volume, &outbox, command).await,
+            let reply = match again {
+                Some(reply) => reply,
+                // No reply: the client sends it again elsewhere, under the same sequence.
+                None => stream.propose(command).await?,
             };
-            Done::Mutation { id, makes, outcome }
+            Ok(Done::Mutation { id, makes, reply })
         })
     }
 
@@ -82,14 +72,11 @@ impl SessionStream {
         reply: v1::Reply,
     ) -> Result<(), Failed> {
         if !reply.held.is_empty() {
-            let leased = reply.held.iter().map(|hold| hold.ino).collect();
-            self.respond(
-                id,
-                v1::Response {
-                    leased,
-                    ..Default::default()
-                },
-            );
+            let response = v1::Response {
+                leased: reply.held.iter().map(|hold| hold.ino).collect(),
+                ..Default::default()
+            };
+            self.respond(id, response);
             return Ok(());
         }
         if reply.error() == FsError::ReadOnly
@@ -109,55 +96,72 @@ impl SessionStream {
         }
         Ok(())
     }
-}
 
-/// Proposes a command. The core refuses it while others hold what it names, and they are asked for that. A session that asks again is
-/// told so, and one command holds up none of its others; for the rest it is proposed again when the holds are returned.
-async fn propose(
-    leader: &Leader,
-    volume: &Arc<VolumeSessions>,
-    outbox: &Outbox,
-    mut command: v1::Command,
-) -> Result<v1::Reply, Failed> {
-    volume.caches_known().await;
-    let (session, asks_again) = (command.session, command.asks_again);
-    let mut wanted = Wanted::new(volume, session);
-    let mut recalled = Vec::new();
-    if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
-        // These concern directories that they don't name.
-        recalled = wanted.recall_directories();
+    /// Proposes a command. The core refuses it while others hold what it names, and they are asked for that. A session that asks again is
+    /// told so, and one command holds up none of its others; for the rest it is proposed again when the holds are returned.
+    async fn propose(&self, mut command: v1::Command) -> Result<v1::Reply, Failed> {
+        let (leader, volume) = (&self.leader, &self.volume);
+        volume.caches_known().await;
+        let (session, asks_again) = (command.session, command.asks_again);
+        let mut wanted = Wanted::new(volume, session);
+        let mut recalled = Vec::new();
+        if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
+            // These concern directories that they don't name.
+            recalled = wanted.recall_directories();
+        }
+        loop {
+            all_returned(recalled, &self.outbox).await?;
+            recalled = volume.soft().wait_for_earlier(session, || named(&command));
+            if !recalled.is_empty() {
+                continue;
+            }
+            let proposed = match asks_again {
+                true => std::mem::take(&mut command),
+                false => command.clone(),
+            };
+            // In this order, and mostly in one entry of the log.
+            let yields = leader.log_yields(volume, true);
+            let ((), reply) =
+                futures::join!(yields, leader.node.propose_for_session(volume, proposed));
+            let reply = reply?;
+            if reply.held.is_empty() {
+                return Ok(reply);
+            }
+            let at = reply.position.unwrap_or_default().into();
+            recalled = wanted.recall(&reply.held, at);
+            if asks_again {
+                let outbox = self.outbox.clone();
+                tokio::spawn(async move {
+                    if all_returned(recalled, &outbox).await.is_ok() {
+                        tokio::time::sleep(ASKS_AGAIN_WITHIN).await;
+                    }
+                    drop(wanted);
+                });
+                return Ok(reply);
+            }
+        }
     }
-    loop {
-        if !all_returned(recalled, outbox).await {
-            return Err(Failed::MOVED);
+
+    /// The reply to a command that took effect before the volume was handed over, or before an earlier leader died, and is sent again
+    /// since that was not heard. Not once another region has taken the volume over: it does not have what took effect here last.
+    fn answered_before(&self, command: &v1::Command) -> Option<v1::Reply> {
+        let (leader, volume) = (&self.leader, &self.volume);
+        let mirror = leader.records().mirror(volume.id);
+        if mirror.is_some_and(|mirror| mirror.superseded) {
+            return None;
         }
-        recalled = volume.soft().wait_for_earlier(session, || named(&command));
-        if !recalled.is_empty() {
-            continue;
-        }
-        let proposed = match asks_again {
-            true => std::mem::take(&mut command),
-            false => command.clone(),
-        };
-        // In this order, and mostly in one entry of the log.
-        let yields = leader.log_yields(volume, true);
-        let ((), reply) = futures::join!(yields, leader.node.propose_for_session(volume, proposed));
-        let reply = reply?;
-        if reply.held.is_empty() {
-            return Ok(reply);
-        }
-        let at = reply.position.unwrap_or_default().into();
-        recalled = wanted.recall(&reply.held, at);
-        if asks_again {
-            let outbox = outbox.clone();
-            tokio::spawn(async move {
-                if all_returned(recalled, &outbox).await {
-                    tokio::time::sleep(ASKS_AGAIN_WITHIN).await;
-                }
-                drop(wanted);
-            });
-            return Ok(reply);
-        }
+        let key = keys::reply(volume.id, SessionId(command.session), command.sequence);
+        let found = leader.records().snapshot_view(|view| {
+            let Some(reply) = view.get(&key)? else {
+                return Ok(None);
+            };
+            let unreadable = |error| Corruption::Store(format!("a kept reply: {error}"));
+            v1::Reply::decode(reply).map(Some).map_err(unreadable)
+        });
+        found.unwrap_or_else(|corruption| {
+            leader.damage.report("for a session", &corruption);
+            None
+        })
     }
 }
 
@@ -180,29 +184,4 @@ fn named(command: &v1::Command) -> Vec<u64> {
             numbers.into_iter().map(|ino| *ino).collect()
         }
     }
-}
-
-/// The reply to a command that took effect before the volume was handed over, or before an earlier leader died, and is sent again
-/// since that was not heard. Not once another region has taken the volume over: it does not have what took effect here last.
-fn answered_before(
-    leader: &Leader,
-    volume: &VolumeSessions,
-    command: &v1::Command,
-) -> Option<v1::Reply> {
-    let mirror = leader.records().mirror(volume.id);
-    if mirror.is_some_and(|mirror| mirror.superseded) {
-        return None;
-    }
-    let key = keys::reply(volume.id, SessionId(command.session), command.sequence);
-    let found = leader.records().snapshot_view(|view| {
-        let Some(reply) = view.get(&key)? else {
-            return Ok(None);
-        };
-        let unreadable = |error| Corruption::Store(format!("a kept reply: {error}"));
-        v1::Reply::decode(reply).map(Some).map_err(unreadable)
-    });
-    found.unwrap_or_else(|corruption| {
-        leader.damage.report("for a session", &corruption);
-        None
-    })
 }

@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use heliofs_proto::ids::{ALL_HOLDS, Ino, Position};
+use heliofs_proto::ids::{ALL_HOLDS, Position};
 use heliofs_proto::v1::{self, FsError, request::Body};
 use meta_core::{Corruption, View};
 
-use super::holds::{self, Look, Wanted};
-use super::{Done, SessionStream};
+use super::holds::{Look, Wanted};
+use super::{Done, SessionStream, weight};
 use crate::Failed;
-use crate::hub::VolumeSessions;
 use crate::opens::Registered;
 use crate::outbox::Outgoing;
 use crate::reads::{self, Answer, refusal};
@@ -32,6 +31,18 @@ pub(super) struct Round {
     /// How often its reads have waited for leases.
     pub attempt: usize,
     pub wanted: Option<Wanted>,
+}
+
+impl Round {
+    pub(super) fn add(&mut self, id: u64, body: Body, opened: Option<Registered>) {
+        self.weight += weight(&body);
+        self.reads.push(Read {
+            id,
+            body,
+            opened,
+            grant: 0,
+        });
+    }
 }
 
 pub(super) struct Read {
@@ -57,99 +68,115 @@ impl SessionStream {
 
     /// Answers what waits for one linearizable round. Reads of what another session holds wait until it is
     /// returned, and take another round.
-    pub(super) fn round(&self, mut round: Round) -> impl Future<Output = Done> + Send + use<> {
-        let (leader, volume) = (self.leader.clone(), Arc::clone(&self.volume));
-        let (session, stream, outbox) = (self.session, self.stream, self.outbox.clone());
-        let enclosure = self.rights.directory;
-        async move {
-            if round.reads.iter().any(|read| may_be_leased(&read.body)) {
-                // Until then somebody may trust what an earlier leader told it, or have its leases.
-                volume.caches_known().await;
-            }
-            let mut reads = std::mem::take(&mut round.reads);
-            let wanted = round
-                .wanted
-                .get_or_insert_with(|| Wanted::new(&volume, session));
-            if round.attempt == RECALLS_MAX {
-                wanted.add(ALL_HOLDS);
-            }
-            // A command that was committed confirms the leader, too.
-            let confirmed =
-                match holds::grant(&leader, &volume, (session, stream), &mut reads).await {
-                    Ok(false) => leader.node.linearizable().await.map_err(Failed::from),
-                    granted => granted.map(drop),
-                };
-            if let Err(leave) = confirmed {
-                return Done::Leave(leave);
-            }
-            let mut waits = Vec::new();
-            for response in round.confirmed.drain(..) {
-                outbox.send(Outgoing::Response(response));
-            }
-            if round.ping != 0 {
-                outbox.send(Outgoing::Pong(std::mem::take(&mut round.ping)));
-            }
-            let mut reads_left = reads.into_iter().peekable();
-            while reads_left.peek().is_some() {
-                let turn: Vec<Read> = reads_left.by_ref().take(READS_PER_TURN).collect();
-                let pin = match outbox.is_pinned() {
-                    true => volume.soft().pin(),
-                    false => None,
-                };
-                let is_shared = volume.soft().has_other_holders(session);
-                let answered = match &pin {
-                    Some(pin) => {
-                        answer_all(&pin.view(), &volume, enclosure, &turn, (wanted, false))
-                    }
-                    // The lead was lost, and what is complete is not known yet.
-                    None if outbox.is_pinned() => {
-                        return Done::Leave(Failed::MOVED);
-                    }
-                    None => leader.records().snapshot_view(|view| {
-                        answer_all(view, &volume, enclosure, &turn, (wanted, is_shared))
-                    }),
-                };
-                let (position, answered) = match answered {
-                    Ok((Some(position), answers)) => (position, answers),
-                    // It is a mirror that is loaded anew.
-                    Ok((None, _)) if leader.records().volume(volume.id).is_some() => {
-                        return Done::Leave(Failed::MOVED);
-                    }
-                    Ok((None, answers)) => (Position::START, answers),
-                    Err(corruption) => return Done::Leave(Failed::Corrupt(corruption)),
-                };
-                let mut answers = Vec::with_capacity(answered.len());
-                for (read, (answer, recalled)) in turn.into_iter().zip(answered) {
-                    if !recalled.is_empty() {
-                        waits.push((read, recalled));
-                        continue;
-                    }
-                    if let (Some(opened), Body::Open(open)) = (read.opened, &read.body)
-                        && opened.first
-                        && answer.response.error() != FsError::None
-                    {
-                        let wake = volume.soft().release(session, open.ino, opened.number);
-                        leader.hub.wake(&volume, wake);
-                    }
-                    answers.push((read.id, answer));
+    pub(super) async fn round(self: Arc<Self>, mut round: Round) -> Result<Done, Failed> {
+        let (leader, volume, outbox) = (&self.leader, &self.volume, &self.outbox);
+        let session = self.session;
+        if round.reads.iter().any(|read| may_be_leased(&read.body)) {
+            // Until then somebody may trust what an earlier leader told it, or have its leases.
+            volume.caches_known().await;
+        }
+        let mut reads = std::mem::take(&mut round.reads);
+        let wanted = round
+            .wanted
+            .get_or_insert_with(|| Wanted::new(volume, session));
+        if round.attempt == RECALLS_MAX {
+            wanted.add(ALL_HOLDS);
+        }
+        // A command that was committed confirms the leader, too.
+        if !self.grant(&mut reads).await? {
+            leader.node.linearizable().await?;
+        }
+        let mut waits = Vec::new();
+        for response in round.confirmed.drain(..) {
+            outbox.send(Outgoing::Response(response));
+        }
+        if round.ping != 0 {
+            outbox.send(Outgoing::Pong(std::mem::take(&mut round.ping)));
+        }
+        let mut reads_left = reads.into_iter().peekable();
+        while reads_left.peek().is_some() {
+            let turn: Vec<Read> = reads_left.by_ref().take(READS_PER_TURN).collect();
+            let pin = match outbox.is_pinned() {
+                true => volume.soft().pin(),
+                false => None,
+            };
+            let is_shared = volume.soft().has_other_holders(session);
+            let (position, answered) = match &pin {
+                Some(pin) => self.answer_all(&pin.view(), &turn, wanted, false),
+                // The lead was lost, and what is complete is not known yet.
+                None if outbox.is_pinned() => return Err(Failed::MOVED),
+                None => leader
+                    .records()
+                    .snapshot_view(|view| self.answer_all(view, &turn, wanted, is_shared)),
+            }?;
+            let position = match position {
+                Some(position) => position,
+                // It is a mirror that is loaded anew.
+                None if leader.records().volume(volume.id).is_some() => return Err(Failed::MOVED),
+                None => Position::START,
+            };
+            let mut answers = Vec::with_capacity(answered.len());
+            for (read, (answer, recalled)) in turn.into_iter().zip(answered) {
+                if !recalled.is_empty() {
+                    waits.push((read, recalled));
+                    continue;
                 }
-                if let Err(found) = leader.records().tell_elsewhere(volume.id, &mut answers) {
-                    return Done::Leave(Failed::Corrupt(found));
+                if let (Some(opened), Body::Open(open)) = (read.opened, &read.body)
+                    && opened.first
+                    && answer.response.error() != FsError::None
+                {
+                    let wake = volume.soft().release(session, open.ino, opened.number);
+                    self.wake(wake);
                 }
-                volume.tell(stream, position, answers).await;
-                if reads_left.peek().is_some() {
-                    tokio::task::yield_now().await;
-                }
+                answers.push((read.id, answer));
             }
-            match waits.is_empty() {
-                true => Done::Answered(round.weight),
-                false => Done::Held(round, waits),
+            leader.records().tell_elsewhere(volume.id, &mut answers)?;
+            volume.tell(self.stream, position, answers).await;
+            if reads_left.peek().is_some() {
+                tokio::task::yield_now().await;
             }
         }
+        Ok(match waits.is_empty() {
+            true => Done::Answered(round.weight),
+            false => Done::Held(round, waits),
+        })
+    }
+
+    /// Answers reads from one view, with the position that it shows. `None`, and everything is stale, without the volume.
+    fn answer_all(
+        &self,
+        view: &impl View,
+        reads: &[Read],
+        wanted: &mut Wanted,
+        is_shared: bool,
+    ) -> Result<Answered, Corruption> {
+        let (volume, enclosure) = (self.volume.id, self.rights.directory);
+        let found = reads::position(view, volume)?;
+        let at = found.unwrap_or_default();
+        let mut look = Look {
+            view,
+            at,
+            wanted,
+            is_shared,
+        };
+        let mut answers = Vec::with_capacity(reads.len());
+        for read in reads {
+            let was_held = read.opened.is_some_and(|registered| registered.was_held);
+            let answer = reads::answer(view, volume, enclosure, &read.body, was_held)?;
+            let mut answer = answer.unwrap_or(Answer {
+                response: refusal(FsError::NotSupported),
+                told: Vec::new(),
+                looked_at: Vec::new(),
+            });
+            answer.response.position = Some(at.into());
+            let recalled = look.recall(read, &mut answer)?;
+            answers.push((answer, recalled));
+        }
+        Ok((found, answers))
     }
 }
 
-/// Reads of what another session may hold a write lease of.
+/// Reads of what another session may hold.
 fn may_be_leased(body: &Body) -> bool {
     matches!(
         body,
@@ -165,35 +192,3 @@ fn may_be_leased(body: &Body) -> bool {
 
 /// The position that a view shows, and answers from it, each with what it has to wait for.
 type Answered = (Option<Position>, Vec<(Answer, Vec<Returned>)>);
-
-/// Answers reads from one view, with the position that it shows. `None`, and everything is stale, without the volume.
-fn answer_all(
-    view: &impl View,
-    volume: &VolumeSessions,
-    enclosure: Option<Ino>,
-    reads: &[Read],
-    (wanted, is_shared): (&mut Wanted, bool),
-) -> Result<Answered, Corruption> {
-    let found = reads::position(view, volume.id)?;
-    let at = found.unwrap_or_default();
-    let mut look = Look {
-        view,
-        at,
-        wanted,
-        is_shared,
-    };
-    let mut answers = Vec::with_capacity(reads.len());
-    for read in reads {
-        let was_held = read.opened.is_some_and(|registered| registered.was_held);
-        let answer = reads::answer(view, volume.id, enclosure, &read.body, was_held)?;
-        let mut answer = answer.unwrap_or(Answer {
-            response: refusal(FsError::NotSupported),
-            told: Vec::new(),
-            looked_at: Vec::new(),
-        });
-        answer.response.position = Some(at.into());
-        let recalled = look.recall(read, &mut answer)?;
-        answers.push((answer, recalled));
-    }
-    Ok((found, answers))
-}
