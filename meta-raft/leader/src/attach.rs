@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::{Position, SessionId, VolumeId};
 use heliofs_proto::limits::WIRE_VERSION;
 use heliofs_proto::v1::{self, FsError, command::Op};
-use meta_core::query;
+use meta_core::{Corruption, View, query};
 use tonic::Status;
 
 use crate::confined::Confined;
@@ -58,17 +58,14 @@ impl Leader {
     /// Begins a session: it exists in the records before the client hears of it.
     async fn begin(&self, volume: &VolumeSessions, cluster_id: u32) -> Result<u64, Status> {
         let begin = Op::SessionBegin(v1::SessionBegin { cluster_id });
-        let reply = self
-            .node
-            .propose(volume.id, begin)
-            .await
-            .map_err(|error| match error {
-                // A session that nobody heard of expires, so another try is safe.
-                ProposeError::Unknown => Status::unavailable(error.to_string()),
-                ProposeError::NotLeader { .. }
-                | ProposeError::Fatal(_)
-                | ProposeError::Fenced(_) => status::propose(error),
-            })?;
+        let proposed = self.node.propose(volume.id, begin).await;
+        let reply = proposed.map_err(|error| match error {
+            // A session that nobody heard of expires, so another try is safe.
+            ProposeError::Unknown => Status::unavailable(error.to_string()),
+            ProposeError::NotLeader { .. } | ProposeError::Fatal(_) | ProposeError::Fenced(_) => {
+                status::propose(error)
+            }
+        })?;
         match reply.error() {
             FsError::None => Ok(reply.value),
             error => Err(Status::unavailable(format!(
@@ -77,7 +74,22 @@ impl Leader {
         }
     }
 
-    /// Does the session exist?
+    /// Ends a session that is marked as ending, without waiting for that.
+    fn spawn_end(self: &Arc<Self>, volume: Arc<VolumeSessions>, session: u64) {
+        let leader = Arc::clone(self);
+        tokio::spawn(async move { leader.end_session(&volume, session).await });
+    }
+
+    /// Reads the records. If they are damaged the node stops; `reading` says what was read.
+    fn read<T>(
+        &self,
+        reading: &str,
+        read: impl FnOnce(&&dyn View) -> Result<T, Corruption>,
+    ) -> Result<T, Status> {
+        let found = self.records().snapshot_view(read);
+        found.map_err(|found| status::corrupt(&self.damage, reading, &found))
+    }
+
     async fn exists(&self, volume: VolumeId, session: u64) -> Result<bool, Status> {
         self.node.linearizable().await.map_err(status::read)?;
         Ok(self.passed_over(volume, session)?.is_some())
@@ -85,18 +97,15 @@ impl Leader {
 
     /// See [`query::passed_over`].
     fn passed_over(&self, volume: VolumeId, session: u64) -> Result<Option<u64>, Status> {
-        self.records()
-            .snapshot_view(|view| query::passed_over(view, volume, SessionId(session)))
-            .map_err(|found| status::corrupt(&self.damage, "a session", &found))
+        let session = SessionId(session);
+        self.read("a session", |view| {
+            query::passed_over(view, volume, session)
+        })
     }
 
     /// Whether a later epoch began without what was there up to `seen`.
     fn has_lost(&self, volume: VolumeId, seen: Position) -> Result<bool, Status> {
-        let head = self
-            .records()
-            .snapshot_view(|view| query::head(view, volume));
-        let head =
-            head.map_err(|found| status::corrupt(&self.damage, "a volume's epochs", &found))?;
+        let head = self.read("a volume's epochs", |view| query::head(view, volume))?;
         Ok(head.is_some_and(|head| query::other_epoch(&head.epochs, seen).is_some()))
     }
 
@@ -109,10 +118,7 @@ impl Leader {
         caller: &dyn Caller,
     ) -> Result<v1::Welcome, Status> {
         let id = VolumeId(volume.id);
-        let settings = self
-            .records()
-            .snapshot_view(|view| query::settings(view, id))
-            .map_err(|found| status::corrupt(&self.damage, "a volume's settings", &found))?;
+        let settings = self.read("a volume's settings", |view| query::settings(view, id))?;
         let timings = self.hub.timings();
         Ok(v1::Welcome {
             session,
@@ -141,34 +147,7 @@ impl Leader {
             directory: caller.rights().directory.map_or(0, |directory| directory.0),
         })
     }
-}
 
-/// The first frame must say hello, in our version.
-async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
-    let first = tokio::time::timeout(HELLO_WAIT, inbound.try_next())
-        .await
-        .map_err(|_| Status::deadline_exceeded("no hello came"))??;
-    let hello = first
-        .and_then(|frame| frame.hello)
-        .ok_or_else(|| Status::invalid_argument("the first frame must hold a hello"))?;
-    if hello.wire_version == WIRE_VERSION {
-        Ok(hello)
-    } else {
-        Err(Status::invalid_argument(format!(
-            "the client speaks wire version {}, this node speaks {WIRE_VERSION}: install the same release on both",
-            hello.wire_version
-        )))
-    }
-}
-
-/// A stream whose only word is that the session is over.
-fn ended() -> Frames {
-    let (outbox, frames) = outbox();
-    outbox.send(Outgoing::SessionEnded);
-    frames
-}
-
-impl Leader {
     /// Serves a client's stream, which begins with a hello, until either side ends it. Returns what is sent back.
     ///
     /// Errors: this node does not lead, or the caller can't have that volume.
@@ -190,9 +169,8 @@ impl Leader {
         let record = record.ok_or_else(|| {
             Status::not_found(format!("no volume `{}` in this cluster", hello.volume))
         })?;
-        if let Some(mirror) = &record.mirror
-            && mirror.state() == v1::MirrorState::Loading
-        {
+        let mirror = record.mirror.as_ref();
+        if mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading) {
             return Err(Status::unavailable(format!(
                 "volume `{}` is a mirror that is being loaded",
                 hello.volume
@@ -230,9 +208,8 @@ impl Leader {
             .records()
             .cluster_id()
             .ok_or_else(|| Status::unavailable("the cluster was not formed yet"))?;
-        let mirror = record.mirror.is_some();
         // Once the volume is written here, what others wrote here is to be seen, whatever its source's bucket alone has.
-        let is_pinned = hello.complete && mirror && record.second.is_some();
+        let is_pinned = hello.complete && mirror.is_some() && record.second.is_some();
         let confined = rights.directory.map(|directory| {
             let (records, damage) = (Arc::clone(self.hub.records()), self.damage.clone());
             let pins = is_pinned.then(|| Arc::clone(&volume));
@@ -245,13 +222,10 @@ impl Leader {
             resumed if resumed != 0 && !caller.may_resume(volume.id, resumed, &hello.proof) => {
                 return Ok(ended());
             }
-            new_or_known if mirror => {
+            new_or_known if mirror.is_some() => {
                 let id = SessionId(new_or_known);
                 // Of those who came along with an earlier promotion and wait for the next one the session goes on.
-                let handed_over = record
-                    .mirror
-                    .as_ref()
-                    .is_some_and(v1::MirrorOf::was_handed_over);
+                let handed_over = mirror.is_some_and(v1::MirrorOf::was_handed_over);
                 if new_or_known != 0 && id.cluster() != cluster && !handed_over {
                     return Ok(ended());
                 }
@@ -266,10 +240,7 @@ impl Leader {
                         "a mount comes back that saw what the volume has lost: it begins a new session"
                     );
                     if volume.soft().begin_end(resumed) {
-                        let leader = Arc::clone(self);
-                        tokio::spawn(async move {
-                            leader.end_session(&volume, resumed).await;
-                        });
+                        self.spawn_end(volume, resumed);
                     }
                     return Ok(ended());
                 }
@@ -304,7 +275,7 @@ impl Leader {
             session,
             stream,
             outbox,
-            read_only: hello.read_only || mirror || rights.read_only,
+            read_only: hello.read_only || mirror.is_some() || rights.read_only,
             asks_again: hello.asks_again,
             rights: rights.clone(),
             confined,
@@ -356,8 +327,7 @@ impl Leader {
                     "a mount comes back after others got its locks: it begins a new session"
                 );
                 if soft.begin_end(session) {
-                    let (leader, volume) = (Arc::clone(self), Arc::clone(volume));
-                    tokio::spawn(async move { leader.end_session(&volume, session).await });
+                    self.spawn_end(Arc::clone(volume), session);
                 }
                 return Ok(None);
             }
@@ -381,4 +351,29 @@ impl Leader {
         self.hub.wake(volume, wake);
         Ok(Some(stream))
     }
+}
+
+/// The first frame must say hello, in our version.
+async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
+    let first = tokio::time::timeout(HELLO_WAIT, inbound.try_next())
+        .await
+        .map_err(|_| Status::deadline_exceeded("no hello came"))??;
+    let hello = first
+        .and_then(|frame| frame.hello)
+        .ok_or_else(|| Status::invalid_argument("the first frame must hold a hello"))?;
+    if hello.wire_version == WIRE_VERSION {
+        Ok(hello)
+    } else {
+        Err(Status::invalid_argument(format!(
+            "the client speaks wire version {}, this node speaks {WIRE_VERSION}: install the same release on both",
+            hello.wire_version
+        )))
+    }
+}
+
+/// A stream whose only word is that the session is over.
+fn ended() -> Frames {
+    let (outbox, frames) = outbox();
+    outbox.send(Outgoing::SessionEnded);
+    frames
 }

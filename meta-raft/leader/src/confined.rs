@@ -143,27 +143,16 @@ impl Confined {
         let Some(command) = &mut entry.command else {
             return;
         };
-        let op = command.op.take();
-        let mut body = Body::Command(v1::Command {
-            op,
-            ..v1::Command::default()
-        });
-        let lies_inside = match numbers(&mut body) {
-            Ok(Numbers::Of(named)) => {
-                !named.is_empty() && named.into_iter().all(|number| self.holds(*number))
-            }
-            Ok(Numbers::Held(_)) | Err(_) => false,
-        };
-        let whole = match body {
-            Body::Command(whole) if lies_inside => whole.op,
-            _ => None,
-        };
         *command = v1::Command {
             volume: command.volume,
             session: command.session,
-            op: whole,
+            op: command.op.take(),
             ..v1::Command::default()
         };
+        let named = numbers_of_command(command).unwrap_or_default();
+        if named.is_empty() || !named.into_iter().all(|number| self.holds(*number)) {
+            command.op = None;
+        }
     }
 
     /// A frame as the client gets it.
@@ -356,15 +345,10 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         Op::Link(op) => vec![&mut op.ino, &mut op.parent],
         Op::Unlink(op) => vec![&mut op.parent],
         Op::Rename(op) => vec![&mut op.parent, &mut op.new_parent],
-        Op::Put(v1::Put {
-            directory,
-            from_parent,
-            source,
-            ..
-        }) => {
-            let from = (*from_parent != 0).then_some(from_parent);
-            let source = source.as_mut().map(|source| &mut source.ino);
-            let named = std::iter::once(directory).chain(from).chain(source);
+        Op::Put(op) => {
+            let from = (op.from_parent != 0).then_some(&mut op.from_parent);
+            let source = op.source.as_mut().map(|source| &mut source.ino);
+            let named = std::iter::once(&mut op.directory).chain(from).chain(source);
             named.collect()
         }
         Op::SetAttr(op) => vec![&mut op.ino],

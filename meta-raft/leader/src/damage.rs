@@ -7,17 +7,9 @@ use meta_core::Corruption;
 use tokio::sync::watch;
 
 /// Where readers report records that can't be read; cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Damage {
     first: watch::Sender<Option<String>>,
-}
-
-impl Default for Damage {
-    fn default() -> Self {
-        Self {
-            first: watch::Sender::new(None),
-        }
-    }
 }
 
 impl Damage {

@@ -215,13 +215,11 @@ impl Hub {
         for volume in self.shared.records.volumes() {
             let volume = self.make(VolumeId(volume.id), began)?;
             // Whatever earlier leaders left.
-            self.wake(
-                &volume,
-                Wake {
-                    reap: true,
-                    work: true,
-                },
-            );
+            let wake = Wake {
+                reap: true,
+                work: true,
+            };
+            self.wake(&volume, wake);
         }
         self.shared.reign.send_replace(Some(term));
         Ok(())
@@ -300,9 +298,8 @@ impl Hub {
     /// Makes what is missing and drops volumes that were destroyed, with their sessions.
     pub fn follow_volumes(&self) -> Result<(), Corruption> {
         // Of mirrors those that are complete, with the number of their load.
-        let now: HashMap<VolumeId, u64> = self
-            .shared
-            .records
+        let records = &self.shared.records;
+        let now: HashMap<VolumeId, u64> = records
             .volumes()
             .iter()
             .filter_map(|volume| match &volume.mirror {
@@ -311,20 +308,14 @@ impl Hub {
                 None => Some((VolumeId(volume.id), 0)),
             })
             .collect();
-        let gone: Vec<_> = {
-            let mut volumes = self.shared.volumes.write();
-            let gone: Vec<VolumeId> = volumes
-                .values()
-                .filter(|volume| now.get(&volume.id) != Some(&volume.load))
-                .map(|volume| volume.id)
-                .collect();
-            gone.iter().filter_map(|id| volumes.remove(id)).collect()
-        };
+        let is_gone =
+            |id: &VolumeId, volume: &mut Arc<VolumeSessions>| now.get(id) != Some(&volume.load);
+        let gone: Vec<_> = self.shared.volumes.write().extract_if(is_gone).collect();
         for id in now.keys() {
             self.volume(*id)?;
         }
-        for volume in gone {
-            if volume.load == 0 && self.shared.records.volume(volume.id).is_none() {
+        for (id, volume) in gone {
+            if volume.load == 0 && records.volume(id).is_none() {
                 volume.soft().end_all();
             } else {
                 // It comes back with other records, in which these sessions have nothing.
@@ -401,10 +392,9 @@ fn known_sessions(view: &impl meta_core::View, volume: VolumeId) -> Result<Vec<u
         known.extend(page.iter().map(|(id, _)| id.0));
         match page.last() {
             Some((last, _)) if page.len() == SESSIONS_PAGE => after = *last,
-            _ => break,
+            _ => return Ok(known),
         }
     }
-    Ok(known)
 }
 
 impl Shared {
@@ -430,8 +420,7 @@ impl ApplyObserver for Shared {
     fn applied(&self, items: &[AppliedItem<'_>]) {
         let now = Instant::now();
         for run in items.chunk_by(|a, b| a.volume == b.volume) {
-            let Some(first) = run.first() else { continue };
-            let Some(volume) = self.volumes.read().get(&first.volume).cloned() else {
+            let Some(volume) = self.volumes.read().get(&run[0].volume).cloned() else {
                 continue;
             };
             let mut wake = Wake::default();

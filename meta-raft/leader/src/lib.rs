@@ -5,7 +5,7 @@
 //! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
 //! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
 //! - [`locks`], [`opens`], [`recalls`], [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
-//! -  [`gather`]: gets in what mounts hold back
+//! - [`gather`]: gets in what mounts hold back
 //! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
 //! - [`confined`]: what a token shows that opens one directory
 //! - [`drivers`]: what a leader does without being asked

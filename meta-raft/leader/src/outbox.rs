@@ -62,6 +62,26 @@ pub enum Outgoing {
     Close,
 }
 
+impl Outgoing {
+    /// It has a frame to itself.
+    fn is_alone(&self) -> bool {
+        matches!(
+            self,
+            Self::Welcome(_) | Self::Moved(_) | Self::SessionEnded | Self::Close
+        )
+    }
+
+    /// It may join a frame that holds what was put before it.
+    fn may_join(&self, frame: &v1::ServerFrame) -> bool {
+        match self {
+            Self::Invalidation(_) => frame.responses.is_empty() && frame.recalls.is_empty(),
+            Self::Response(_) => frame.recalls.is_empty(),
+            Self::Pong(_) => frame.pong == 0,
+            _ => !self.is_alone(),
+        }
+    }
+}
+
 /// The sending side; clones share the queue.
 #[derive(Clone, Debug)]
 pub struct Outbox {
@@ -143,15 +163,13 @@ impl Outbox {
         let Some(held) = &self.held else { return };
         let mut held = held.lock();
         held.shown = position;
-        let mut later = std::mem::take(&mut held.later);
-        later.retain(|message| {
+        held.later.retain(|message| {
             let due = message.position.map(Position::from).unwrap_or_default() <= position;
             if due {
                 self.send_now(Outgoing::Invalidation(message.clone()));
             }
             !due
         });
-        held.later = later;
     }
 
     /// Appends. A stream that is gone needs nothing any more, so there is no error.
@@ -231,32 +249,12 @@ impl Frames {
         let mut frame = v1::ServerFrame::default();
         let mut bytes = 0;
         let mut any = false;
-        while let Some(next) = self.waiting.front() {
-            let alone = matches!(
-                next,
-                Outgoing::Welcome(_)
-                    | Outgoing::Moved(_)
-                    | Outgoing::SessionEnded
-                    | Outgoing::Close
-            );
-            let behind_response =
-                matches!(next, Outgoing::Invalidation(_)) && !frame.responses.is_empty();
-            let behind_recall = matches!(next, Outgoing::Response(_) | Outgoing::Invalidation(_))
-                && !frame.recalls.is_empty();
-            let second_pong = matches!(next, Outgoing::Pong(_)) && frame.pong != 0;
-            if any
-                && (alone
-                    || behind_response
-                    || behind_recall
-                    || second_pong
-                    || bytes >= FRAME_BYTES_TARGET)
-            {
-                break;
-            }
+        while let Some(next) = self
+            .waiting
+            .pop_front_if(|next| !any || (next.may_join(&frame) && bytes < FRAME_BYTES_TARGET))
+        {
             any = true;
-            let Some(next) = self.waiting.pop_front() else {
-                break;
-            };
+            let alone = next.is_alone();
             match next {
                 Outgoing::Welcome(welcome) => frame.welcome = Some(*welcome),
                 Outgoing::Response(response) => {
@@ -365,10 +363,7 @@ impl Stream for Frames {
         if this.over {
             // Nothing may be promised behind the last word.
             this.receiver.close();
-            if frame
-                .as_ref()
-                .is_some_and(|frame| *frame == v1::ServerFrame::default())
-            {
+            if frame == Some(v1::ServerFrame::default()) {
                 return Poll::Ready(None);
             }
         }
@@ -395,6 +390,14 @@ mod tests {
         })
     }
 
+    fn large_response(id: u64, bytes: usize) -> Outgoing {
+        Outgoing::Response(v1::Response {
+            id,
+            body: Some(v1::response::Body::Bytes(vec![0; bytes].into())),
+            ..Default::default()
+        })
+    }
+
     fn invalidation(ino: u64) -> Outgoing {
         Outgoing::Invalidation(v1::Invalidation {
             ino,
@@ -417,14 +420,8 @@ mod tests {
         }
         let frame = frames.next().await.unwrap().unwrap();
         assert_eq!(frame.invalidations.len(), 1);
-        assert_eq!(
-            frame
-                .responses
-                .iter()
-                .map(|response| response.id)
-                .collect::<Vec<_>>(),
-            [1, 2]
-        );
+        let ids: Vec<_> = frame.responses.iter().map(|response| response.id).collect();
+        assert_eq!(ids, [1, 2]);
         assert_eq!(frame.pong, 9);
         let frame = frames.next().await.unwrap().unwrap();
         assert_eq!((frame.invalidations[0].ino, frame.responses[0].id), (2, 3));
@@ -452,25 +449,17 @@ mod tests {
         outbox.send(response(2));
         assert_eq!(frames.next().await.unwrap().unwrap().responses.len(), 1);
         let last = frames.next().await.unwrap().unwrap();
-        assert_eq!(
-            (last.moved.as_deref(), last.responses.len()),
-            (Some("there:1"), 0)
-        );
+        assert_eq!(last.moved.as_deref(), Some("there:1"));
+        assert_eq!(last.responses.len(), 0);
         assert!(frames.next().await.is_none());
         assert!(outbox.is_closed());
     }
 
     #[tokio::test]
     async fn a_large_answer_does_not_make_a_frame_of_all_that_waits() {
-        let (outbox, mut frames) = self::outbox();
+        let (outbox, mut frames) = outbox();
         for id in 0..4 {
-            outbox.send(Outgoing::Response(v1::Response {
-                id,
-                body: Some(v1::response::Body::Bytes(
-                    vec![0; FRAME_BYTES_TARGET].into(),
-                )),
-                ..Default::default()
-            }));
+            outbox.send(large_response(id, FRAME_BYTES_TARGET));
         }
         drop(outbox);
         let mut number = 0;
@@ -495,15 +484,9 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_its_answers_is_asked_for_no_more() {
         let (outbox, mut frames) = outbox();
-        let large = v1::response::Body::Bytes(vec![0; ROOM_BYTES / 2].into());
         for id in 0..2 {
             assert!(outbox.has_room());
-            let body = Some(large.clone());
-            outbox.send(Outgoing::Response(v1::Response {
-                id,
-                body,
-                ..Default::default()
-            }));
+            outbox.send(large_response(id, ROOM_BYTES / 2));
         }
         assert!(!outbox.has_room());
         let room = tokio::spawn({

@@ -1,8 +1,8 @@
 //! How failures of this node look to gRPC clients: one mapping for all services.
 
 use meta_core::Corruption;
+use tonic::Status;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Code, Status};
 
 use crate::damage::Damage;
 use crate::leadership::Peer;
@@ -16,10 +16,8 @@ pub fn not_leader(leader: Option<&Peer>) -> Status {
     let Some(leader) = leader else {
         return Status::unavailable("no leader is known here; try again or try another node");
     };
-    let mut status = Status::new(
-        Code::FailedPrecondition,
-        format!("node {} at {} is the leader", leader.id, leader.address),
-    );
+    let why = format!("node {} at {} is the leader", leader.id, leader.address);
+    let mut status = Status::failed_precondition(why);
     if let Ok(address) = AsciiMetadataValue::try_from(leader.address.as_str()) {
         status.metadata_mut().insert(LEADER, address);
     }
@@ -31,8 +29,8 @@ pub fn propose(error: ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { leader } => not_leader(leader.as_ref()),
         // Not `unavailable`: that would say that trying again is safe.
-        ProposeError::Unknown => Status::cancelled(ProposeError::Unknown.to_string()),
-        ProposeError::Fatal(why) => Status::internal(format!("the node has stopped: {why}")),
+        ProposeError::Unknown => Status::cancelled(error.to_string()),
+        ProposeError::Fatal(_) => Status::internal(error.to_string()),
         ProposeError::Fenced(why) => Status::unavailable(why),
     }
 }
@@ -41,8 +39,8 @@ pub fn propose(error: ProposeError) -> Status {
 pub fn read(error: ReadError) -> Status {
     match error {
         ReadError::NoLeader { leader } => not_leader(leader.as_ref()),
-        ReadError::NoQuorum => Status::unavailable(ReadError::NoQuorum.to_string()),
-        ReadError::Fatal(why) => Status::internal(format!("the node has stopped: {why}")),
+        ReadError::NoQuorum => Status::unavailable(error.to_string()),
+        ReadError::Fatal(_) => Status::internal(error.to_string()),
     }
 }
 

@@ -29,11 +29,9 @@ pub(super) async fn run(leader: Arc<Leader>) {
         looked = Instant::now();
         if stalled {
             tracing::warn!("this process stood still; sessions get their time-out anew");
-            leader
-                .hub
-                .volumes()
-                .iter()
-                .for_each(|volume| volume.soft().excuse(looked));
+            for volume in leader.hub.volumes() {
+                volume.soft().excuse(looked);
+            }
         }
         for volume in leader.hub.volumes() {
             let (wake, mut expired, overdue) = {
@@ -45,10 +43,8 @@ pub(super) async fn run(leader: Arc<Leader>) {
             leader.hub.wake(&volume, wake);
             for session in overdue {
                 if knows_conditions(&leader, volume.id) {
-                    let (name, mount) = (
-                        leader.records().name(volume.id),
-                        volume.soft().facts(session),
-                    );
+                    let name = leader.records().name(volume.id);
+                    let mount = volume.soft().facts(session);
                     tracing::info!(session, volume = name, %mount, "a mount is silent: others are let in past its leases");
                     volume.soft().pass_over(session);
                 } else if volume.soft().begin_end(session) {
@@ -57,10 +53,8 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 }
             }
             for session in expired {
-                let (name, mount) = (
-                    leader.records().name(volume.id),
-                    volume.soft().facts(session),
-                );
+                let name = leader.records().name(volume.id);
+                let mount = volume.soft().facts(session);
                 tracing::info!(session, volume = name, %mount, "a mount was silent for too long: its locks and open files are given up");
                 leader.end_session(&volume, session).await;
             }

@@ -40,13 +40,11 @@ pub(super) async fn run(leader: Arc<Leader>) {
         if !failed.is_empty() {
             rest(Step::Failed, Instant::now()).await;
             for volume in failed {
-                leader.hub.wake(
-                    &volume,
-                    Wake {
-                        reap: true,
-                        work: false,
-                    },
-                );
+                let wake = Wake {
+                    reap: true,
+                    work: false,
+                };
+                leader.hub.wake(&volume, wake);
             }
         }
     }
@@ -102,11 +100,8 @@ fn candidates(leader: &Leader, volume: &VolumeSessions) -> Result<Vec<u64>, Corr
 
 /// One step for one orphan.
 async fn reap(leader: &Leader, volume: &VolumeSessions, ino: u64) -> Step {
-    let step = match leader
-        .node
-        .propose(volume.id, Op::Reap(v1::Reap { ino }))
-        .await
-    {
+    let op = Op::Reap(v1::Reap { ino });
+    let step = match leader.node.propose(volume.id, op).await {
         Ok(reply) if reply.error() == FsError::None && reply.done => {
             volume.soft().end_reap(ino);
             return Step::More;

@@ -27,11 +27,8 @@ impl Leader {
             }
             // Whom the streams are sent to: by now the next leader may be known.
             let next = leadership.borrow().clone();
-            self.hub.end(
-                &next
-                    .other_leader()
-                    .map_or_else(String::new, |peer| peer.address.clone()),
-            );
+            let address = next.other_leader().map_or("", |peer| &peer.address);
+            self.hub.end(address);
             if next == Leadership::Stopped {
                 break;
             }

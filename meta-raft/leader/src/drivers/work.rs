@@ -50,28 +50,24 @@ async fn step(leader: &Leader, volume: &VolumeSessions) -> Result<Step, Corrupti
         // The source's steps are replayed.
         return Ok(Step::Idle);
     }
-    let (erase, intent, walks) = leader.records().snapshot_view(|view| {
-        let erase = query::erases(view, volume.id, Ino(0), 1)?;
-        let intent = query::intents(view, volume.id, 0, 1)?;
-        let walks = query::quota_walks(view, volume.id)?;
-        Ok::<_, Corruption>((erase.first().copied(), intent.first().copied(), walks))
+    let ops = leader.records().snapshot_view(|view| {
+        let mut ops = Vec::new();
+        if let Some(Ino(ino)) = query::erases(view, volume.id, Ino(0), 1)?.first().copied() {
+            ops.push(Op::EraseStep(v1::EraseStep { ino }));
+        }
+        if let Some(intent) = query::intents(view, volume.id, 0, 1)?.first() {
+            ops.push(Op::RemoveTreeStep(v1::RemoveTreeStep { intent: intent.id }));
+        }
+        for Ino(directory) in query::quota_walks(view, volume.id)? {
+            ops.push(Op::QuotaStep(v1::QuotaStep { directory }));
+        }
+        Ok::<_, Corruption>(ops)
     })?;
     let mut step = Step::Idle;
-    if let Some(ino) = erase {
-        step = propose(leader, volume, Op::EraseStep(v1::EraseStep { ino: ino.0 })).await;
-    }
-    if let Some(intent) = intent
-        && step != Step::Failed
-    {
-        let op = Op::RemoveTreeStep(v1::RemoveTreeStep { intent: intent.id });
+    for op in ops {
         step = propose(leader, volume, op).await;
-    }
-    for directory in walks {
-        if step != Step::Failed {
-            let op = Op::QuotaStep(v1::QuotaStep {
-                directory: directory.0,
-            });
-            step = propose(leader, volume, op).await;
+        if step == Step::Failed {
+            break;
         }
     }
     Ok(step)
