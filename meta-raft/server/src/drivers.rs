@@ -17,5 +17,16 @@ pub mod slots;
 pub mod trash;
 pub mod trash_names;
 
+use meta_core::Corruption;
+use meta_core::query::QueryError;
 use meta_leader::drivers::{Step, rest};
 pub use meta_leader::drivers::{expiry, reap, work};
+
+/// A refusal is that there is nothing.
+fn known<T>(found: Result<T, QueryError>) -> Result<Option<T>, Corruption> {
+    match found {
+        Ok(found) => Ok(Some(found)),
+        Err(QueryError::Refused(_)) => Ok(None),
+        Err(QueryError::Corrupt(corruption)) => Err(corruption),
+    }
+}

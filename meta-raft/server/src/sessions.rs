@@ -15,7 +15,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use heliofs_proto::ids::{ClusterId, NodeId, VolumeId};
-use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item};
+use heliofs_proto::v1::{self, FsError, command::Op, local_command, log_item::Item, response};
 use meta_core::{Corruption, View};
 use meta_leader::chores::Chore;
 use meta_leader::{Failed, Leader, Node, Records};
@@ -77,6 +77,12 @@ impl Context {
         })
     }
 
+    /// Logs a command that changes what the nodes keep beside the records.
+    pub(crate) async fn propose_local(&self, op: local_command::Op) -> Result<(), ProposeError> {
+        let item = Item::Local(v1::LocalCommand { op: Some(op) });
+        self.proposer.propose(item).await.map(drop)
+    }
+
     async fn propose_command(&self, command: v1::Command) -> Result<v1::Reply, ProposeError> {
         match self.proposer.propose(Item::Command(command)).await? {
             Proposed::Reply(reply) => Ok(reply),
@@ -85,6 +91,18 @@ impl Context {
             ))),
         }
     }
+}
+
+/// A response that says yes.
+fn carrying(body: response::Body) -> v1::Response {
+    v1::Response {
+        body: Some(body),
+        ..Default::default()
+    }
+}
+
+fn store_error(error: std::io::Error) -> Corruption {
+    Corruption::Store(error.to_string())
 }
 
 impl Node for Context {

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{SegmentId, VolumeId};
-use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::{Corruption, query};
 
 use super::{Step, rest};
@@ -52,13 +52,8 @@ async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
         last: found.len() < SEGMENTS,
         segments: found.into_iter().map(|(segment, _)| segment.0).collect(),
     };
-    let op = Some(Op::CopiesNeeded(needed));
-    let proposed = ctx
-        .proposer
-        .propose(Item::Local(v1::LocalCommand { op }))
-        .await;
-    Ok(match proposed {
-        Ok(_) => Step::More,
+    Ok(match ctx.propose_local(Op::CopiesNeeded(needed)).await {
+        Ok(()) => Step::More,
         Err(error) => {
             tracing::debug!(%error, "a walk over the segments waits");
             Step::Failed

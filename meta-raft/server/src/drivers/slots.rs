@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op};
 use tokio_util::sync::CancellationToken;
 
 use crate::sessions::Context;
@@ -74,10 +74,7 @@ impl SlotDriver {
                     name: slot.name,
                     change: Some(v1::slot_change::Change::Invalidate(why)),
                 };
-                let item = Item::Local(v1::LocalCommand {
-                    op: Some(Op::SlotChange(change)),
-                });
-                let proposed = self.ctx.proposer.propose(item).await;
+                let proposed = self.ctx.propose_local(Op::SlotChange(change)).await;
                 proposed.map_err(|error| error.to_string())?;
             }
         }

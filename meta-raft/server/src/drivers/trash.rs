@@ -5,12 +5,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::v1::{self, FsError, command::Op};
-use meta_core::query::{self, QueryError};
-use meta_core::{Corruption, trash};
+use meta_core::{Corruption, query, trash};
 use meta_leader::Node;
 use meta_leader::clock::clock;
 
-use super::{Step, rest};
+use super::{Step, known, rest};
 use crate::sessions::Context;
 use crate::sessions::hub::VolumeSessions;
 
@@ -69,19 +68,14 @@ fn expired(ctx: &Context, volume: &VolumeSessions) -> Result<Vec<(Ino, Bytes)>, 
             let ino = Ino(attr.ino);
             query::read_dir(view, volume.id, ino, 0, HOURS, false).map(|page| (ino, page))
         });
-        match listed {
-            Ok((ino, page)) => {
-                let names = page.entries.into_iter().map(|entry| entry.name);
-                let last = last_expired(days);
-                Ok(names
-                    .filter(|name| is_hour(name) && **name <= *last.as_bytes())
-                    .map(|name| (ino, name))
-                    .collect())
-            }
+        let Some((ino, page)) = known(listed)? else {
             // No trash yet.
-            Err(QueryError::Refused(_)) => Ok(Vec::new()),
-            Err(QueryError::Corrupt(corruption)) => Err(corruption),
-        }
+            return Ok(Vec::new());
+        };
+        let names = page.entries.into_iter().map(|entry| entry.name);
+        let last = last_expired(days);
+        let over = names.filter(|name| is_hour(name) && **name <= *last.as_bytes());
+        Ok(over.map(|name| (ino, name)).collect())
     })
 }
 

@@ -11,16 +11,15 @@ use bytes::Bytes;
 use heliofs_proto::ids::{Ino, UnixNanos, VolumeId};
 use heliofs_proto::limits::{NAME_BYTES_MAX, SYMLINK_BYTES_MAX};
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
-use meta_core::query::{self, QueryError};
+use meta_core::query;
 use meta_core::{Corruption, View, limits, trash};
 use meta_leader::Node;
 use meta_leader::clock::clock;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{Step, rest};
+use super::{Step, known, rest};
 use crate::sessions::Context;
-use crate::sessions::hub::VolumeSessions;
 
 /// Names that wait to be noted, per volume; of more, the later ones are left out.
 const WAITING_MAX: usize = 100_000;
@@ -110,15 +109,6 @@ fn find(
     Ok((enclosure == Some(Ino(0))).then_some(whole))
 }
 
-/// A refusal is that there is nothing.
-fn known<T>(found: Result<T, QueryError>) -> Result<Option<T>, Corruption> {
-    match found {
-        Ok(found) => Ok(Some(found)),
-        Err(QueryError::Refused(_)) => Ok(None),
-        Err(QueryError::Corrupt(corruption)) => Err(corruption),
-    }
-}
-
 /// What is removed there is gone for good.
 fn is_in_trash(view: &impl View, volume: VolumeId, directory: Ino) -> Result<bool, Corruption> {
     let Some(trash) = known(query::lookup(view, volume, Ino::ROOT, trash::NAME))? else {
@@ -151,7 +141,7 @@ pub(super) async fn run(ctx: Context) {
             let Ok(Some(volume)) = ctx.hub.volume(id) else {
                 continue;
             };
-            match note(&ctx, &volume, &names).await {
+            match note(&ctx, volume.id, &names).await {
                 Ok(true) => {}
                 Ok(false) => {
                     let mut waiting = ctx.trash_names.waiting.lock();
@@ -177,7 +167,7 @@ pub(super) async fn run(ctx: Context) {
 }
 
 /// Notes names. False: there is no trash yet.
-async fn note(ctx: &Context, volume: &VolumeSessions, names: &[LeftOut]) -> Result<bool, String> {
+async fn note(ctx: &Context, volume: VolumeId, names: &[LeftOut]) -> Result<bool, String> {
     for hour in names.chunk_by(|a, b| a.hour == b.hour) {
         let Some(directory) = directory(ctx, volume, &hour[0].hour).await? else {
             return Ok(false);
@@ -212,14 +202,10 @@ fn targets(names: &[LeftOut]) -> Vec<Bytes> {
 }
 
 /// The hour's directory, made if nothing else was removed then. `None`: there is no trash yet.
-async fn directory(
-    ctx: &Context,
-    volume: &VolumeSessions,
-    hour: &str,
-) -> Result<Option<u64>, String> {
+async fn directory(ctx: &Context, volume: VolumeId, hour: &str) -> Result<Option<u64>, String> {
     let find = |parent: Ino, name: &[u8]| {
         let state = &ctx.state;
-        let found = state.snapshot_view(|view| query::lookup(view, volume.id, parent, name));
+        let found = state.snapshot_view(|view| query::lookup(view, volume, parent, name));
         let found =
             known(found).inspect_err(|corruption| ctx.damage.report("the trash", corruption));
         found
@@ -251,13 +237,11 @@ fn create(parent: u64, kind: FileKind) -> v1::Create {
     }
 }
 
-async fn propose(ctx: &Context, volume: &VolumeSessions, op: v1::Create) -> Result<(), String> {
-    match ctx.propose(volume.id, Op::Create(op)).await {
-        Ok(reply) => match reply.error() {
-            FsError::None | FsError::Exists => Ok(()),
-            error => Err(format!("{error:?}")),
-        },
-        Err(error) => Err(error.to_string()),
+async fn propose(ctx: &Context, volume: VolumeId, op: v1::Create) -> Result<(), String> {
+    let reply = ctx.propose(volume, Op::Create(op)).await;
+    match reply.map_err(|error| error.to_string())?.error() {
+        FsError::None | FsError::Exists => Ok(()),
+        error => Err(format!("{error:?}")),
     }
 }
 

@@ -4,22 +4,18 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use heliofs_proto::ids::{SegmentId, VolumeId};
-use heliofs_proto::v1::{self, FsError, local_command, log_item::Item, response};
+use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::Corruption;
 pub use meta_leader::chores::CopyLeases;
 use meta_leader::{Failed, clock};
 
-use super::Context;
 use super::hub::VolumeSessions;
 use super::reads::{Answer, refusal};
+use super::{Context, carrying, store_error};
 use crate::store::{State, is_needless};
 
 /// Segments leased, or reported, in one request: bounds the entry that notes them.
 const SEGMENTS_MAX: usize = 1000;
-
-fn store_error(error: std::io::Error) -> Failed {
-    Failed::Corrupt(Corruption::Store(error.to_string()))
-}
 
 /// Takes a report, then leases more.
 pub(super) async fn serve(
@@ -47,18 +43,18 @@ pub(super) async fn serve(
             volume: id.0,
             ..reported.clone()
         };
-        note(ctx, report).await?;
+        ctx.propose_local(Op::CopyReport(report)).await?;
         let bad = reported.bad.iter().map(|bad| &bad.segment);
         let done = reported.stored.iter().chain(bad);
         volume.soft().copies.segments.done(done);
     }
-    if ask.check.is_none() {
-        let segments = &mut volume.soft().copies.segments;
-        segments.keep_only(session, &ask.working, Instant::now());
-    }
     let check = match ask.check {
         Some(check) => Some(take_check(ctx, volume, session, check, &reported.bucket).await?),
-        None => None,
+        None => {
+            let segments = &mut volume.soft().copies.segments;
+            segments.keep_only(session, &ask.working, Instant::now());
+            None
+        }
     };
     ctx.gate.linearizable().await?;
     let max = (ask.segments_max as usize).min(SEGMENTS_MAX);
@@ -104,19 +100,14 @@ pub(super) async fn serve(
         })
     });
     let tasks: Vec<_> = tasks.collect();
-    let waiting = ctx
-        .state
-        .copy_state(id)
-        .map_or(0, |state| state.pending_segments)
-        .saturating_sub(tasks.len() as u64);
-    Ok(v1::Response {
-        body: Some(response::Body::Copies(v1::Copies {
-            tasks,
-            waiting,
-            check,
-        })),
-        ..Default::default()
-    })
+    let pending = ctx.state.copy_state(id).map_or(0, |it| it.pending_segments);
+    let waiting = pending.saturating_sub(tasks.len() as u64);
+    let copies = v1::Copies {
+        tasks,
+        waiting,
+        check,
+    };
+    Ok(carrying(response::Body::Copies(copies)))
 }
 
 /// Notes what the holder of the lease on the check has done, and leases it if it is due or under way.
@@ -129,7 +120,7 @@ async fn take_check(
 ) -> Result<v1::CheckLease, Failed> {
     let id = volume.id;
     let now = Instant::now();
-    let known = |ctx: &Context| ctx.state.copy_state(id).unwrap_or_default();
+    let known = || ctx.state.copy_state(id).unwrap_or_default();
     let status = ctx.mirrors.status(id).filter(|_| ctx.state.is_mirror(id));
     let following = status.is_some_and(|status| status.doing == "following");
     let refused = |state: v1::CopyState| v1::CheckLease {
@@ -138,15 +129,15 @@ async fn take_check(
         following,
     };
     if ask.lost.len() > SEGMENTS_MAX {
-        return Ok(refused(known(ctx)));
+        return Ok(refused(known()));
     }
     if let Some(report) = ask.report {
         if !volume.soft().copies.holds_check(session) {
-            return Ok(refused(known(ctx)));
+            return Ok(refused(known()));
         }
         note_check(ctx, id, bucket, report, ask.lost).await?;
     }
-    let state = known(ctx);
+    let state = known();
     let check = state.check.clone().unwrap_or_default();
     let due = i64::try_from(ask.interval_ms)
         .unwrap_or(i64::MAX)
@@ -169,7 +160,7 @@ async fn take_check(
     }
     Ok(v1::CheckLease {
         leased: true,
-        state: known(ctx).check,
+        state: known().check,
         following,
     })
 }
@@ -188,15 +179,7 @@ async fn note_check(
         lost,
         ..v1::CopyReport::default()
     };
-    note(ctx, report).await
-}
-
-/// Logs what became of segments.
-async fn note(ctx: &Context, report: v1::CopyReport) -> Result<(), Failed> {
-    let op = Some(local_command::Op::CopyReport(report));
-    let item = Item::Local(v1::LocalCommand { op });
-    ctx.proposer.propose(item).await?;
-    Ok(())
+    Ok(ctx.propose_local(Op::CopyReport(report)).await?)
 }
 
 /// The segments that can be copied: those of `wanted` that are missing, then the first `max` of all, which are missing longest.
@@ -239,7 +222,7 @@ async fn candidates(
             bad: bad.collect(),
             ..v1::CopyReport::default()
         };
-        note(ctx, report).await?;
+        ctx.propose_local(Op::CopyReport(report)).await?;
     }
 }
 
@@ -267,7 +250,7 @@ pub(super) fn tell_elsewhere(
         for segment in segments.into_iter().filter(|segment| *segment != 0) {
             let not_walked = walk.walk != 0 && walk.first_walk && segment > walk.walked;
             let missing = state.missing(volume, SegmentId(segment));
-            let missing = missing.map_err(|error| Corruption::Store(error.to_string()))?;
+            let missing = missing.map_err(store_error)?;
             // One that may lie there is worth a look.
             if missing.is_some_and(|missing| !missing.look) || not_walked {
                 page.elsewhere.push(segment);

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Epoch, SegmentId, UnixNanos};
-use heliofs_proto::v1::{self, FsError, local_command, log_item::Item};
+use heliofs_proto::ids::{Epoch, SegmentId, UnixNanos, VolumeId};
+use heliofs_proto::v1::{self, FsError, local_command::Op, response};
 use meta_core::{Corruption, View, keys, query};
 pub use meta_leader::chores::SegmentLeases;
 use meta_leader::clock::clock;
 use meta_leader::{Failed, Pinned};
 
-use super::Context;
 use super::hub::VolumeSessions;
 use super::reads::refusal;
+use super::{Context, carrying, store_error};
 
 /// Segments leased, or reported done, in one request: bounds the entry that removes them.
 const SEGMENTS_MAX: usize = 1000;
@@ -27,82 +27,57 @@ pub(super) async fn serve(
     if ask.done.len() > SEGMENTS_MAX {
         return Ok(refusal(FsError::Invalid));
     }
-    let storage = ctx.state.volume(volume.id).and_then(|known| known.storage);
+    let (state, id) = (&ctx.state, volume.id);
+    let nothing = || Ok(to_delete(ctx, id, Vec::new(), Epoch(0)));
+    let storage = state.volume(id).and_then(|known| known.storage);
     if !ask.storage.is_empty() && storage.is_some_and(|storage| storage.uuid != ask.storage) {
         // Another bucket's dead segments may live in this one.
-        return Ok(nothing(ctx, volume));
+        return nothing();
     }
     if !ask.done.is_empty() {
         let done = v1::DeletionsDone {
-            volume: volume.id.0,
+            volume: id.0,
             segments: ask.done.clone(),
         };
-        let op = Some(local_command::Op::DeletionsDone(done));
-        let item = Item::Local(v1::LocalCommand { op });
-        ctx.proposer.propose(item).await?;
+        ctx.propose_local(Op::DeletionsDone(done)).await?;
         volume.soft().deletions.done(&ask.done);
     }
     ctx.gate.linearizable().await?;
-    let settings = ctx
-        .state
-        .snapshot_view(|view| query::settings(view, volume.id))?
-        .unwrap_or_default();
+    let settings = state.snapshot_view(|view| query::settings(view, id))?;
+    let grace_seconds = settings.unwrap_or_default().deletion_grace_seconds;
     let max = (ask.segments_max as usize).min(SEGMENTS_MAX);
     let leased = volume.soft().deletions.in_the_way();
-    let (shown, unknown) = match shown(ctx, volume) {
-        Shown::Latest => (None, false),
-        Shown::Pinned(pin) => (Some(pin.position()), false),
-        Shown::Unknown => (None, true),
+    let shown = match shown(ctx, volume) {
+        Shown::Latest => None,
+        Shown::Pinned(pin) => Some(pin.position()),
+        Shown::Unknown => return nothing(),
     };
     // The bucket of a volume that may be another cluster's by now is not ours to clean, either.
-    if unknown || ctx.proposer.fences().shut(volume.id).is_some() {
-        return Ok(nothing(ctx, volume));
+    if ctx.proposer.fences().shut(id).is_some() {
+        return nothing();
     }
     // Read before the candidates: what dies in a later one is asked about with an earlier one, and kept.
-    let epoch = ctx
-        .state
-        .head(volume.id)
-        .map_or(Epoch(0), |(at, _)| at.epoch);
-    let mut candidates = ctx
-        .state
-        .deletions(
-            volume.id,
-            shown,
-            freed_before(settings.deletion_grace_seconds),
-            max + leased,
-        )
-        .map_err(|error| Failed::Corrupt(Corruption::Store(error.to_string())))?;
+    let epoch = state.head(id).map_or(Epoch(0), |(at, _)| at.epoch);
+    let queued = state.deletions(id, shown, freed_before(grace_seconds), max + leased);
+    let mut candidates = queued.map_err(store_error)?;
     // Their upload would come after the deletion.
-    candidates.retain(|segment| !ctx.state.is_dirty(volume.id, *segment));
+    candidates.retain(|segment| !state.is_dirty(id, *segment));
     let candidates = dead(ctx, volume, candidates)?;
     let segments = volume
         .soft()
         .deletions
         .take(session, candidates, max, Instant::now());
-    let waiting = ctx
-        .state
-        .deletions_waiting(volume.id)
-        .saturating_sub(segments.len() as u64);
-    Ok(v1::Response {
-        body: Some(v1::response::Body::Deletions(v1::Deletions {
-            segments,
-            waiting,
-            epoch: epoch.0,
-        })),
-        ..Default::default()
-    })
+    Ok(to_delete(ctx, id, segments, epoch))
 }
 
-/// There is nothing to delete for this session.
-fn nothing(ctx: &Context, volume: &VolumeSessions) -> v1::Response {
-    v1::Response {
-        body: Some(v1::response::Body::Deletions(v1::Deletions {
-            segments: Vec::new(),
-            waiting: ctx.state.deletions_waiting(volume.id),
-            epoch: 0,
-        })),
-        ..Default::default()
-    }
+/// The response that gives a session these segments to delete.
+fn to_delete(ctx: &Context, volume: VolumeId, segments: Vec<u64>, epoch: Epoch) -> v1::Response {
+    let queued = ctx.state.deletions_waiting(volume);
+    carrying(response::Body::Deletions(v1::Deletions {
+        waiting: queued.saturating_sub(segments.len() as u64),
+        segments,
+        epoch: epoch.0,
+    }))
 }
 
 /// The oldest records that readers of a volume are shown.

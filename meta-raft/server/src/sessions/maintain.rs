@@ -1,21 +1,21 @@
 //! What gc, fsck and compaction ask.
 
-use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
-use std::io::Error;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Ino, SegmentId, VolumeId};
-use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
+use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer, response::Body};
 use meta_core::query::{self, Claim, PAGE_MAX};
 use meta_core::records::SegmentRecord;
 use meta_core::{Corruption, View, invariants};
 pub use meta_leader::chores::CompactionLease;
 use meta_leader::{Failed, gather};
 
-use super::Context;
 use super::deletions::{self, Shown};
 use super::hub::VolumeSessions;
 use super::reads::refusal;
+use super::{Context, carrying, store_error};
+use crate::store::State;
 
 /// Segments looked at for one answer about sparse ones; the next question goes on behind them.
 const SEGMENTS_EXAMINED_MAX: usize = 16 * PAGE_MAX;
@@ -47,14 +47,12 @@ pub(super) async fn serve(
     let Some(ask) = ask.ask else {
         return Ok(refusal(FsError::Invalid));
     };
-    let id = volume.id;
+    let (state, id) = (&ctx.state, volume.id);
     let answer = match ask {
         Ask::ListSegments(ask) => {
             let max = (ask.segments_max as usize).min(PAGE_MAX);
             let after = SegmentId(ask.after);
-            let found = ctx
-                .state
-                .snapshot_view(|view| query::segments(view, id, after, max))?;
+            let found = state.snapshot_view(|view| query::segments(view, id, after, max))?;
             Answer::Segments(v1::SegmentPage {
                 end: found.len() < max,
                 segments: found.into_iter().map(as_segment).collect(),
@@ -69,16 +67,12 @@ pub(super) async fn serve(
                 let segment = SegmentId(*segment);
                 // The records before the queue: what leaves the records enters the queue in the same batch. The other way
                 // round a segment that is freed in between would look leaked, and lose its time of grace.
-                let claim = ctx
-                    .state
-                    .snapshot_view(|view| query::claim(view, id, segment))?;
+                let claim = state.snapshot_view(|view| query::claim(view, id, segment))?;
                 // What is freed and copied nevertheless enters the queue when that is reported.
-                let is_dead = || {
-                    let missing = ctx.state.missing(id, segment)?;
-                    Ok(missing.is_some() || ctx.state.is_waiting_for_deletion(id, segment)?)
-                };
-                let waits =
-                    is_dead().map_err(|error: Error| Corruption::Store(error.to_string()))?;
+                let waits = state.missing(id, segment).map_err(store_error)?.is_some()
+                    || state
+                        .is_waiting_for_deletion(id, segment)
+                        .map_err(store_error)?;
                 Ok(match claim {
                     Claim::Live => v1::SegmentState::Live,
                     _ if waits => v1::SegmentState::Deleting,
@@ -94,22 +88,18 @@ pub(super) async fn serve(
         Ask::FindExtents(ask) => {
             let wanted: BTreeSet<SegmentId> = ask.segments.iter().copied().map(SegmentId).collect();
             let from = (Ino(ask.from_ino), ask.from_offset);
-            let placed = ctx
-                .state
-                .snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
+            let placed = state.snapshot_view(|view| query::extents_of(view, id, from, &wanted))?;
             let next = placed.next.unwrap_or_default();
+            let extents = placed.extents.into_iter();
+            let extents = extents.map(|(ino, offset, extent)| v1::PlacedExtent {
+                ino: ino.0,
+                extent: Some(extent.extent(offset)),
+            });
             Answer::Extents(v1::PlacedExtents {
                 end: placed.next.is_none(),
                 next_ino: next.0.0,
                 next_offset: next.1,
-                extents: placed
-                    .extents
-                    .into_iter()
-                    .map(|(ino, offset, extent)| v1::PlacedExtent {
-                        ino: ino.0,
-                        extent: Some(extent.extent(offset)),
-                    })
-                    .collect(),
+                extents: extents.collect(),
             })
         }
         Ask::CheckRecords(ask) => {
@@ -121,9 +111,7 @@ pub(super) async fn serve(
         Ask::ListQuotas(ask) => {
             let max = (ask.quotas_max as usize).min(PAGE_MAX);
             let after = (ask.after_kind(), ask.after_id);
-            let quotas = ctx
-                .state
-                .snapshot_view(|view| query::quotas(view, id, after, max))?;
+            let quotas = state.snapshot_view(|view| query::quotas(view, id, after, max))?;
             Answer::Quotas(v1::QuotaPage {
                 end: quotas.len() < max,
                 quotas,
@@ -137,12 +125,8 @@ pub(super) async fn serve(
             Answer::Stored(v1::StoredAll { call, unstored })
         }
     };
-    Ok(v1::Response {
-        body: Some(v1::response::Body::Maintained(v1::Maintained {
-            answer: Some(answer),
-        })),
-        ..Default::default()
-    })
+    let answer = Some(answer);
+    Ok(carrying(Body::Maintained(v1::Maintained { answer })))
 }
 
 /// Whether a reader may be shown records that refer to a segment to which those of now don't.
@@ -172,20 +156,22 @@ async fn check_records(
         index: ask.part.into(),
         of: parts.into(),
     };
-    let state = ctx.state.clone();
-    let check = move || state.snapshot_view(|view| invariants::check_part(view, id, part));
-    let checked = tokio::task::spawn_blocking(check)
-        .await
-        .map_err(|error| broken_off(&error))?;
+    let check =
+        move |state: State| state.snapshot_view(|view| invariants::check_part(view, id, part));
+    let checked = search(ctx, check).await?;
     let mut problems = checked.err().unwrap_or_default();
     problems.truncate(PROBLEMS_MAX);
     Ok(v1::CheckedRecords { problems, parts })
 }
 
-fn broken_off(error: &tokio::task::JoinError) -> Failed {
-    Failed::Corrupt(Corruption::Store(format!(
-        "the search was broken off: {error}"
-    )))
+/// Reads much, on a thread that may block.
+async fn search<T: Send + 'static>(
+    ctx: &Context,
+    read: impl FnOnce(State) -> T + Send + 'static,
+) -> Result<T, Corruption> {
+    let state = ctx.state.clone();
+    let found = tokio::task::spawn_blocking(move || read(state)).await;
+    found.map_err(|error| Corruption::Store(format!("the search was broken off: {error}")))
 }
 
 async fn take_sparse(
@@ -207,13 +193,11 @@ async fn take_sparse(
     let mut except: HashSet<u64> = ask.except.into_iter().take(EXCEPT_MAX).collect();
     // Compaction reads from the bucket.
     except.extend(ctx.state.dirty_segments(volume.id, usize::MAX));
-    let (state, id) = (ctx.state.clone(), volume.id);
-    let search = move || {
+    let id = volume.id;
+    let read = move |state: State| {
         state.snapshot_view(|view| sparse(view, id, after, max, ask.live_percent_max, &except))
     };
-    let (sparse, next) = tokio::task::spawn_blocking(search)
-        .await
-        .map_err(|error| broken_off(&error))??;
+    let (sparse, next) = search(ctx, read).await??;
     volume.soft().compaction.go_on(session, next);
     Ok(sparse)
 }
@@ -221,8 +205,8 @@ async fn take_sparse(
 /// The sparsest of the segments behind `after`, and where to go on: at the front when all were seen.
 fn sparse(
     view: &impl View,
-    volume: heliofs_proto::ids::VolumeId,
-    after: SegmentId,
+    volume: VolumeId,
+    mut after: SegmentId,
     max: usize,
     live_percent_max: u32,
     except: &HashSet<u64>,
@@ -231,10 +215,8 @@ fn sparse(
         leased: true,
         ..v1::SparseSegments::default()
     };
-    // The fullest is on top: it is the first to go when there are too many.
-    let mut kept: BinaryHeap<(u32, SegmentId)> = BinaryHeap::new();
-    let mut found: HashMap<SegmentId, SegmentRecord> = HashMap::new();
-    let mut after = after;
+    // The fullest is last: it is the first to go when there are too many.
+    let mut kept = BTreeMap::new();
     for _ in 0..SEGMENTS_EXAMINED_MAX / PAGE_MAX {
         let page = query::segments(view, volume, after, PAGE_MAX)?;
         let whole = page.len() == PAGE_MAX;
@@ -252,12 +234,10 @@ fn sparse(
             }
             let permille =
                 u128::from(record.live_bytes) * 1000 / u128::from(record.data_bytes.max(1));
-            kept.push((u32::try_from(permille).unwrap_or(u32::MAX), id));
-            found.insert(id, record);
-            if kept.len() > max
-                && let Some((_, fullest)) = kept.pop()
-            {
-                found.remove(&fullest);
+            let permille = u32::try_from(permille).unwrap_or(u32::MAX);
+            kept.insert((permille, id), as_segment((id, record)));
+            if kept.len() > max {
+                kept.pop_last();
             }
         }
         if !whole {
@@ -265,7 +245,7 @@ fn sparse(
             break;
         }
     }
-    sparse.segments = found.into_iter().map(as_segment).collect();
+    sparse.segments = kept.into_values().collect();
     sparse.segments.sort_unstable_by_key(|segment| segment.id);
     Ok((sparse, after))
 }

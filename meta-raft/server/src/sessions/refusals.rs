@@ -18,8 +18,7 @@ pub(super) async fn propose_fenced(
     command: v1::Command,
 ) -> Result<v1::Reply, ProposeError> {
     loop {
-        let proposed = ctx.propose_command(command.clone()).await;
-        let why = match proposed {
+        let why = match ctx.propose_command(command.clone()).await {
             Err(ProposeError::Fenced(why)) => why,
             other => return other,
         };
