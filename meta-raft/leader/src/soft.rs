@@ -249,7 +249,7 @@ impl Soft {
         self.sessions.contains_key(&session)
     }
 
-    /// A session of a mirror, of which no record tells.
+    /// Knows a session from now on: one that has just begun, or one of a mirror, of which no record tells.
     pub fn admit(&mut self, session: u64, now: Instant) {
         self.sessions
             .entry(session)
@@ -352,16 +352,7 @@ impl Soft {
         if !self.grace.is_over(now) {
             return Wake::default();
         }
-        for Deferred { ticket, lock, test } in std::mem::take(&mut self.deferred) {
-            let response = if test {
-                Some(self.test_lock(ticket, &lock))
-            } else {
-                self.decide_lock(ticket, &lock)
-            };
-            if let Some(response) = response {
-                self.end_wait(ticket, response);
-            }
-        }
+        self.decide_deferred();
         Wake::reaper(true)
     }
 

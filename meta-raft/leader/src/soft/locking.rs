@@ -58,7 +58,21 @@ impl Soft {
         None
     }
 
-    pub(super) fn decide_lock(&mut self, ticket: Ticket, lock: &v1::Lock) -> Option<v1::Response> {
+    pub(super) fn decide_deferred(&mut self) {
+        for Deferred { ticket, lock, test } in std::mem::take(&mut self.deferred) {
+            // If it waits on, for a lock, it is counted anew.
+            self.waits(ticket.session, -1);
+            let response = match test {
+                true => Some(self.test_lock(ticket, &lock)),
+                false => self.decide_lock(ticket, &lock),
+            };
+            if let Some(response) = response {
+                self.send(ticket.session, Outgoing::Response(response));
+            }
+        }
+    }
+
+    fn decide_lock(&mut self, ticket: Ticket, lock: &v1::Lock) -> Option<v1::Response> {
         if lock.wait && self.too_many_waits(ticket.session) {
             return Some(lock_refusal(ticket, FsError::NoSpace));
         }
@@ -78,7 +92,7 @@ impl Soft {
         }
     }
 
-    pub(super) fn test_lock(&self, ticket: Ticket, lock: &v1::Lock) -> v1::Response {
+    fn test_lock(&self, ticket: Ticket, lock: &v1::Lock) -> v1::Response {
         let conflict = self.locks.test(ticket.session, lock);
         v1::Response {
             body: Some(v1::response::Body::Lock(v1::LockReply { conflict })),

@@ -166,7 +166,7 @@ impl Soft {
         };
         let seen = self.seen;
         let send = invalidator(&self.streams, seen);
-        // A change is told at its own position to those who are not shown it yet.
+        // A pinned stream is told at `seq`, which it is not shown yet; others at `seen`.
         let changed_at = |seq: u64, message| {
             let seq = if own.is_pinned() { seq } else { seen.seq };
             invalidate(own, Position { seq, ..seen }, message);

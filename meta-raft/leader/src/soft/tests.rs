@@ -224,6 +224,19 @@ async fn new_locks_wait_for_sessions_that_may_hold_them() {
     assert_eq!(soft.begin_reaps(2, now + TIMEOUT), [78], "77 is open");
 }
 
+#[test]
+fn a_lock_that_waits_on_after_the_grace_period_is_one_wait() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    let _streams = [1, 2].map(|session| attach(&mut soft, session, now));
+    assert!(soft.lock(ticket(1, 1), &write_lock(true), now).is_none());
+    let _ = soft.reassert(2, &[], &[write_lock(false)]);
+    let _ = soft.settle(1, now).and(soft.settle(2, now));
+    assert_eq!(soft.sessions[&1].lock_waits, 1);
+    soft.cancel(ticket(1, 1));
+    assert_eq!(soft.sessions[&1].lock_waits, 0);
+}
+
 #[tokio::test]
 async fn grace_ends_with_time_when_a_session_does_not_come_back() {
     let now = Instant::now();
