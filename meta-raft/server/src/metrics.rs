@@ -82,7 +82,7 @@ impl Metrics {
                 "heliofs_meta_apply_group_commands",
                 "Commands applied and written as one group",
                 1.0,
-                11,
+                11, // Up to 1,024.
             ),
             apply_seconds: seconds(
                 "heliofs_meta_apply_seconds",

@@ -82,6 +82,9 @@ impl Projection {
     fn batch(&mut self, index: u64, batch: &v1::LogBatch, found: &mut Found) {
         let volume = self.volume.0;
         for item in &batch.items {
+            if self.destroyed || self.reloaded {
+                return;
+            }
             let born = self.next.seq > 1;
             match &item.item {
                 Some(Item::Command(command))
@@ -110,16 +113,12 @@ impl Projection {
                     }
                     Op::MirrorLoadEnd(end) if end.volume == volume && index <= self.loaded => {
                         self.reloaded = true;
-                        return;
                     }
                     // A volume's first command is not in the log as such: it follows from its creation.
                     Op::VolumeCreate(create) if create.name == self.name && !born => {
                         self.command(item.time, volume_init(self.volume, create), found);
                     }
-                    Op::VolumeDestroy(destroy) if destroy.volume == volume => {
-                        self.destroyed = true;
-                        return;
-                    }
+                    Op::VolumeDestroy(destroy) if destroy.volume == volume => self.destroyed = true,
                     _ => {}
                 },
                 _ => {}
@@ -331,6 +330,7 @@ mod tests {
         ];
         assert_eq!(told(&mut projection, items), [(1, 3, 0), (2, 5, 6)]);
         assert!(projection.destroyed);
+        assert_eq!(told(&mut projection, vec![command(3, 8, 8)]), []);
     }
 
     #[test]
