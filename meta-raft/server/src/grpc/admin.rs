@@ -340,6 +340,11 @@ impl Admin for AdminService {
         check_core_level(settings.as_ref())?;
         self.ctx.catch_up().await?;
         let record = self.named(&name)?;
+        if settings.is_some() && record.mirror.is_some() {
+            return Err(Status::invalid_argument(format!(
+                "volume `{name}` is a mirror: its settings are changed at the source"
+            )));
+        }
         if let Some(mut storage) = storage {
             check_storage(&mut storage, record.storage.unwrap_or_default())?;
             let update = v1::VolumeUpdate {
@@ -364,11 +369,6 @@ impl Admin for AdminService {
                 of_source: false,
             });
             done(self.change(&name, op).await?)?;
-        }
-        if settings.is_some() && record.mirror.is_some() {
-            return Err(Status::invalid_argument(format!(
-                "volume `{name}` is a mirror: its settings are changed at the source"
-            )));
         }
         if let Some(mut settings) = settings {
             let _settings = self.ctx.core_levels.settings.lock().await;
