@@ -102,9 +102,21 @@ impl OpenError {
         let what = what.into();
         move |source| Self::Io { what, source }
     }
+
+    fn state(error: rocksdb::Error) -> Self {
+        Self::State(error.to_string())
+    }
 }
 
 /// RocksDB's error as openraft wants it.
 pub(crate) fn io_error(error: rocksdb::Error) -> std::io::Error {
     std::io::Error::other(error)
+}
+
+/// For an iterator over `[from, to)`.
+fn bounded(from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) -> rocksdb::ReadOptions {
+    let mut options = rocksdb::ReadOptions::default();
+    options.set_iterate_lower_bound(from);
+    options.set_iterate_upper_bound(to);
+    options
 }

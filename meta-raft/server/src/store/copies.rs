@@ -5,22 +5,19 @@ use heliofs_proto::v1;
 use prost::Message;
 
 use super::copy_state::position;
-use super::io_error;
-use super::local;
-use super::state::{Known, State};
+use super::state::State;
+use super::{io_error, local};
 
 impl State {
     /// Whether the volume's objects are copied into this region's bucket from another one.
     pub fn is_dual(&self, volume: VolumeId) -> bool {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
+        let known = self.known(volume);
         known.is_some_and(|known| known.record.second.is_some())
     }
 
     /// How far the region's bucket is; `None`: the volume has one bucket.
     pub fn copy_state(&self, volume: VolumeId) -> Option<v1::CopyState> {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume)?;
+        let known = self.known(volume)?;
         known.record.second.as_ref()?;
         Some(known.copies.clone())
     }
@@ -29,8 +26,7 @@ impl State {
     /// when it has one bucket.
     pub fn complete(&self, volume: VolumeId) -> std::io::Result<Position> {
         let known = || {
-            let memory = self.memory();
-            let known = memory.volumes.get(&volume)?;
+            let known = self.known(volume)?;
             let copies = known.record.second.as_ref().map(|_| known.copies.clone());
             Some((known.digest.position, copies))
         };
@@ -63,8 +59,7 @@ impl State {
     /// The oldest position whose segments may still be read or copied from the source's bucket.
     pub fn oldest_in_use(&self, volume: VolumeId) -> Position {
         let (head, has_own, target) = {
-            let memory = self.memory();
-            let Some(known) = memory.volumes.get(&volume) else {
+            let Some(known) = self.known(volume) else {
                 return Position::START;
             };
             let has_own = known.record.second.is_some();
@@ -85,9 +80,8 @@ impl State {
         max: usize,
     ) -> std::io::Result<Vec<(Position, SegmentId)>> {
         let generation = self.generation();
-        let (from, to) = local::all_pending(volume);
         let mut found = Vec::new();
-        for item in generation.local_range(from, to).take(max) {
+        for item in generation.local_range(local::all_pending(volume)).take(max) {
             let (key, _) = item.map_err(io_error)?;
             found.extend(local::decode_pending(&key));
         }
@@ -111,12 +105,7 @@ impl State {
 
     /// Whether the region's bucket lacks anything.
     pub fn lacks_any(&self, volume: VolumeId) -> bool {
-        if !self.is_lacking() {
-            return false;
-        }
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
-        known.is_some_and(Known::lacks_any)
+        self.is_lacking() && self.known(volume).is_some_and(|known| known.lacks_any())
     }
 
     /// Missing segments with ids above `after`, ascending.
@@ -130,7 +119,7 @@ impl State {
         let (_, to) = local::all_missing(volume);
         let from = local::missing(volume, SegmentId(after.0.saturating_add(1)));
         let mut found = Vec::new();
-        for item in generation.local_range(from, to).take(max) {
+        for item in generation.local_range((from, to)).take(max) {
             let (key, value) = item.map_err(io_error)?;
             let Some(id) = key.last_chunk() else { continue };
             let record = v1::MissingSegment::decode(value.as_ref());

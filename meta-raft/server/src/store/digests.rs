@@ -38,9 +38,7 @@ impl Digest {
             sums,
             total,
             history: VecDeque::from([(position, total)]),
-            diverged: None,
-            rotted: 0,
-            agreed: 0,
+            ..Self::default()
         }
     }
 

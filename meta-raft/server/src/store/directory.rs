@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::str::FromStr;
 
 use heliofs_proto::ids::VolumeId;
 
@@ -67,35 +68,30 @@ impl StateDirectory {
 
     /// The volumes of which such are kept.
     pub fn shown(&self) -> std::io::Result<Vec<VolumeId>> {
-        let mut volumes = Vec::new();
+        Ok(self.numbers(SHOWN)?.into_iter().map(VolumeId).collect())
+    }
+
+    /// Of all entries whose names are `prefix` and a number.
+    fn numbers<N: FromStr>(&self, prefix: &str) -> std::io::Result<Vec<N>> {
+        let mut numbers = Vec::new();
         for entry in fs::read_dir(&self.data_dir)? {
             let name = entry?.file_name();
-            let volume = name.to_str().and_then(|name| name.strip_prefix(SHOWN));
-            volumes.extend(volume.and_then(|volume| volume.parse().ok()).map(VolumeId));
+            let number = name.to_str().and_then(|name| name.strip_prefix(prefix));
+            numbers.extend(number.and_then(|number| number.parse().ok()));
         }
-        Ok(volumes)
+        Ok(numbers)
     }
 
     /// Makes `number` the live state. Its files must be durable already.
     pub fn switch(&self, number: u64) -> std::io::Result<()> {
-        write_durably(
-            &self.data_dir,
-            POINTER,
-            format!("{PREFIX}{number}\n").as_bytes(),
-        )
+        let text = format!("{PREFIX}{number}\n");
+        write_durably(&self.data_dir, POINTER, text.as_bytes())
     }
 
     /// A number that no directory uses.
     pub fn next_number(&self) -> std::io::Result<u64> {
-        let mut next = 1;
-        for entry in fs::read_dir(&self.data_dir)? {
-            let name = entry?.file_name();
-            let number = name.to_str().and_then(|name| name.strip_prefix(PREFIX));
-            if let Some(number) = number.and_then(|number| number.parse::<u64>().ok()) {
-                next = next.max(number + 1);
-            }
-        }
-        Ok(next)
+        let last = self.numbers::<u64>(PREFIX)?.into_iter().max();
+        Ok(last.map_or(1, |last| last + 1))
     }
 
     /// Removes every state but the live one, and every snapshot: what a crash left half received or half built.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::ids::{Position, SegmentId, VolumeId};
 
-use super::state::{Generation, State};
+use super::state::{Generation, State, bad};
 use super::{OpenError, local};
 
 /// Those of one volume. Proxies take a bounded number, so that all fit into memory.
@@ -17,16 +17,13 @@ pub(super) struct Dirty {
 
 impl Dirty {
     pub(super) fn load(generation: &Generation, volume: VolumeId) -> Result<Self, OpenError> {
-        let bad = |why: &dyn std::fmt::Display| OpenError::State(format!("dirty segments: {why}"));
+        const WHAT: &str = "dirty segments";
         let mut dirty = Self::default();
-        let (from, to) = local::all_dirty(volume);
-        for item in generation.local_range(from, to) {
-            let (key, value) = item.map_err(|error| bad(&error))?;
-            let id = key.last_chunk().ok_or_else(|| bad(&"a key is cut off"))?;
-            dirty.add(
-                SegmentId(u64::from_be_bytes(*id)),
-                local::decode_freed(&value),
-            );
+        for item in generation.local_range(local::all_dirty(volume)) {
+            let (key, value) = item.map_err(|error| bad(WHAT, error))?;
+            let segment =
+                local::deletion_segment(&key).ok_or_else(|| bad(WHAT, "a key is cut off"))?;
+            dirty.add(segment, local::decode_freed(&value));
         }
         Ok(dirty)
     }
@@ -45,11 +42,8 @@ impl Dirty {
 
 impl State {
     fn of_dirty<T: Default>(&self, volume: VolumeId, look: impl FnOnce(&Dirty) -> T) -> T {
-        self.memory()
-            .dirty
-            .get(&volume)
-            .map(look)
-            .unwrap_or_default()
+        let memory = self.memory();
+        memory.dirty.get(&volume).map(look).unwrap_or_default()
     }
 
     /// The first position that names something which the bucket may lack; `None`: it has everything.

@@ -24,7 +24,7 @@ use super::digests::Digest;
 use super::local::{self, Place};
 use super::objects::{VOLUME, same_way, store_followed};
 use super::seal::Seal;
-use super::state::{Generation, Known, Memory, State, without_wal};
+use super::state::{Generation, Known, Memory, State};
 use super::view::LiveView;
 use crate::levels;
 use crate::observer::AppliedItem;
@@ -530,9 +530,8 @@ impl<'e> Group<'_, 'e> {
         time: UnixNanos,
         create: &v1::VolumeCreate,
     ) -> Result<LocalReply, ApplyError> {
-        let mut volumes = self.memory.volumes.iter();
-        if let Some((volume, _)) = volumes.find(|(_, known)| known.record.name == create.name) {
-            return Ok(LocalReply::VolumeExists(*volume));
+        if let Some(known) = self.memory.named(&create.name) {
+            return Ok(LocalReply::VolumeExists(VolumeId(known.record.id)));
         }
         if self.memory.objects.get(VOLUME, &create.name).is_some() {
             let name = &create.name;
@@ -749,8 +748,7 @@ impl<'e> Group<'_, 'e> {
         let applied = wire::log_id_to_wire(last.log_id).encode_to_vec();
         self.batch.put_cf(local, local::APPLIED, applied);
         self.generation
-            .db
-            .write_opt(self.batch, &without_wal())
+            .write(self.batch)
             .map_err(ApplyError::Write)?;
         self.generation.halves.set(&self.swapped, &self.destroyed);
         if !self.swapped.is_empty() {
@@ -761,8 +759,7 @@ impl<'e> Group<'_, 'e> {
                 let [(from, to), _] = places.both(volume);
                 left.delete_range_cf(replicated, from, to);
             }
-            let written = self.generation.db.write_opt(left, &without_wal());
-            written.map_err(ApplyError::Write)?;
+            self.generation.write(left).map_err(ApplyError::Write)?;
         }
         self.memory.applied = Some(last.log_id);
         Ok((self.items, self.volumes_changed))

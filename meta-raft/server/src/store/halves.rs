@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use heliofs_proto::ids::VolumeId;
-use rocksdb::{IteratorMode, ReadOptions, WriteBatch};
+use rocksdb::{IteratorMode, WriteBatch};
 
-use super::OpenError;
-use super::state::{Generation, Known, without_wal};
+use super::local::KeyRange;
+use super::state::{Generation, Known, bad};
+use super::{OpenError, bounded};
 
 /// Of a key's first byte.
 const UPPER: u8 = 0x80;
@@ -76,7 +77,7 @@ impl Places {
     }
 
     /// Both halves of a volume: the one in use, and the other.
-    pub(super) fn both(&self, volume: VolumeId) -> [(Vec<u8>, Vec<u8>); 2] {
+    pub(super) fn both(&self, volume: VolumeId) -> [KeyRange; 2] {
         let (from, to) = meta_core::keys::volume_range(volume);
         let lower = (from.to_vec(), to.to_vec());
         let upper = (set(&from), set(&to));
@@ -146,16 +147,14 @@ pub(super) fn empty_unused(
     generation: &Generation,
     volumes: &BTreeMap<VolumeId, Known>,
 ) -> Result<(), OpenError> {
-    let failed = |error: rocksdb::Error| OpenError::State(format!("an unused half: {error}"));
+    let failed = |error| bad("an unused half", error);
     let places = generation.halves.places();
     for (volume, known) in volumes {
         if known.incoming.is_some() || !has_halves(*volume) {
             continue;
         }
         let [_, (from, to)] = places.both(*volume);
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from.clone());
-        options.set_iterate_upper_bound(to.clone());
+        let options = bounded(from.clone(), to.clone());
         let family = generation.replicated();
         let mut found = (generation.db).iterator_cf_opt(family, options, IteratorMode::Start);
         if found.next().transpose().map_err(failed)?.is_none() {
@@ -167,8 +166,7 @@ pub(super) fn empty_unused(
         );
         let mut left = WriteBatch::default();
         left.delete_range_cf(family, from, to);
-        let written = generation.db.write_opt(left, &without_wal());
-        written.map_err(failed)?;
+        generation.write(left).map_err(failed)?;
     }
     Ok(())
 }
@@ -213,13 +211,8 @@ mod tests {
             let open = || State::open(dir.path(), &CacheSizes::default()).unwrap();
             let state = open();
             let generation = state.generation();
-            let put = |key: &[u8], value: &[u8]| {
-                let family = generation.local();
-                let options = without_wal();
-                (generation.db)
-                    .put_cf_opt(family, key, value, &options)
-                    .unwrap();
-            };
+            let mut batch = WriteBatch::default();
+            let mut put = |key: &[u8], value: &[u8]| batch.put_cf(generation.local(), key, value);
             let record = heliofs_proto::v1::Volume {
                 id: volume.0,
                 ..Default::default()
@@ -233,12 +226,9 @@ mod tests {
                 put(&local::incoming(volume), &incoming.encode_to_vec());
             }
             for key in [key.to_vec(), set(&key)] {
-                let family = generation.replicated();
-                let options = without_wal();
-                (generation.db)
-                    .put_cf_opt(family, key, b"x", &options)
-                    .unwrap();
+                batch.put_cf(generation.replicated(), key, b"x");
             }
+            generation.write(batch).unwrap();
             state.flush().unwrap();
             drop((generation, state));
             let generation = open().generation();

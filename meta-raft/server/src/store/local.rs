@@ -27,6 +27,9 @@
 
 use heliofs_proto::ids::{Epoch, Position, SegmentId, UnixNanos, VolumeId};
 
+/// The first key, and the one that ends the range.
+pub(super) type KeyRange = (Vec<u8>, Vec<u8>);
+
 /// The last entry applied.
 pub const APPLIED: &[u8] = b"applied";
 /// Membership and its log id.
@@ -94,7 +97,7 @@ pub fn away(name: &str) -> Vec<u8> {
 }
 
 /// All mirrors that were destroyed here.
-pub fn all_away() -> (Vec<u8>, Vec<u8>) {
+pub fn all_away() -> KeyRange {
     (vec![AWAY], vec![AWAY + 1])
 }
 
@@ -104,17 +107,17 @@ pub fn object(kind: &str, name: &str) -> Vec<u8> {
 }
 
 /// Everything that operators have made.
-pub fn objects() -> (Vec<u8>, Vec<u8>) {
+pub fn objects() -> KeyRange {
     (vec![OBJECT], vec![OBJECT + 1])
 }
 
 /// All volumes.
-pub fn volumes() -> (Vec<u8>, Vec<u8>) {
+pub fn volumes() -> KeyRange {
     (vec![VOLUME], vec![VOLUME + 1])
 }
 
 /// All records that hold keys of buckets or of tokens.
-pub(super) fn secrets() -> [(Vec<u8>, Vec<u8>); 3] {
+pub(super) fn secrets() -> [KeyRange; 3] {
     [OBJECT, VOLUME, INCOMING].map(|tag| (vec![tag], vec![tag + 1]))
 }
 
@@ -124,7 +127,7 @@ pub(super) fn dirty(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
 }
 
 /// All of a volume's.
-pub(super) fn all_dirty(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub(super) fn all_dirty(volume: VolumeId) -> KeyRange {
     range(DIRTY, volume)
 }
 
@@ -134,7 +137,7 @@ pub fn sum(volume: VolumeId, bucket: u8) -> Vec<u8> {
 }
 
 /// All sums of a volume.
-pub fn sums(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn sums(volume: VolumeId) -> KeyRange {
     range(SUM, volume)
 }
 
@@ -144,7 +147,7 @@ pub fn upper(volume: VolumeId) -> Vec<u8> {
 }
 
 /// All volumes in the upper half.
-pub fn uppers() -> (Vec<u8>, Vec<u8>) {
+pub fn uppers() -> KeyRange {
     (vec![UPPER], vec![UPPER + 1])
 }
 
@@ -165,7 +168,7 @@ pub fn incoming_sum(volume: VolumeId, bucket: u8) -> Vec<u8> {
 }
 
 /// All sums of what has arrived of a copy.
-pub fn incoming_sums(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn incoming_sums(volume: VolumeId) -> KeyRange {
     range(INCOMING_SUM, volume)
 }
 
@@ -176,19 +179,14 @@ fn ordered(time: UnixNanos) -> [u8; 8] {
 
 /// A segment in the deletion queue.
 pub fn deletion(volume: VolumeId, freed_at: UnixNanos, segment: SegmentId) -> Vec<u8> {
-    key(
-        DELETION,
-        volume,
-        &[&ordered(freed_at), &segment.0.to_be_bytes()],
-    )
+    let segment = segment.0.to_be_bytes();
+    key(DELETION, volume, &[&ordered(freed_at), &segment])
 }
 
 /// The part of a volume's deletion queue that was freed before a time.
-pub fn deletions_before(volume: VolumeId, time: UnixNanos) -> (Vec<u8>, Vec<u8>) {
-    (
-        key(DELETION, volume, &[]),
-        key(DELETION, volume, &[&ordered(time)]),
-    )
+pub fn deletions_before(volume: VolumeId, time: UnixNanos) -> KeyRange {
+    let to = key(DELETION, volume, &[&ordered(time)]);
+    (key(DELETION, volume, &[]), to)
 }
 
 /// The segment of a deletion key.
@@ -207,16 +205,13 @@ pub fn encode_freed(position: Position) -> [u8; 12] {
 
 /// The position in a deletion's value; the start for queues of builds that knew no mirrors.
 pub fn decode_freed(value: &[u8]) -> Position {
-    match (
-        value.first_chunk(),
-        value.get(4..).and_then(<[u8]>::first_chunk),
-    ) {
-        (Some(epoch), Some(seq)) => Position {
-            epoch: Epoch(u32::from_be_bytes(*epoch)),
-            seq: u64::from_be_bytes(*seq),
-        },
-        _ => Position::START,
-    }
+    let decode = || {
+        Some(Position {
+            epoch: Epoch(u32::from_be_bytes(*value.first_chunk()?)),
+            seq: u64::from_be_bytes(*value.get(4..)?.first_chunk()?),
+        })
+    };
+    decode().unwrap_or(Position::START)
 }
 
 /// A mirror's slot.
@@ -225,7 +220,7 @@ pub fn slot(volume: VolumeId, name: &str) -> Vec<u8> {
 }
 
 /// All slots of a volume.
-pub fn slots(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn slots(volume: VolumeId) -> KeyRange {
     range(SLOT, volume)
 }
 
@@ -249,7 +244,7 @@ pub fn decode_pending(key: &[u8]) -> Option<(Position, SegmentId)> {
 }
 
 /// All segments of a volume that are to be copied.
-pub fn all_pending(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn all_pending(volume: VolumeId) -> KeyRange {
     range(PENDING, volume)
 }
 
@@ -259,7 +254,7 @@ pub fn missing(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
 }
 
 /// All segments of a volume that this region's bucket lacks.
-pub fn all_missing(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn all_missing(volume: VolumeId) -> KeyRange {
     range(MISSING, volume)
 }
 
@@ -274,12 +269,12 @@ pub fn deletion_of(volume: VolumeId, segment: SegmentId) -> Vec<u8> {
 }
 
 /// A volume's whole deletion queue.
-pub fn all_deletions(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn all_deletions(volume: VolumeId) -> KeyRange {
     range(DELETION, volume)
 }
 
 /// When the segments of the deletion queue were freed.
-pub fn all_deletions_of(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn all_deletions_of(volume: VolumeId) -> KeyRange {
     range(DELETION_OF, volume)
 }
 
@@ -294,17 +289,17 @@ pub fn place(volume: VolumeId, seq: u64) -> Vec<u8> {
 }
 
 /// Everything of one kind of one volume.
-fn range(tag: u8, volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+fn range(tag: u8, volume: VolumeId) -> KeyRange {
     (key(tag, volume, &[]), key(tag, VolumeId(volume.0 + 1), &[]))
 }
 
 /// All places of a volume.
-pub fn places(volume: VolumeId) -> (Vec<u8>, Vec<u8>) {
+pub fn places(volume: VolumeId) -> KeyRange {
     range(PLACE, volume)
 }
 
 /// The ranges of all records of a volume.
-pub fn all_of(volume: VolumeId) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
+pub fn all_of(volume: VolumeId) -> impl Iterator<Item = KeyRange> {
     TAGS.into_iter().map(move |tag| range(tag, volume))
 }
 

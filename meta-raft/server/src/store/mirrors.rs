@@ -15,35 +15,32 @@ const SENT_BYTES: usize = 1 << 20;
 impl State {
     /// What makes the volume a mirror; `None`: it is none, or does not exist.
     pub fn mirror(&self, volume: VolumeId) -> Option<v1::MirrorOf> {
-        self.memory().volumes.get(&volume)?.record.mirror.clone()
+        self.known(volume)?.record.mirror.clone()
     }
 
     /// Whether the volume is a mirror: its history comes from elsewhere.
     pub fn is_mirror(&self, volume: VolumeId) -> bool {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
+        let known = self.known(volume);
         known.is_some_and(|known| known.record.mirror.is_some())
     }
 
     /// The log entry at which a copy last took the place of the volume's records, or, if this is not known, the one that this node
     /// had applied when it started; 0: none did.
     pub fn loaded(&self, volume: VolumeId) -> u64 {
-        let memory = self.memory();
-        memory.volumes.get(&volume).map_or(0, |known| known.loaded)
+        self.known(volume).map_or(0, |known| known.loaded)
     }
 
     /// The slots of a volume, by name.
     pub fn slots(&self, volume: VolumeId) -> Vec<v1::MirrorSlot> {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
+        let known = self.known(volume);
         known.map_or_else(Vec::new, |known| known.slots.values().cloned().collect())
     }
 
     /// The oldest position whose segments a mirror may still need; `None`: no mirror keeps anything.
     pub fn slots_horizon(&self, volume: VolumeId) -> Option<Position> {
-        let memory = self.memory();
-        let slots = memory.volumes.get(&volume)?.slots.values();
-        slots
+        self.known(volume)?
+            .slots
+            .values()
             .filter(|slot| slot.invalid.is_empty())
             .map(|slot| slot.oldest.map(Position::from).unwrap_or_default())
             .min()
@@ -54,10 +51,8 @@ impl State {
         let volume = VolumeId(slot.volume);
         // Not by `oldest`, which waits for copies: who copies slowly needs segments and no log.
         let applied = slot.applied.map(Position::from).unwrap_or_default();
-        if self
-            .head(volume)
-            .is_none_or(|(head, _)| applied.seq >= head.seq)
-        {
+        let head = self.head(volume);
+        if head.is_none_or(|(head, _)| applied.seq >= head.seq) {
             return Ok(None);
         }
         let place = self.place(volume, applied.seq + 1)?;
@@ -68,14 +63,10 @@ impl State {
     pub fn slots_index(&self) -> std::io::Result<Option<u64>> {
         let slots: Vec<v1::MirrorSlot> = {
             let memory = self.memory();
-            let slots = memory
-                .volumes
-                .values()
-                .flat_map(|known| known.slots.values());
-            slots
-                .filter(|slot| slot.invalid.is_empty())
-                .cloned()
-                .collect()
+            let volumes = memory.volumes.values();
+            let slots = volumes.flat_map(|known| known.slots.values());
+            let valid = slots.filter(|slot| slot.invalid.is_empty());
+            valid.cloned().collect()
         };
         let mut first = None;
         for slot in &slots {

@@ -214,13 +214,11 @@ impl Objects {
             .insert((kind.to_owned(), object.name.clone()), object);
     }
 
-    /// `false`: there was none.
-    pub(super) fn remove(&mut self, kind: &str, name: &str) -> bool {
+    pub(super) fn remove(&mut self, kind: &str, name: &str) {
         let removed = self.named.remove(&(kind.to_owned(), name.to_owned()));
         if let Some(Is::Token(token)) = removed.as_ref().and_then(|object| object.is.as_ref()) {
             self.tokens.remove(&token.hash);
         }
-        removed.is_some()
     }
 }
 

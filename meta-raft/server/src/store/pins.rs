@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
-use heliofs_proto::v1;
 use meta_core::View;
 use meta_leader::Pinned;
 use self_cell::self_cell;
@@ -120,10 +119,7 @@ impl Line {
 }
 
 /// What is held of all volumes.
-#[derive(Default)]
-pub(super) struct Pins {
-    pub lines: BTreeMap<VolumeId, Line>,
-}
+pub(super) type Pins = BTreeMap<VolumeId, Line>;
 
 /// Whether the region's bucket has everything that a pinned position refers to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -141,28 +137,21 @@ impl State {
     /// has one bucket, is being loaded, or is at `known`.
     fn pin(&self, volume: VolumeId, known: Option<Position>) -> Option<Pin> {
         // Groups are applied, and received states switched to, under this lock.
-        let mut memory = self.memory();
-        let of = memory.volumes.get_mut(&volume)?;
+        let mut of = self.known(volume)?;
         let position = of.digest.position;
         of.record.second.as_ref()?;
-        let mirror = of.record.mirror.as_ref();
-        if mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading) {
+        if of.is_loading() || known >= Some(position) {
             return None;
         }
-        if known >= Some(position) {
-            return None;
-        }
-        let mirror_load = mirror.map_or(0, |mirror| mirror.load);
         of.watched.insert(position, true);
-        Some(Pin::new(self.generation(), position, mirror_load))
+        Some(Pin::new(self.generation(), position, of.load()))
     }
 
     /// Whether all that a pinned position refers to is in the region's bucket.
     fn completeness(&self, volume: VolumeId, position: Position) -> std::io::Result<Completeness> {
         // The oldest first: what is freed afterwards is noted with the position.
         let oldest = self.pending(volume, 1)?.first().map(|(since, _)| *since);
-        let memory = self.memory();
-        let Some(known) = memory.volumes.get(&volume) else {
+        let Some(known) = self.known(volume) else {
             return Ok(Completeness::Never);
         };
         let copies = &known.copies;
@@ -176,7 +165,7 @@ impl State {
 
     /// Nobody asks for this position any more.
     fn unwatch(&self, volume: VolumeId, position: Position) {
-        if let Some(known) = self.memory().volumes.get_mut(&volume) {
+        if let Some(mut known) = self.known(volume) {
             known.watched.remove(&position);
         }
     }
@@ -184,17 +173,17 @@ impl State {
     /// Holds the records as they are now: the log says so. For the apply task, between two groups.
     pub fn hold_pin(&self, volume: VolumeId) -> std::io::Result<()> {
         let is_full = |line: &Line| line.waiting.len() >= WAITING_MAX;
-        if self.pins().lines.get(&volume).is_some_and(is_full) {
+        if self.pins().get(&volume).is_some_and(is_full) {
             self.advance_pins(volume)?;
         }
-        let newest = self.pins().lines.get(&volume).and_then(Line::newest);
+        let newest = self.pins().get(&volume).and_then(Line::newest);
         let Some(pin) = self.pin(volume, newest) else {
             return Ok(());
         };
         let target = self.copy_state(volume).and_then(|state| state.target);
         let target = target.map(Position::from);
         let mut pins = self.pins();
-        let waiting = &mut pins.lines.entry(volume).or_default().waiting;
+        let waiting = &mut pins.entry(volume).or_default().waiting;
         let mut given_up = None;
         if waiting.len() >= WAITING_MAX {
             let newest = waiting.iter().rposition(|pin| Some(pin.position) != target);
@@ -212,15 +201,14 @@ impl State {
     /// is complete next.
     pub fn wants_pin(&self, volume: VolumeId, now: UnixNanos) -> bool {
         let (head, wants_target) = {
-            let memory = self.memory();
-            let Some(known) = memory.volumes.get(&volume) else {
+            let Some(known) = self.known(volume) else {
                 return false;
             };
             let head = known.digest.position;
             (head, wants_target(&known.copies, head, now))
         };
         let pins = self.pins();
-        let Some(line) = pins.lines.get(&volume) else {
+        let Some(line) = pins.get(&volume) else {
             return true;
         };
         wants_target || (line.waiting.len() < WAITING_MAX && line.newest() < Some(head))
@@ -230,9 +218,8 @@ impl State {
     pub fn advance_pins(&self, volume: VolumeId) -> std::io::Result<Option<Arc<Pin>>> {
         // The load of the records, and the oldest one whose positions are of the same history; what readers were shown last.
         let (loads, shown) = {
-            let memory = self.memory();
-            let of = memory.volumes.get(&volume);
-            let of = of.filter(|of| of.record.second.is_some());
+            let known = self.known(volume);
+            let of = known.as_ref().filter(|of| of.record.second.is_some());
             let loads = of.map(|of| {
                 let mirror = of.record.mirror.as_ref();
                 mirror.map_or((0, 0), |mirror| (mirror.load, mirror.history_since))
@@ -241,7 +228,7 @@ impl State {
         };
         let mut gone = Vec::new();
         let mut pins = self.pins();
-        let Some(line) = pins.lines.get_mut(&volume) else {
+        let Some(line) = pins.get_mut(&volume) else {
             return Ok(None);
         };
         let load = loads.map(|(load, _)| load);
@@ -278,6 +265,6 @@ impl State {
 
     /// The volumes of which something is held.
     pub(crate) fn pinned_volumes(&self) -> Vec<VolumeId> {
-        self.pins().lines.keys().copied().collect()
+        self.pins().keys().copied().collect()
     }
 }

@@ -25,11 +25,6 @@ pub struct Scrubbed {
     load: u64,
 }
 
-/// Which load of a mirrored volume is served.
-fn load_of(record: &v1::Volume) -> u64 {
-    record.mirror.as_ref().map_or(0, |mirror| mirror.load)
-}
-
 impl State {
     /// Reads all records of a volume as they are at one moment. `pace` is told how many were read since it was last called; the
     /// pass ends early, with `None`, when it says `false` or there is no such volume. Blocks.
@@ -43,13 +38,12 @@ impl State {
         let generation;
         let (view, kept, load) = {
             // Groups are applied, and received states switched to, under this lock: sums and records are of one moment.
-            let memory = self.memory();
-            generation = self.generation();
-            let Some(known) = memory.volumes.get(&volume) else {
+            let Some(known) = self.known(volume) else {
                 return Ok(None);
             };
+            generation = self.generation();
             let sums = known.digest.sums.clone();
-            (SnapshotView::new(&generation), sums, load_of(&known.record))
+            (SnapshotView::new(&generation), sums, known.load())
         };
         let mut sums = Sums::default();
         let mut records = 0;
@@ -83,9 +77,9 @@ impl State {
     /// A scrub found that this node's records of a volume are not what they should be.
     pub fn note_rot(&self, volume: VolumeId, scrubbed: &Scrubbed) {
         let sums = u32::try_from(scrubbed.differing.len()).unwrap_or(u32::MAX);
-        if let Some(known) = self.memory().volumes.get_mut(&volume)
+        if let Some(mut known) = self.known(volume)
             // What was wrong may have been replaced meanwhile.
-            && load_of(&known.record) == scrubbed.load
+            && known.load() == scrubbed.load
         {
             known.digest.diverged.get_or_insert(scrubbed.position);
             known.digest.rotted = known.digest.rotted.max(sums);

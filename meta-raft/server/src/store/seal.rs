@@ -9,12 +9,11 @@ use std::sync::Arc;
 
 use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
-use rocksdb::{
-    BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, IteratorMode, ReadOptions,
-};
+use rocksdb::{BottommostLevelCompaction, ColumnFamily, CompactOptions, DB, IteratorMode};
 
+use super::local::KeyRange;
 use super::state::without_wal;
-use super::{OpenError, io_error};
+use super::{OpenError, bounded, io_error};
 
 /// No plain value begins so: a protobuf message begins with no zero, also behind an entry's checksum.
 const MAGIC: &[u8] = b"\0\0\0\0\0hs1";
@@ -119,7 +118,7 @@ impl Seal {
         &self,
         db: &DB,
         family: &ColumnFamily,
-        ranges: &[(Vec<u8>, Vec<u8>)],
+        ranges: &[KeyRange],
     ) -> Result<(), OpenError> {
         let failed = |error| OpenError::io("seal the secrets")(io_error(error));
         let needed = db
@@ -136,8 +135,7 @@ impl Seal {
         let put = |key: &[u8], value: &[u8]| db.put_cf_opt(family, key, value, &without_wal());
         put(NEEDED, &[&needed[..], &UNFINISHED, id].concat()).map_err(failed)?;
         for (from, to) in ranges {
-            let mut options = ReadOptions::default();
-            options.set_iterate_range(from.clone()..to.clone());
+            let options = bounded(from.clone(), to.clone());
             for item in db.iterator_cf_opt(family, options, IteratorMode::Start) {
                 let (key, value) = item.map_err(failed)?;
                 // Whoever reads a damaged value reports it.

@@ -19,7 +19,7 @@ use super::OpenError;
 use super::directory::sync_tree;
 use super::identity::sync_directory;
 use super::pins::{Line, Pin};
-use super::state::{self, State, without_wal};
+use super::state::{State, bad};
 
 /// How long it stands still before it is kept.
 const STANDS: Duration = Duration::from_secs(5);
@@ -45,7 +45,7 @@ impl State {
         let path = self.directory().shown_path(volume);
         let (outdated, standing) = {
             let mut pins = self.pins();
-            let Some(line) = pins.lines.get_mut(&volume) else {
+            let Some(line) = pins.get_mut(&volume) else {
                 return Ok(());
             };
             let complete = line.complete.as_ref().map(|pin| pin.position);
@@ -66,7 +66,7 @@ impl State {
         let began = Instant::now();
         let written = self.write_shown(&standing, volume, &path, stop);
         let took = began.elapsed();
-        if let Some(line) = self.pins().lines.get_mut(&volume) {
+        if let Some(line) = self.pins().get_mut(&volume) {
             line.rests_until = Some(Instant::now() + PAUSE.max(took * PAUSE_TIMES));
             if let Ok(true) = written {
                 line.kept = Some(standing.position);
@@ -123,33 +123,26 @@ impl State {
         stop: &CancellationToken,
     ) -> Result<bool, OpenError> {
         let generation = self.create_beside(path)?;
-        let failed = |error: rocksdb::Error| OpenError::State(error.to_string());
-        let (from, to) = keys::volume_range(volume);
-        let mut next = from.to_vec();
+        let (mut from, to) = keys::volume_range(volume);
         loop {
             if stop.is_cancelled() {
                 return Ok(false);
             }
-            let page = pin.view().scan(&next, &to, RECORDS).map_err(unreadable)?;
+            let page = pin.view().scan(&from, &to, RECORDS).map_err(unreadable)?;
             let mut batch = WriteBatch::default();
             for (key, value) in &page {
                 batch.put_cf(generation.replicated(), key, value);
             }
-            generation
-                .db
-                .write_opt(batch, &without_wal())
-                .map_err(failed)?;
+            generation.write(batch).map_err(OpenError::state)?;
             let Some((last, _)) = page.last() else {
                 break;
             };
-            next = [last, &[0][..]].concat();
+            from = keys::after(last);
         }
-        let load = pin.load.to_be_bytes();
-        let put = generation
-            .db
-            .put_cf_opt(generation.local(), LOAD, load, &without_wal());
-        put.and_then(|()| state::flush(&generation))
-            .map_err(failed)?;
+        let mut batch = WriteBatch::default();
+        batch.put_cf(generation.local(), LOAD, pin.load.to_be_bytes());
+        generation.write(batch).map_err(OpenError::state)?;
+        generation.flush().map_err(OpenError::state)?;
         drop(generation);
         sync_tree(path).map_err(OpenError::io("keep what is shown"))?;
         Ok(true)
@@ -158,7 +151,7 @@ impl State {
     /// Takes what was kept on disk for what is complete, if nothing later was shown since; what is held in memory says nothing any
     /// more. For a state that was just opened.
     pub(super) fn load_shown(&self) {
-        self.pins().lines.clear();
+        self.pins().clear();
         let volumes = self.directory().shown().unwrap_or_else(|error| {
             tracing::error!(%error, "what was shown can't be found");
             Vec::new()
@@ -169,7 +162,7 @@ impl State {
             match self.read_shown(volume, &path) {
                 // The state is from before a crash: what the log says since is applied later, and `advance_pins` heeds it.
                 Ok(pin) if shown.map(Position::from) <= Some(pin.position) => {
-                    self.pins().lines.insert(volume, Line::of(pin));
+                    self.pins().insert(volume, Line::of(pin));
                     continue;
                 }
                 Ok(_) => {}
@@ -185,8 +178,7 @@ impl State {
 
     fn read_shown(&self, volume: VolumeId, path: &Path) -> Result<Pin, OpenError> {
         let generation = Arc::new(self.open_beside(path)?);
-        let load = generation.db.get_cf(generation.local(), LOAD);
-        let load = load.map_err(|error| OpenError::State(error.to_string()))?;
+        let load = generation.local_get(LOAD)?;
         let load = load.as_deref().and_then(|load| load.try_into().ok());
         let load = load.map_or(0, u64::from_be_bytes);
         let pin = Pin::new(generation, Position::START, load);
@@ -206,5 +198,5 @@ fn remove(path: &Path) -> Result<(), OpenError> {
 }
 
 fn unreadable(error: Corruption) -> OpenError {
-    OpenError::State(format!("what is shown: {error}"))
+    bad("what is shown", error)
 }

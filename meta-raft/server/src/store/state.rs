@@ -1,7 +1,7 @@
 //! The state: what the log has led to. Without a WAL: after a crash the log is applied again from the last flush.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -10,14 +10,14 @@ use heliofs_proto::ids::{ClusterId, Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
 use meta_core::{Sums, query};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use prost::Message;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::properties::LIVE_SST_FILES_SIZE;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily,
     ColumnFamilyDescriptor, CompactOptions, DB, DBCompressionType, FlushOptions, IteratorMode,
-    Options, ReadOptions, WriteBatch, WriteOptions,
+    Options, WriteBatch, WriteOptions,
 };
 use tokio::sync::watch;
 
@@ -27,19 +27,20 @@ use super::dirty::Dirty;
 use super::emptied::Emptied;
 use super::halves::{self, Halves};
 use super::identity::sync_directory;
-use super::local::{self, Place};
+use super::local::{self, KeyRange, Place};
 use super::objects::{self, Objects};
 use super::pins::Pins;
 use super::seal::Seal;
 use super::view::{LiveView, SnapshotView};
-use super::{OpenError, io_error};
+use super::{OpenError, bounded, io_error};
 use crate::config::CacheSizes;
 use crate::levels;
 use crate::raft::types::{LogId, StoredMembership};
 use crate::raft::wire;
 
-pub(super) const REPLICATED: &str = "replicated";
-pub(super) const LOCAL: &str = "local";
+const REPLICATED: &str = "replicated";
+const LOCAL: &str = "local";
+const FAMILIES: [&str; 3] = [REPLICATED, LOCAL, rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
 
 /// Key and value.
 type Record = (Box<[u8]>, Box<[u8]>);
@@ -63,8 +64,7 @@ impl Generation {
             halves: Halves::default(),
         };
         let mut upper = BTreeSet::new();
-        let (from, to) = local::uppers();
-        for item in generation.local_range(from, to) {
+        for item in generation.local_range(local::uppers()) {
             let (key, _) = item.map_err(|error| bad("halves", error))?;
             upper.extend(local::volume_of(&key));
         }
@@ -84,22 +84,55 @@ impl Generation {
             .expect("the column family is created when the state is opened")
     }
 
-    fn local_get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, OpenError> {
-        self.db
-            .get_cf(self.local(), key)
-            .map_err(|error| OpenError::State(error.to_string()))
+    pub(super) fn local_get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, OpenError> {
+        self.db.get_cf(self.local(), key).map_err(OpenError::state)
+    }
+
+    /// A record of `N` bytes; `what` names it in errors.
+    fn local_array<const N: usize>(
+        &self,
+        key: &[u8],
+        what: &str,
+    ) -> Result<Option<[u8; N]>, OpenError> {
+        let array = self.local_get(key)?.map(|bytes| bytes[..].try_into());
+        array.transpose().map_err(|error| bad(what, error))
+    }
+
+    fn local_message<M: Message + Default>(
+        &self,
+        key: &[u8],
+        what: &str,
+    ) -> Result<Option<M>, OpenError> {
+        let message = self.local_get(key)?.map(|bytes| M::decode(&bytes[..]));
+        message.transpose().map_err(|error| bad(what, error))
     }
 
     pub(super) fn local_range(
         &self,
-        from: Vec<u8>,
-        to: Vec<u8>,
+        (from, to): KeyRange,
     ) -> impl Iterator<Item = Result<Record, rocksdb::Error>> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(to);
         self.db
-            .iterator_cf_opt(self.local(), options, IteratorMode::Start)
+            .iterator_cf_opt(self.local(), bounded(from, to), IteratorMode::Start)
+    }
+
+    fn last_place(&self, (from, to): KeyRange) -> Result<Option<Place>, rocksdb::Error> {
+        let options = bounded(from, to);
+        let mut records = self
+            .db
+            .iterator_cf_opt(self.local(), options, IteratorMode::End);
+        let last = records.next().transpose()?;
+        Ok(last.and_then(|(key, value)| Place::decode(&key, &value)))
+    }
+
+    pub(super) fn write(&self, batch: WriteBatch) -> Result<(), rocksdb::Error> {
+        self.db.write_opt(batch, &without_wal())
+    }
+
+    pub(super) fn flush(&self) -> Result<(), rocksdb::Error> {
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        let families = [self.replicated(), self.local()];
+        self.db.flush_cfs_opt(&families, &options)
     }
 }
 
@@ -120,13 +153,16 @@ pub(super) struct Memory {
 }
 
 impl Memory {
+    pub(super) fn named(&self, name: &str) -> Option<&Known> {
+        let mut volumes = self.volumes.values();
+        volumes.find(|known| known.record.name == name)
+    }
+
     /// Whether some volume's own bucket lacks something.
     pub(super) fn lacks_any(&self) -> bool {
         self.volumes.values().any(Known::lacks_any)
     }
-}
 
-impl Memory {
     /// The volumes that are written here and have a fence store.
     fn fenced(&self) -> BTreeSet<VolumeId> {
         let fenced = self.volumes.iter();
@@ -137,6 +173,17 @@ impl Memory {
 }
 
 impl Known {
+    /// Which load of a mirror is served; 0: it is none.
+    pub(super) fn load(&self) -> u64 {
+        self.record.mirror.as_ref().map_or(0, |mirror| mirror.load)
+    }
+
+    /// Whether it is a mirror of which no copy is whole yet.
+    pub(super) fn is_loading(&self) -> bool {
+        let mirror = self.record.mirror.as_ref();
+        mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading)
+    }
+
     /// Whether the region's own bucket lacks anything.
     pub(super) fn lacks_any(&self) -> bool {
         let copies = &self.copies;
@@ -146,6 +193,7 @@ impl Known {
 }
 
 /// A volume.
+#[derive(Default)]
 pub(super) struct Known {
     pub record: v1::Volume,
     pub digest: Digest,
@@ -246,13 +294,12 @@ fn db_options(create: bool) -> Options {
 }
 
 fn families(sizes: &CacheSizes, cache: &Cache) -> [ColumnFamilyDescriptor; 3] {
-    [REPLICATED, LOCAL, rocksdb::DEFAULT_COLUMN_FAMILY_NAME]
-        .map(|name| ColumnFamilyDescriptor::new(name, options(sizes, cache)))
+    FAMILIES.map(|name| ColumnFamilyDescriptor::new(name, options(sizes, cache)))
 }
 
 fn open_db(path: &Path, sizes: &CacheSizes, cache: &Cache, create: bool) -> Result<DB, OpenError> {
     DB::open_cf_descriptors(&db_options(create), path, families(sizes, cache))
-        .map_err(|error| OpenError::State(error.to_string()))
+        .map_err(OpenError::state)
 }
 
 impl State {
@@ -327,26 +374,29 @@ impl State {
         whole.set_max_open_files(-1);
         let families = families(&self.inner.sizes, &self.inner.cache);
         let db = DB::open_cf_descriptors_read_only(&whole, path, families, false)
-            .map_err(|error| OpenError::State(error.to_string()))?;
+            .map_err(OpenError::state)?;
         Generation::new(db, 0)
     }
 
     /// Whether `data_dir` has a state.
     pub fn exists(data_dir: &Path) -> Result<bool, OpenError> {
-        StateDirectory::new(data_dir)
-            .current()
-            .map(|current| current.is_some())
+        Ok(StateDirectory::new(data_dir).current()?.is_some())
     }
 
     pub(super) fn generation(&self) -> Arc<Generation> {
         self.inner.live.load_full()
     }
 
-    pub(super) fn memory(&self) -> parking_lot::MutexGuard<'_, Memory> {
+    pub(super) fn memory(&self) -> MutexGuard<'_, Memory> {
         self.inner.memory.lock()
     }
 
-    pub(super) fn pins(&self) -> parking_lot::MutexGuard<'_, Pins> {
+    /// A volume; the memory is locked for as long as it is held.
+    pub(super) fn known(&self, volume: VolumeId) -> Option<MappedMutexGuard<'_, Known>> {
+        MutexGuard::try_map(self.memory(), |memory| memory.volumes.get_mut(&volume)).ok()
+    }
+
+    pub(super) fn pins(&self) -> MutexGuard<'_, Pins> {
         self.inner.pins.lock()
     }
 
@@ -422,57 +472,42 @@ impl State {
     /// All volumes with name and storage (secrets included). Settings, position and usage are in the replicated records.
     pub fn volumes(&self) -> Vec<v1::Volume> {
         let memory = self.memory();
-        memory
-            .volumes
-            .values()
-            .map(|known| known.record.clone())
-            .collect()
+        let volumes = memory.volumes.values();
+        volumes.map(|known| known.record.clone()).collect()
     }
 
     /// One volume.
     pub fn volume(&self, volume: VolumeId) -> Option<v1::Volume> {
-        let memory = self.memory();
-        memory
-            .volumes
-            .get(&volume)
-            .map(|known| known.record.clone())
+        self.known(volume).map(|known| known.record.clone())
     }
 
     /// What a volume is called in the log; its number if this node does not know it.
     pub fn name(&self, volume: VolumeId) -> String {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume);
+        let known = self.known(volume);
         known.map_or_else(|| volume.to_string(), |known| known.record.name.clone())
     }
 
     /// The volume of a name.
     pub fn volume_named(&self, name: &str) -> Option<v1::Volume> {
         let memory = self.memory();
-        let found = memory
-            .volumes
-            .values()
-            .find(|known| known.record.name == name);
-        found.map(|known| known.record.clone())
+        memory.named(name).map(|known| known.record.clone())
     }
 
     /// Whether a mirror of this name was destroyed here, so that it is not to be loaded before somebody asks for it.
     pub fn is_away(&self, name: &str) -> bool {
         let memory = self.memory();
-        let mut volumes = memory.volumes.values();
-        memory.away.contains(name) && !volumes.any(|known| known.record.name == name)
+        memory.away.contains(name) && memory.named(name).is_none()
     }
 
     /// Digest sums of a volume, and the position they are of.
     pub fn digest(&self, volume: VolumeId) -> Option<(Position, Sums)> {
-        let memory = self.memory();
-        let known = memory.volumes.get(&volume)?;
+        let known = self.known(volume)?;
         Some((known.digest.position, known.digest.sums.clone()))
     }
 
     /// A beat for a volume: its position and the sum of its sums as this node has them.
     pub fn beat(&self, volume: VolumeId) -> Option<v1::Beat> {
-        let memory = self.memory();
-        let digest = &memory.volumes.get(&volume)?.digest;
+        let digest = &self.known(volume)?.digest;
         Some(v1::Beat {
             volume: volume.0,
             position: Some(digest.position.into()),
@@ -482,22 +517,17 @@ impl State {
 
     /// The first position at which a beat did not agree with this node; `None`: all agreed.
     pub fn diverged(&self, volume: VolumeId) -> Option<Position> {
-        self.memory().volumes.get(&volume)?.digest.diverged
+        self.known(volume)?.digest.diverged
     }
 
     /// How many beats agreed with this node since it started.
     pub fn beats_agreed(&self, volume: VolumeId) -> u64 {
-        let memory = self.memory();
-        memory
-            .volumes
-            .get(&volume)
-            .map_or(0, |known| known.digest.agreed)
+        self.known(volume).map_or(0, |known| known.digest.agreed)
     }
 
     /// How far a volume is, and its time.
     pub fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
-        let memory = self.memory();
-        let digest = &memory.volumes.get(&volume)?.digest;
+        let digest = &self.known(volume)?.digest;
         Some((digest.position, digest.time))
     }
 
@@ -516,9 +546,9 @@ impl State {
             .min()
             .filter(|_| !Bug::EarlyDeletions.is_planted());
         let generation = self.generation();
-        let (from, to) = local::deletions_before(volume, freed_before);
+        let due = local::deletions_before(volume, freed_before);
         let mut segments = Vec::new();
-        for item in generation.local_range(from, to).take(segments_max) {
+        for item in generation.local_range(due).take(segments_max) {
             let (key, value) = item.map_err(io_error)?;
             // In the order of positions, too: a volume's time never goes back.
             if horizon.is_some_and(|horizon| local::decode_freed(&value) > horizon) {
@@ -543,8 +573,7 @@ impl State {
 
     /// Length of a volume's deletion queue.
     pub fn deletions_waiting(&self, volume: VolumeId) -> u64 {
-        let memory = self.memory();
-        memory.volumes.get(&volume).map_or(0, |known| known.waiting)
+        self.known(volume).map_or(0, |known| known.waiting)
     }
 
     /// The last known place in the log at or before the command `seq` of a volume; `None` when the log no longer reaches
@@ -552,20 +581,8 @@ impl State {
     pub fn place(&self, volume: VolumeId, seq: u64) -> std::io::Result<Option<Place>> {
         let generation = self.generation();
         let (from, _) = local::places(volume);
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(from);
-        options.set_iterate_upper_bound(local::place(volume, seq.saturating_add(1)));
-        let mut found =
-            generation
-                .db
-                .iterator_cf_opt(generation.local(), options, IteratorMode::End);
-        match found.next() {
-            None => Ok(None),
-            Some(item) => {
-                let (key, value) = item.map_err(io_error)?;
-                Ok(Place::decode(&key, &value))
-            }
-        }
+        let to = local::place(volume, seq.saturating_add(1));
+        generation.last_place((from, to)).map_err(io_error)
     }
 
     /// Forgets places of entries up to `index`, which are purged.
@@ -574,8 +591,7 @@ impl State {
         let volumes: Vec<VolumeId> = self.memory().volumes.keys().copied().collect();
         let mut batch = WriteBatch::default();
         for volume in volumes {
-            let (from, to) = local::places(volume);
-            for item in generation.local_range(from, to) {
+            for item in generation.local_range(local::places(volume)) {
                 let (key, value) = item.map_err(io_error)?;
                 if Place::decode(&key, &value).is_some_and(|place| place.index > index) {
                     break;
@@ -583,17 +599,14 @@ impl State {
                 batch.delete_cf(generation.local(), key);
             }
         }
-        generation
-            .db
-            .write_opt(batch, &without_wal())
-            .map_err(io_error)
+        generation.write(batch).map_err(io_error)
     }
 
     /// Makes everything applied so far durable; returns the last index that is. Blocks.
     pub fn flush(&self) -> std::io::Result<Option<u64>> {
         let generation = self.generation();
         let applied = self.memory().applied;
-        flush(&generation).map_err(io_error)?;
+        generation.flush().map_err(io_error)?;
         if let Some(applied) = applied {
             self.inner
                 .flushed
@@ -623,20 +636,18 @@ impl State {
     /// Bytes of the tables on disk.
     pub(super) fn bytes(&self) -> std::io::Result<u64> {
         let generation = self.generation();
-        let size = |family| {
-            generation
+        let mut bytes = 0;
+        for family in [generation.replicated(), generation.local()] {
+            let size = generation
                 .db
-                .property_int_value_cf(family, LIVE_SST_FILES_SIZE)
-        };
-        let (replicated, local) = (size(generation.replicated()), size(generation.local()));
-        let bytes = replicated.map_err(io_error)?.unwrap_or(0);
-        Ok(bytes + local.map_err(io_error)?.unwrap_or(0))
+                .property_int_value_cf(family, LIVE_SST_FILES_SIZE);
+            bytes += size.map_err(io_error)?.unwrap_or(0);
+        }
+        Ok(bytes)
     }
 
     /// A checkpoint of the state in a new directory below the data directory, and what it contains. Blocks.
-    pub fn checkpoint(
-        &self,
-    ) -> Result<(std::path::PathBuf, Option<LogId>, StoredMembership), OpenError> {
+    pub fn checkpoint(&self) -> Result<(PathBuf, Option<LogId>, StoredMembership), OpenError> {
         self.flush().map_err(OpenError::io("flush the state"))?;
         let generation = self.generation();
         let number = self.inner.checkpoints.fetch_add(1, Ordering::Relaxed);
@@ -644,23 +655,22 @@ impl State {
         if path.exists() {
             std::fs::remove_dir_all(&path).map_err(OpenError::io("remove an old snapshot"))?;
         }
-        let failed = |error: rocksdb::Error| OpenError::State(error.to_string());
         Checkpoint::new(&generation.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(&path))
-            .map_err(failed)?;
+            .map_err(OpenError::state)?;
         // Groups may have been applied since the flush and be in it or not: only the checkpoint itself knows.
-        let names = [REPLICATED, LOCAL, rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
         let mut options = Options::default();
         // Only two records are read. By default every table is opened, and a large state has more than a process may have open.
         options.set_max_open_files(16);
-        let db = DB::open_cf_for_read_only(&options, &path, names, false).map_err(failed)?;
+        let db = DB::open_cf_for_read_only(&options, &path, FAMILIES, false)
+            .map_err(OpenError::state)?;
         let checkpoint = Generation::new(db, 0)?;
         let (applied, membership) = load_applied(&checkpoint)?;
         Ok((path, applied, membership))
     }
 
     /// The directory in which a received snapshot is built up; it becomes the state by [`State::install`].
-    pub fn receiving(&self) -> std::io::Result<std::path::PathBuf> {
+    pub fn receiving(&self) -> std::io::Result<PathBuf> {
         let number = self.inner.directory.next_number()?;
         let path = self.inner.directory.path(number);
         std::fs::create_dir(&path)?;
@@ -689,7 +699,7 @@ impl State {
         let memory = load(&generation, self.seal())?;
         halves::empty_unused(&generation, &memory.volumes)?;
         sync_directory(path)
-            .and_then(|()| self.inner.directory.switch(number))
+            .and_then(|()| directory.switch(number))
             .map_err(OpenError::io("switch to the received state"))?;
         let flushed = memory.applied.map_or(0, |applied| applied.index + 1);
         let old = {
@@ -702,7 +712,7 @@ impl State {
             self.inner.live.swap(Arc::new(generation))
         };
         self.load_shown();
-        let old_path = self.inner.directory.path(old.number);
+        let old_path = directory.path(old.number);
         drop(old);
         if let Err(error) = std::fs::remove_dir_all(&old_path) {
             // A reader still holds it, and RocksDB writes on: the next start removes what is left.
@@ -718,46 +728,22 @@ pub(super) fn without_wal() -> WriteOptions {
     options
 }
 
-pub(super) fn flush(generation: &Generation) -> Result<(), rocksdb::Error> {
-    let mut options = FlushOptions::default();
-    options.set_wait(true);
-    generation
-        .db
-        .flush_cfs_opt(&[generation.replicated(), generation.local()], &options)
-}
-
-fn bad(what: &str, error: impl std::fmt::Display) -> OpenError {
+pub(super) fn bad(what: &str, error: impl std::fmt::Display) -> OpenError {
     OpenError::State(format!("{what}: {error}"))
 }
 
 fn load_applied(generation: &Generation) -> Result<(Option<LogId>, StoredMembership), OpenError> {
-    let applied = match generation.local_get(local::APPLIED)? {
-        None => None,
-        Some(bytes) => Some(wire::log_id_from_wire(
-            v1::RaftLogId::decode(bytes.as_slice()).map_err(|error| bad("applied", error))?,
-        )),
-    };
-    let membership = match generation.local_get(local::MEMBERS)? {
+    let applied = generation.local_message(local::APPLIED, "applied")?;
+    let header: Option<v1::SnapshotHeader> =
+        generation.local_message(local::MEMBERS, "membership")?;
+    let membership = match header {
         None => StoredMembership::default(),
-        Some(bytes) => {
-            let header = v1::SnapshotHeader::decode(bytes.as_slice())
-                .map_err(|error| bad("membership", error))?;
+        Some(header) => {
             wire::stored_membership_from_wire(header.membership_log_id, header.membership)
                 .map_err(|error| bad("membership", error))?
         }
     };
-    Ok((applied, membership))
-}
-
-fn number(bytes: Option<Vec<u8>>, what: &str) -> Result<Option<u32>, OpenError> {
-    bytes
-        .map(|bytes| {
-            let bytes = bytes.as_slice().try_into();
-            bytes
-                .map(u32::from_be_bytes)
-                .map_err(|error| bad(what, error))
-        })
-        .transpose()
+    Ok((applied.map(wire::log_id_from_wire), membership))
 }
 
 /// One of the records of [`local::secrets`].
@@ -773,35 +759,33 @@ fn unseal<M: Message + Default>(
 
 fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
     let (applied, membership) = load_applied(generation)?;
-    let cluster = number(generation.local_get(local::CLUSTER)?, "cluster id")?.map(ClusterId);
-    let next_volume = number(generation.local_get(local::NEXT_VOLUME)?, "next volume")?;
-    let level = number(generation.local_get(local::LEVEL)?, "level")?.unwrap_or(0);
+    let cluster = generation.local_array(local::CLUSTER, "cluster id")?;
+    let next_volume = generation.local_array(local::NEXT_VOLUME, "next volume")?;
+    let level = generation.local_array(local::LEVEL, "level")?;
+    let level = level.map_or(0, u32::from_be_bytes);
     let known = levels::known();
     if level > known {
         return Err(OpenError::Upgrade { level, known });
     }
     seal.renew(&generation.db, generation.local(), &local::secrets())?;
     let (mut volumes, mut dirty) = (BTreeMap::new(), BTreeMap::new());
-    let (from, to) = local::volumes();
-    for item in generation.local_range(from, to) {
+    for item in generation.local_range(local::volumes()) {
         let (key, value) = item.map_err(|error| bad("volumes", error))?;
         let record: v1::Volume = unseal(seal, &key, &value, "a volume")?;
         let volume = VolumeId(record.id);
         dirty.insert(volume, Dirty::load(generation, volume)?);
-        let mut known = load_volume(generation, seal, volume, record)?;
+        let mut known = load_volume(generation, seal, record)?;
         // When it was loaded is not known any more: perhaps just now.
         known.loaded = applied.map_or(0, |applied| applied.index);
         volumes.insert(volume, known);
     }
     let mut away = BTreeSet::new();
-    let (from, to) = local::all_away();
-    for item in generation.local_range(from, to) {
+    for item in generation.local_range(local::all_away()) {
         let (key, _) = item.map_err(|error| bad("mirrors that were destroyed", error))?;
         away.insert(String::from_utf8_lossy(&key[1..]).into_owned());
     }
     let mut made = Objects::default();
-    let (from, to) = local::objects();
-    for item in generation.local_range(from, to) {
+    for item in generation.local_range(local::objects()) {
         let (key, value) = item.map_err(|error| bad("objects", error))?;
         let object = unseal(seal, &key, &value, "an object")?;
         let kind = objects::kind(&object).ok_or_else(|| bad("an object", "of no known kind"))?;
@@ -812,17 +796,17 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
         dirty,
         applied,
         membership,
-        cluster,
-        next_volume: next_volume.unwrap_or(1),
+        cluster: cluster.map(u32::from_be_bytes).map(ClusterId),
+        next_volume: next_volume.map_or(1, u32::from_be_bytes),
         level,
         volumes,
         away,
     })
 }
 
-fn load_sums(generation: &Generation, range: (Vec<u8>, Vec<u8>)) -> Result<Sums, OpenError> {
+fn load_sums(generation: &Generation, range: KeyRange) -> Result<Sums, OpenError> {
     let mut sums = Sums::default();
-    for item in generation.local_range(range.0, range.1) {
+    for item in generation.local_range(range) {
         let (key, value) = item.map_err(|error| bad("digest sums", error))?;
         let (Some(bucket), Ok(sum)) = (key.last(), value.as_ref().try_into()) else {
             return Err(bad("digest sums", "a record of the wrong length"));
@@ -835,63 +819,33 @@ fn load_sums(generation: &Generation, range: (Vec<u8>, Vec<u8>)) -> Result<Sums,
 fn load_volume(
     generation: &Generation,
     seal: &Seal,
-    volume: VolumeId,
     record: v1::Volume,
 ) -> Result<Known, OpenError> {
+    let volume = VolumeId(record.id);
     let sums = load_sums(generation, local::sums(volume))?;
-    let incoming = match generation.local_get(&local::incoming(volume))? {
+    let key = local::incoming(volume);
+    let incoming = match generation.local_get(&key)? {
         None => None,
         Some(bytes) => Some(Incoming {
-            record: unseal(
-                seal,
-                &local::incoming(volume),
-                &bytes,
-                "a copy that is being loaded",
-            )?,
+            record: unseal(seal, &key, &bytes, "a copy that is being loaded")?,
             sums: load_sums(generation, local::incoming_sums(volume))?,
         }),
     };
-    let waiting = match generation.local_get(&local::waiting(volume))? {
-        None => 0,
-        Some(bytes) => u64::from_be_bytes(
-            bytes
-                .as_slice()
-                .try_into()
-                .map_err(|error| bad("length of the deletion queue", error))?,
-        ),
-    };
+    let waiting =
+        generation.local_array(&local::waiting(volume), "length of the deletion queue")?;
     let mut slots = BTreeMap::new();
-    let (from, to) = local::slots(volume);
-    for item in generation.local_range(from, to) {
+    for item in generation.local_range(local::slots(volume)) {
         let (_, value) = item.map_err(|error| bad("slots", error))?;
         let slot = v1::MirrorSlot::decode(value.as_ref()).map_err(|error| bad("a slot", error))?;
         slots.insert(slot.name.clone(), slot);
     }
-    let copies = match generation.local_get(&local::copies(volume))? {
-        None => v1::CopyState::default(),
-        Some(bytes) => v1::CopyState::decode(bytes.as_slice())
-            .map_err(|error| bad("state of the copies", error))?,
-    };
-    let mut placed = None;
-    let (from, to) = local::places(volume);
-    let mut options = ReadOptions::default();
-    options.set_iterate_lower_bound(from);
-    options.set_iterate_upper_bound(to);
-    let mut last = generation
-        .db
-        .iterator_cf_opt(generation.local(), options, IteratorMode::End);
-    if let Some(item) = last.next() {
-        let (key, value) = item.map_err(|error| bad("places", error))?;
-        placed = Place::decode(&key, &value).map(|place| place.index);
-    }
+    let copies = generation.local_message(&local::copies(volume), "state of the copies")?;
+    let place = generation.last_place(local::places(volume));
+    let place = place.map_err(|error| bad("places", error))?;
     let head_key = meta_core::keys::head(volume);
-    let value = generation
-        .db
-        .get_cf(
-            generation.replicated(),
-            generation.halves.places().of(&head_key),
-        )
-        .map_err(|error| bad("head", error))?;
+    let stored_key = generation.halves.places().of(&head_key);
+    let value = generation.db.get_cf(generation.replicated(), stored_key);
+    let value = value.map_err(|error| bad("head", error))?;
     let mut records = BTreeMap::new();
     records.extend(value.map(|value| (head_key, value.into())));
     let head = query::head(&records, volume).map_err(|error| bad("head", error))?;
@@ -901,10 +855,10 @@ fn load_volume(
     Ok(Known {
         record,
         digest: Digest::new(position, time, sums),
-        waiting,
-        placed,
+        waiting: waiting.map_or(0, u64::from_be_bytes),
+        placed: place.map(|place| place.index),
         slots,
-        copies,
+        copies: copies.unwrap_or_default(),
         incoming,
         loaded: 0,
         watched: BTreeMap::new(),

@@ -363,11 +363,7 @@ impl Group<'_, '_> {
         if let Some(check) = &report.check {
             note_check(known.copies.check.get_or_insert_default(), check, time);
         }
-        let loading = known
-            .record
-            .mirror
-            .as_ref()
-            .is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading);
+        let loading = known.is_loading();
         let head = known.digest.position;
         self.copies_changed.insert(volume);
         for segment in report.stored.iter().copied().map(SegmentId) {
