@@ -1,6 +1,7 @@
 //! The log: entries, vote, commit index, identity. Recent entries are in memory, so that replication and apply read no disk.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1;
 use openraft::storage::IOFlushed;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use rocksdb::{
     DB, DBCompressionType, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, IteratorMode,
@@ -18,9 +19,9 @@ use rocksdb::{
 };
 use tokio::sync::oneshot;
 
-use super::identity::{FORMAT, Identity};
+use super::identity::{FORMAT, Identity, sync_directory};
 use super::seal::Seal;
-use super::writer::{Job, Writer, encode_entry};
+use super::writer::{Job, Writer, put_entry};
 use super::{OpenError, io_error};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
@@ -126,12 +127,14 @@ impl Tail {
         self.purged.map_or(self.start, |purged| purged.index + 1)
     }
 
+    /// Index behind the last entry.
+    fn end(&self) -> u64 {
+        self.last.map_or(0, |last| last.index + 1)
+    }
+
     fn first_in_memory(&self) -> u64 {
-        match (self.entries.front(), self.last) {
-            (Some(entry), _) => entry.log_id.index,
-            (None, Some(last)) => last.index + 1,
-            (None, None) => 0,
-        }
+        let first = self.entries.front();
+        first.map_or_else(|| self.end(), |entry| entry.log_id.index)
     }
 
     fn slice(&self, from: u64, to: u64) -> impl Iterator<Item = &Entry> {
@@ -143,12 +146,12 @@ impl Tail {
 }
 
 pub(super) struct Shared {
+    pub db: DB,
     pub tail: Mutex<Tail>,
     pub seal: Seal,
 }
 
 struct Inner {
-    db: Arc<DB>,
     shared: Arc<Shared>,
     /// Taken when the log is dropped, which ends the writer.
     jobs: Option<Sender<Job>>,
@@ -189,6 +192,12 @@ fn options(create: bool) -> Options {
     options
 }
 
+fn synced() -> WriteOptions {
+    let mut options = WriteOptions::default();
+    options.set_sync(true);
+    options
+}
+
 fn read_all() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
@@ -200,8 +209,8 @@ fn read_all() -> ReadOptions {
 fn decode_entry(seal: &Seal, key: &[u8], value: &[u8]) -> Result<Entry, String> {
     let value = seal.open(key, value)?;
     let (crc, message) = value
-        .split_first_chunk::<4>()
-        .ok_or_else(|| "shorter than its checksum".to_owned())?;
+        .split_first_chunk()
+        .ok_or("shorter than its checksum")?;
     if crc32fast::hash(message) != u32::from_le_bytes(*crc) {
         return Err("checksum mismatch".to_owned());
     }
@@ -239,32 +248,24 @@ impl LogStore {
         let path = data_dir.join("log");
         let must_exist = known.is_some() || state_exists;
         if must_exist && !path.join("CURRENT").exists() {
-            return Err(OpenError::Damaged("it is missing".to_owned()));
+            return Err(damaged("it is missing"));
         }
         let families = [(DEFAULT_COLUMN_FAMILY_NAME, options(!must_exist))];
         let db = DB::open_cf_with_opts(&options(!must_exist), &path, families);
         let db = db.map_err(|error| match error.kind() {
-            rocksdb::ErrorKind::Corruption => OpenError::Damaged(error.to_string()),
-            _ if must_exist && is_missing(&error) => OpenError::Damaged(error.to_string()),
+            rocksdb::ErrorKind::Corruption => damaged(error),
+            _ if must_exist && is_missing(&error) => damaged(error),
             _ if is_locked(&error) => OpenError::InUse(data_dir.to_owned()),
-            _ => OpenError::Io {
-                what: "open the log".to_owned(),
-                source: io_error(error),
-            },
+            _ => OpenError::io("open the log")(io_error(error)),
         })?;
-        let identity = match get(&db, IDENTITY)? {
+        let identity = match db.get(IDENTITY).map_err(damaged)? {
             Some(bytes) => Identity::decode(&bytes)?,
-            None if must_exist => {
-                return Err(OpenError::Damaged("it has lost its identity".to_owned()));
-            }
+            None if must_exist => return Err(damaged("it has lost its identity")),
             None => {
                 let identity = Identity::fresh(node);
-                let mut sync = WriteOptions::default();
-                sync.set_sync(true);
-                db.put_opt(IDENTITY, identity.encode(), &sync)
+                db.put_opt(IDENTITY, identity.encode(), &synced())
                     .map_err(|error| OpenError::io("write the identity")(io_error(error)))?;
-                super::identity::sync_directory(data_dir)
-                    .map_err(OpenError::io("sync the data directory"))?;
+                sync_directory(data_dir).map_err(OpenError::io("sync the data directory"))?;
                 identity
             }
         };
@@ -274,7 +275,7 @@ impl LogStore {
             // A recovery was cut off behind its one write.
             Some(known) if identity.recovered == Some(known.store) => identity.write(data_dir)?,
             Some(known) if known.store != identity.store => {
-                return Err(OpenError::Damaged("it belongs to another disk".to_owned()));
+                return Err(damaged("it belongs to another disk"));
             }
             Some(_) => {}
         }
@@ -291,18 +292,17 @@ impl LogStore {
             .expect("it was opened above");
         seal.renew(&db, family, &[(vec![ENTRY], ENTRIES_END.to_vec())])?;
         let (tail, bytes) = load(&db, seal, cache_bytes)?;
-        let shared = Shared {
+        let shared = Arc::new(Shared {
+            db,
             tail: Mutex::new(tail),
             seal: seal.clone(),
-        };
-        Self::start(db, shared, bytes, identity)
+        });
+        Self::start(shared, bytes, identity)
     }
 
-    fn start(db: DB, shared: Shared, bytes: u64, identity: Identity) -> Result<Self, OpenError> {
-        let (db, shared) = (Arc::new(db), Arc::new(shared));
+    fn start(shared: Arc<Shared>, bytes: u64, identity: Identity) -> Result<Self, OpenError> {
         let (jobs, receiver) = std::sync::mpsc::channel();
         let writer = Writer {
-            db: db.clone(),
             shared: shared.clone(),
             jobs: receiver,
         };
@@ -312,7 +312,6 @@ impl LogStore {
             .map_err(OpenError::io("start the log's writer"))?;
         Ok(Self {
             inner: Arc::new(Inner {
-                db,
                 shared,
                 jobs: Some(jobs),
                 identity,
@@ -322,6 +321,10 @@ impl LogStore {
         })
     }
 
+    fn tail(&self) -> MutexGuard<'_, Tail> {
+        self.inner.shared.tail.lock()
+    }
+
     /// Which node and disk this is.
     pub fn identity(&self) -> Identity {
         self.inner.identity
@@ -329,22 +332,22 @@ impl LogStore {
 
     /// The last entry that was removed from the front.
     pub fn purged(&self) -> Option<LogId> {
-        self.inner.shared.tail.lock().purged
+        self.tail().purged
     }
 
     /// The last entry, or the last that was removed if there is none.
     pub fn last(&self) -> Option<LogId> {
-        self.inner.shared.tail.lock().last
+        self.tail().last
     }
 
     /// The last vote given.
     pub fn vote(&self) -> Option<Vote> {
-        self.inner.shared.tail.lock().vote
+        self.tail().vote
     }
 
     /// The commit index as last saved; lags a little behind.
     pub fn committed(&self) -> Option<LogId> {
-        self.inner.shared.tail.lock().committed
+        self.tail().committed
     }
 
     /// Bytes of all entries, about.
@@ -379,7 +382,7 @@ impl LogStore {
             .appended_bytes
             .fetch_add(bytes, Ordering::Relaxed);
         let start = {
-            let mut tail = self.inner.shared.tail.lock();
+            let mut tail = self.tail();
             let first = entries.first().map(|entry| entry.log_id.index);
             let start = first.filter(|first| tail.last.is_none() && *first != tail.start);
             tail.start = start.unwrap_or(tail.start);
@@ -398,20 +401,20 @@ impl LogStore {
     /// Gives a vote; durable on return.
     pub async fn save_vote(&self, vote: Vote) -> std::io::Result<()> {
         self.done(|done| Job::Vote(vote, done)).await?;
-        self.inner.shared.tail.lock().vote = Some(vote);
+        self.tail().vote = Some(vote);
         Ok(())
     }
 
     /// Remembers the commit index, at the next append or soon.
     pub fn save_committed(&self, committed: Option<LogId>) -> std::io::Result<()> {
-        self.inner.shared.tail.lock().committed = committed;
+        self.tail().committed = committed;
         self.job(Job::Committed(committed))
     }
 
     /// Removes all entries after `keep`; durable on return.
     pub async fn truncate_after(&self, keep: Option<LogId>) -> std::io::Result<()> {
         let last = {
-            let mut tail = self.inner.shared.tail.lock();
+            let mut tail = self.tail();
             let last = tail.last;
             tail.truncate(keep);
             last
@@ -430,9 +433,9 @@ impl LogStore {
     /// Removes all entries up to `upto`; durable on return. `upto` may lie beyond the last entry (after a snapshot).
     pub async fn purge(&self, upto: LogId) -> std::io::Result<()> {
         {
-            let mut tail = self.inner.shared.tail.lock();
+            let mut tail = self.tail();
             let first = tail.first();
-            let end = tail.last.map_or(0, |last| last.index + 1);
+            let end = tail.end();
             // The entries that go are taken to be as large as the others.
             let before = end.saturating_sub(first).max(1);
             let after = end.saturating_sub(upto.index + 1);
@@ -449,17 +452,16 @@ impl LogStore {
             tail.last = tail.last.max(Some(upto));
             tail.persisted = tail.persisted.max(Some(upto.index));
         }
-        self.done(|done| Job::Purge { upto, done }).await?;
-        Ok(())
+        self.done(|done| Job::Purge { upto, done }).await
     }
 
     /// Consecutive entries with `from <= index < to`, as many as fit into `bytes_max` and at least one if `from` exists.
     /// Entries that are purged or not yet appended are left out.
     pub async fn read(&self, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<Entry>> {
         let (from, disk_to) = {
-            let tail = self.inner.shared.tail.lock();
+            let tail = self.tail();
             let from = from.max(tail.first());
-            let to = to.min(tail.last.map_or(0, |last| last.index + 1));
+            let to = to.min(tail.end());
             if from >= to {
                 return Ok(Vec::new());
             }
@@ -475,8 +477,8 @@ impl LogStore {
             }
             (from, to.min(first))
         };
-        let (db, seal) = (self.inner.db.clone(), self.inner.shared.seal.clone());
-        tokio::task::spawn_blocking(move || read_disk(&db, &seal, from, disk_to, bytes_max))
+        let shared = self.inner.shared.clone();
+        tokio::task::spawn_blocking(move || read_disk(&shared, from, disk_to, bytes_max))
             .await
             .map_err(std::io::Error::other)?
     }
@@ -507,15 +509,11 @@ impl LogStore {
         let mut batch = WriteBatch::default();
         batch.put(IDENTITY, identity.encode());
         batch.put(VOTE, vote_to_wire(vote).encode_to_vec());
+        let Shared { db, seal, .. } = &*self.inner.shared;
         for entry in entries {
-            let mut value = Vec::new();
-            encode_entry(entry, &mut value);
-            let key = entry_key(entry.log_id.index);
-            batch.put(key, self.inner.shared.seal.close(&key, &value));
+            put_entry(&mut batch, seal, entry, &mut Vec::new());
         }
-        let mut sync = WriteOptions::default();
-        sync.set_sync(true);
-        self.inner.db.write_opt(batch, &sync).map_err(io_error)
+        db.write_opt(batch, &synced()).map_err(io_error)
     }
 
     /// Writes what waits and ends the writer; later writes fail.
@@ -542,38 +540,33 @@ fn is_locked(error: &rocksdb::Error) -> bool {
     error.to_string().contains("While lock file")
 }
 
-fn get(db: &DB, key: &[u8]) -> Result<Option<Vec<u8>>, OpenError> {
-    db.get(key)
-        .map_err(|error| OpenError::Damaged(error.to_string()))
+fn damaged(why: impl ToString) -> OpenError {
+    OpenError::Damaged(why.to_string())
 }
 
-fn log_id(db: &DB, key: &'static [u8]) -> Result<Option<LogId>, OpenError> {
-    let decode = |bytes: Vec<u8>| {
-        v1::RaftLogId::decode(bytes.as_slice())
-            .map(log_id_from_wire)
-            .map_err(|error| OpenError::Damaged(error.to_string()))
-    };
-    get(db, key)?.map(decode).transpose()
+fn log_id(db: &DB, key: &[u8]) -> Result<Option<LogId>, OpenError> {
+    let bytes = db.get(key).map_err(damaged)?;
+    let id = bytes.map(|bytes| v1::RaftLogId::decode(bytes.as_slice()));
+    Ok(id.transpose().map_err(damaged)?.map(log_id_from_wire))
 }
 
 /// Reads and checks the whole log; keeps its end in memory.
 fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenError> {
-    let vote = match get(db, VOTE)? {
+    let vote = match db.get(VOTE).map_err(damaged)? {
         None => None,
         Some(bytes) => {
-            let damaged = |error: String| OpenError::Damaged(format!("the vote: {error}"));
-            let vote = v1::RaftVote::decode(bytes.as_slice())
-                .map_err(|error| damaged(error.to_string()))?;
-            Some(vote_from_wire(Some(vote)).map_err(|error| damaged(error.to_string()))?)
+            let bad = |error: &dyn Display| damaged(format!("the vote: {error}"));
+            let vote = v1::RaftVote::decode(bytes.as_slice()).map_err(|error| bad(&error))?;
+            Some(vote_from_wire(Some(vote)).map_err(|error| bad(&error))?)
         }
     };
     let purged = log_id(db, PURGED)?;
     let committed = log_id(db, COMMITTED)?;
-    let start = match get(db, START)? {
+    let start = match db.get(START).map_err(damaged)? {
         None => 0,
         Some(bytes) => {
             let bytes = bytes.as_slice().try_into();
-            let bad = |error| OpenError::Damaged(format!("the first index: {error}"));
+            let bad = |error| damaged(format!("the first index: {error}"));
             u64::from_be_bytes(bytes.map_err(bad)?)
         }
     };
@@ -593,21 +586,21 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
     let first = entry_key(expected);
     let mode = IteratorMode::From(&first, Direction::Forward);
     for item in db.iterator_opt(mode, read_all()) {
-        let (key, value) = item.map_err(|error| OpenError::Damaged(error.to_string()))?;
+        let (key, value) = item.map_err(damaged)?;
         let index = key
             .get(1..)
             .and_then(|index| index.try_into().ok())
             .map(u64::from_be_bytes)
-            .ok_or_else(|| OpenError::Damaged(format!("a key of {} bytes", key.len())))?;
+            .ok_or_else(|| damaged(format!("a key of {} bytes", key.len())))?;
         if index != expected {
-            return Err(OpenError::Damaged(format!(
+            return Err(damaged(format!(
                 "entry {expected} is missing, the next is {index}"
             )));
         }
         let entry = decode_entry(seal, &key, &value)
-            .map_err(|why| OpenError::Damaged(format!("entry {index}: {why}")))?;
+            .map_err(|why| damaged(format!("entry {index}: {why}")))?;
         if entry.log_id.index != index || tail.last.is_some_and(|last| last > entry.log_id) {
-            return Err(OpenError::Damaged(format!(
+            return Err(damaged(format!(
                 "entry {index} says {} after {:?}",
                 entry.log_id, tail.last
             )));
@@ -621,13 +614,8 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
     Ok((tail, total))
 }
 
-fn read_disk(
-    db: &DB,
-    seal: &Seal,
-    from: u64,
-    to: u64,
-    bytes_max: usize,
-) -> std::io::Result<Vec<Entry>> {
+fn read_disk(shared: &Shared, from: u64, to: u64, bytes_max: usize) -> std::io::Result<Vec<Entry>> {
+    let Shared { db, seal, .. } = shared;
     let mut entries = Vec::new();
     let mut bytes = 0;
     let key = entry_key(from);

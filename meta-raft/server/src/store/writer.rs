@@ -7,7 +7,7 @@ use std::time::Duration;
 use heliofs_proto::planted::Bug;
 use openraft::storage::IOFlushed;
 use prost::Message;
-use rocksdb::{DB, WriteBatch, WriteOptions};
+use rocksdb::{WriteBatch, WriteOptions};
 use tokio::sync::oneshot;
 
 use super::io_error;
@@ -53,11 +53,11 @@ enum Completion {
 }
 
 pub(super) struct Writer {
-    pub db: Arc<DB>,
     pub shared: Arc<Shared>,
     pub jobs: Receiver<Job>,
 }
 
+#[derive(Default)]
 struct Batch {
     batch: WriteBatch,
     sync: bool,
@@ -72,16 +72,7 @@ struct Batch {
 impl Writer {
     /// Runs until told to stop or until all senders are gone.
     pub(super) fn run(self) {
-        let mut batch = Batch {
-            batch: WriteBatch::default(),
-            sync: false,
-            bytes: 0,
-            buffer: Vec::new(),
-            completions: Vec::new(),
-            committed: None,
-            purged: None,
-            stop: None,
-        };
+        let mut batch = Batch::default();
         // After a failed write RocksDB's state is not known: nothing may be acknowledged any more.
         let mut failed: Option<std::io::ErrorKind> = None;
         loop {
@@ -99,10 +90,10 @@ impl Writer {
             };
             if let Some(job) = job {
                 batch.add(job, &self.shared.seal);
-                while batch.bytes < BATCH_BYTES_MAX && batch.stop.is_none() {
-                    let Ok(job) = self.jobs.try_recv() else {
-                        break;
-                    };
+                while batch.bytes < BATCH_BYTES_MAX
+                    && batch.stop.is_none()
+                    && let Ok(job) = self.jobs.try_recv()
+                {
                     batch.add(job, &self.shared.seal);
                 }
                 if !batch.sync && batch.stop.is_none() {
@@ -110,7 +101,7 @@ impl Writer {
                     continue;
                 }
             }
-            if batch.write(&self, &mut failed) {
+            if batch.write(&self.shared, &mut failed) {
                 return;
             }
         }
@@ -133,10 +124,7 @@ impl Batch {
                     return;
                 };
                 for entry in &entries {
-                    self.buffer.clear();
-                    encode_entry(entry, &mut self.buffer);
-                    let key = entry_key(entry.log_id.index);
-                    self.batch.put(key, seal.close(&key, &self.buffer));
+                    put_entry(&mut self.batch, seal, entry, &mut self.buffer);
                     self.bytes += self.buffer.len();
                 }
                 self.sync = true;
@@ -169,7 +157,7 @@ impl Batch {
     }
 
     /// Writes and answers; true: stop.
-    fn write(&mut self, writer: &Writer, failed: &mut Option<std::io::ErrorKind>) -> bool {
+    fn write(&mut self, shared: &Shared, failed: &mut Option<std::io::ErrorKind>) -> bool {
         if let Some(committed) = self.committed.take() {
             self.batch
                 .put(COMMITTED, log_id_to_wire(committed).encode_to_vec());
@@ -182,7 +170,7 @@ impl Batch {
                 *kind,
                 "an earlier write of the log failed",
             )),
-            None => writer.db.write_opt(batch, &options).map_err(io_error),
+            None => shared.db.write_opt(batch, &options).map_err(io_error),
         };
         if let Err(error) = &result
             && failed.is_none()
@@ -206,7 +194,7 @@ impl Batch {
         };
         // The cache learns what is on disk before anybody is told, so that it may drop what was acknowledged.
         if result.is_ok() {
-            let mut tail = writer.shared.tail.lock();
+            let mut tail = shared.tail.lock();
             for completion in &self.completions {
                 match completion {
                     Completion::Appended(last, _) => tail.persisted(*last),
@@ -225,16 +213,14 @@ impl Batch {
                 }
             }
         }
+        // Whole files go at once instead of waiting for a compaction.
         if let Some(upto) = self.purged.take()
             && result.is_ok()
-        {
-            // Whole files go at once instead of waiting for a compaction.
-            if let Err(error) = writer
+            && let Err(error) = shared
                 .db
                 .delete_file_in_range(entry_key(0), entry_key(upto.index))
-            {
-                tracing::warn!(%error, "files of the purged log stay until the next compaction");
-            }
+        {
+            tracing::warn!(%error, "files of the purged log stay until the next compaction");
         }
         match self.stop.take() {
             Some(done) => {
@@ -246,12 +232,15 @@ impl Batch {
     }
 }
 
-/// CRC32 of what follows (4 bytes, little endian), then the entry as protobuf.
-pub(super) fn encode_entry(entry: &Entry, buffer: &mut Vec<u8>) {
+/// CRC32 of what follows (4 bytes, little endian), then the entry as protobuf. That is left in `buffer`, unsealed.
+pub(super) fn put_entry(batch: &mut WriteBatch, seal: &Seal, entry: &Entry, buffer: &mut Vec<u8>) {
     let message = entry_to_wire(entry);
+    buffer.clear();
     buffer.reserve(4 + message.encoded_len());
     buffer.extend_from_slice(&[0; 4]);
     message.encode(buffer).expect("a vector grows as needed");
     let crc = crc32fast::hash(&buffer[4..]);
     buffer[..4].copy_from_slice(&crc.to_le_bytes());
+    let key = entry_key(entry.log_id.index);
+    batch.put(key, seal.close(&key, buffer));
 }
