@@ -20,8 +20,8 @@ use openraft::EntryPayload;
 use prost::Message;
 use rocksdb::WriteBatch;
 
-use super::digests::Digest;
-use super::local::{self, Place};
+use self::Halt::{Failed, Refused};
+use super::local::{self, KeyRange, Place};
 use super::objects::{VOLUME, same_way, store_followed};
 use super::seal::Seal;
 use super::state::{Generation, Known, Memory, State};
@@ -104,61 +104,91 @@ impl Outcome {
     fn local(reply: LocalReply) -> Self {
         Self::Other(Box::new(Proposed::Local(reply)))
     }
+
+    fn of(answer: Answer) -> Result<Self, ApplyError> {
+        match answer {
+            Ok(reply) | Err(Refused(reply)) => Ok(Self::local(reply)),
+            Err(Failed(error)) => Err(error),
+        }
+    }
+
+    fn refusal(reply: v1::Reply) -> Self {
+        Self::Other(Box::new(Proposed::Reply(reply)))
+    }
 }
 
 impl AppliedGroup<'_> {
     /// The answers of each entry, in order. Takes the replies out of `items`.
     pub fn replies(&mut self) -> Vec<Vec<Proposed>> {
         let entries = std::mem::take(&mut self.entries);
-        let items = &mut self.items;
+        let mut reply = |outcome| match outcome {
+            Outcome::Item(index) => Proposed::Reply(std::mem::take(&mut self.items[index].reply)),
+            Outcome::Other(reply) => *reply,
+        };
         entries
             .into_iter()
-            .map(|outcomes| {
-                let reply = |outcome| match outcome {
-                    Outcome::Item(index) => {
-                        let item: &mut AppliedItem<'_> = &mut items[index];
-                        Proposed::Reply(std::mem::take(&mut item.reply))
-                    }
-                    Outcome::Other(reply) => *reply,
-                };
-                outcomes.into_iter().map(reply).collect()
-            })
+            .map(|outcomes| outcomes.into_iter().map(&mut reply).collect())
             .collect()
     }
+}
+
+fn items(entry: &Entry) -> impl Iterator<Item = &Item> {
+    let batch = match &entry.payload {
+        // What can't be decoded is reported when it is applied.
+        EntryPayload::Normal(data) => data.batch().ok(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => None,
+    };
+    let items = batch.into_iter().flat_map(|batch| &batch.items);
+    items.filter_map(|item| item.item.as_ref())
 }
 
 /// Whether an entry must be a group of its own: it puts a volume's records elsewhere, and reads of the same group would still see
 /// those of before; or it begins to, and what the same group destroys goes last.
 pub fn stands_alone(entry: &Entry) -> bool {
-    let EntryPayload::Normal(data) = &entry.payload else {
-        return false;
-    };
-    // What can't be decoded is reported when it is applied.
-    data.batch().is_ok_and(|batch| {
-        batch.items.iter().any(|item| {
-            matches!(
-                &item.item,
-                Some(Item::Local(v1::LocalCommand {
-                    op: Some(Op::MirrorLoadBegin(_) | Op::MirrorLoadEnd(_))
-                }))
-            )
-        })
+    items(entry).any(|item| match item {
+        Item::Local(local) => matches!(
+            local.op,
+            Some(Op::MirrorLoadBegin(_) | Op::MirrorLoadEnd(_))
+        ),
+        _ => false,
     })
 }
 
 /// The volumes of which the records are to be held as they are after this entry, which must end its group.
 pub fn pinned(entry: &Entry) -> Vec<VolumeId> {
-    let EntryPayload::Normal(data) = &entry.payload else {
-        return Vec::new();
-    };
-    let Ok(batch) = data.batch() else {
-        return Vec::new();
-    };
-    let volumes = batch.items.iter().filter_map(|item| match &item.item {
-        Some(Item::Replay(replay)) if replay.pin => Some(VolumeId(replay.volume)),
+    let volumes = items(entry).filter_map(|item| match item {
+        Item::Replay(replay) if replay.pin => Some(VolumeId(replay.volume)),
         _ => None,
     });
     volumes.collect()
+}
+
+/// Why a local command or a replay ends early.
+enum Halt {
+    /// This is its answer; the group goes on.
+    Refused(LocalReply),
+    /// The node must stop.
+    Failed(ApplyError),
+}
+
+type Answer = Result<LocalReply, Halt>;
+
+const NO_SUCH_VOLUME: Halt = Refused(LocalReply::NoSuchVolume);
+
+fn invalid(why: impl Into<String>) -> Halt {
+    Refused(LocalReply::Invalid(why.into()))
+}
+
+impl From<ApplyError> for Halt {
+    fn from(error: ApplyError) -> Self {
+        Failed(error)
+    }
+}
+
+impl Memory {
+    fn known(&mut self, volume: VolumeId) -> Result<&mut Known, Halt> {
+        self.volumes.get_mut(&volume).ok_or(NO_SUCH_VOLUME)
+    }
 }
 
 struct Group<'g, 'e> {
@@ -216,8 +246,8 @@ impl State {
             outcomes.push(group.entry(entry)?);
         }
         let copies_changed = !group.copies_changed.is_empty() || group.volumes_changed;
-        let objects_changed = group.objects_changed;
-        let (items, volumes_changed) = group.write(entries)?;
+        let (objects_changed, volumes_changed) = (group.objects_changed, group.volumes_changed);
+        let items = group.write(entries)?;
         if objects_changed {
             self.set_objects(&memory);
         }
@@ -270,7 +300,7 @@ impl<'e> Group<'_, 'e> {
                     Some(refusal) => refusal,
                     None => self.command(index, time, Cow::Borrowed(command))?,
                 },
-                Some(Item::Replay(replay)) => Outcome::local(self.replay(index, replay)?),
+                Some(Item::Replay(replay)) => Outcome::of(self.replay(index, replay))?,
                 Some(Item::Beat(beat)) => {
                     let volume = VolumeId(beat.volume);
                     if let Some(known) = self.memory.volumes.get_mut(&volume) {
@@ -279,7 +309,7 @@ impl<'e> Group<'_, 'e> {
                     Outcome::local(LocalReply::Done)
                 }
                 Some(Item::Local(command)) => {
-                    Outcome::local(self.local_command(index, time, command)?)
+                    Outcome::of(self.local_command(index, time, command))?
                 }
                 None => Outcome::local(LocalReply::Invalid(
                     "the item is of a kind that this build does not know".to_owned(),
@@ -319,6 +349,15 @@ impl<'e> Group<'_, 'e> {
         self.batch.put_cf(self.generation.local(), key, value);
     }
 
+    fn delete_local(&mut self, key: &[u8]) {
+        self.batch.delete_cf(self.generation.local(), key);
+    }
+
+    fn delete_local_range(&mut self, (from, to): KeyRange) {
+        self.batch
+            .delete_range_cf(self.generation.local(), from, to);
+    }
+
     /// For the records of [`local::secrets`].
     fn put_sealed(&mut self, key: &[u8], value: &[u8]) {
         let sealed = self.seal.close(key, value);
@@ -334,35 +373,35 @@ impl<'e> Group<'_, 'e> {
         let volume = VolumeId(command.volume);
         let Some(known) = self.memory.volumes.get_mut(&volume) else {
             // Never existed, or was destroyed while the command was on its way.
-            let reply = v1::Reply {
+            return Ok(Outcome::refusal(v1::Reply {
                 error: FsError::Stale.into(),
                 ..v1::Reply::default()
-            };
-            return Ok(Outcome::Other(Box::new(Proposed::Reply(reply))));
+            }));
         };
         let applied = meta_core::apply(&self.overlay, Stamp { time }, &command)?;
         if applied.position == Position::START {
-            return Ok(Outcome::Other(Box::new(Proposed::Reply(applied.reply))));
+            return Ok(Outcome::refusal(applied.reply));
         }
+        // What a mirror's source stored is in the source's bucket; what is written here is in ours.
+        let mirrored = known.record.mirror.is_some();
+        let dual = known.record.second.is_some();
         // A reader that begins at a promotion must see it: its epoch is not the log's to tell.
         let opens_epoch = matches!(command.op, Some(v1::command::Op::EpochBegin(_)));
         let due = known
             .placed
             .is_none_or(|placed| index >= placed + ENTRIES_PER_PLACE);
-        if due && !(opens_epoch && known.record.mirror.is_none()) {
+        if due && (mirrored || !opens_epoch) {
             known.placed = Some(index);
             let place = Place {
                 seq: applied.position.seq,
                 epoch: applied.position.epoch,
                 index,
                 time_before: known.digest.time,
-                mirrored: known.record.mirror.is_some(),
+                mirrored,
             };
-            self.batch.put_cf(
-                self.generation.local(),
-                local::place(volume, place.seq),
-                place.encode(),
-            );
+            let key = local::place(volume, place.seq);
+            self.batch
+                .put_cf(self.generation.local(), key, place.encode());
         }
         let sums = &mut self.sums;
         known
@@ -370,9 +409,6 @@ impl<'e> Group<'_, 'e> {
             .absorb(applied.position, applied.time, &applied.changes, |bucket| {
                 sums.insert((volume, bucket));
             });
-        // What a mirror's source stored is in the source's bucket; what is written here is in ours.
-        let mirrored = known.record.mirror.is_some();
-        let dual = known.record.second.is_some();
         self.overlay.absorb(&applied.changes);
         // A mirror is sent a commit only when its segments are in the bucket.
         if !mirrored {
@@ -380,15 +416,19 @@ impl<'e> Group<'_, 'e> {
         }
         if dual {
             self.note_segments(volume, &applied.changes, applied.position, mirrored)?;
-        }
-        if dual
-            && mirrored
-            && let Some(v1::command::Op::Relocate(relocate)) = &command.op
-        {
-            self.note_relocated(volume, relocate)?;
+            if mirrored && let Some(v1::command::Op::Relocate(relocate)) = &command.op {
+                self.note_relocated(volume, relocate)?;
+            }
         }
         for segment in applied.freed {
-            self.free(volume, segment, applied.time, applied.position)?;
+            let elsewhere = match dual {
+                true => self.freed_before_copied(volume, segment, applied.position)?,
+                // A mirror's objects are in a bucket from which another region deletes.
+                false => mirrored,
+            };
+            if !elsewhere {
+                self.queue_deletion(volume, segment, applied.time, applied.position)?;
+            }
         }
         self.items.push(AppliedItem {
             volume,
@@ -402,23 +442,6 @@ impl<'e> Group<'_, 'e> {
         Ok(Outcome::Item(self.items.len() - 1))
     }
 
-    fn free(
-        &mut self,
-        volume: VolumeId,
-        segment: SegmentId,
-        at: UnixNanos,
-        position: Position,
-    ) -> Result<(), ApplyError> {
-        let elsewhere = match self.is_dual(volume) {
-            true => self.freed_before_copied(volume, segment, position)?,
-            false => self.in_anothers_bucket(volume),
-        };
-        if !elsewhere {
-            self.queue_deletion(volume, segment, at, position)?;
-        }
-        Ok(())
-    }
-
     fn queue_deletion(
         &mut self,
         volume: VolumeId,
@@ -430,17 +453,9 @@ impl<'e> Group<'_, 'e> {
             return Ok(());
         }
         self.unqueued.remove(&(volume, segment));
-        let local = self.generation.local();
-        self.batch.put_cf(
-            local,
-            local::deletion(volume, at, segment),
-            local::encode_freed(position),
-        );
-        self.batch.put_cf(
-            local,
-            local::deletion_of(volume, segment),
-            at.0.to_be_bytes(),
-        );
+        let freed = local::encode_freed(position);
+        self.put_local(&local::deletion(volume, at, segment), &freed);
+        self.put_local(&local::deletion_of(volume, segment), &at.0.to_be_bytes());
         self.freed.insert((volume, segment), at);
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
             known.waiting += 1;
@@ -469,85 +484,77 @@ impl<'e> Group<'_, 'e> {
             .map(|bytes| UnixNanos(i64::from_be_bytes(bytes))))
     }
 
-    fn local_command(
-        &mut self,
-        index: u64,
-        time: UnixNanos,
-        command: &v1::LocalCommand,
-    ) -> Result<LocalReply, ApplyError> {
-        Ok(match &command.op {
+    fn local_command(&mut self, index: u64, time: UnixNanos, command: &v1::LocalCommand) -> Answer {
+        match &command.op {
             Some(Op::ClusterInit(init)) => self.cluster_init(init),
-            Some(Op::VolumeCreate(create)) => self.volume_create(index, time, create)?,
+            Some(Op::VolumeCreate(create)) => self.volume_create(index, time, create),
             Some(Op::VolumeUpdate(update)) => self.volume_update(update),
             Some(Op::VolumeFence(fence)) => self.volume_fence(fence),
             Some(Op::VolumeDestroy(destroy)) => self.volume_destroy(destroy),
-            Some(Op::DeletionsDone(done)) => self.deletions_done(done)?,
+            Some(Op::DeletionsDone(done)) => self.deletions_done(done),
             Some(Op::MirrorLoadBegin(begin)) => self.load_begin(begin),
             Some(Op::MirrorLoad(load)) => self.load(load),
             Some(Op::MirrorLoadEnd(end)) => self.load_end(index, end),
             Some(Op::MirrorStop(stop)) => self.mirror_stop(stop),
             Some(Op::MirrorRejoin(rejoin)) => self.rejoin(rejoin),
             Some(Op::MirrorWanted(wanted)) => self.mirror_wanted(&wanted.name),
-            Some(Op::VolumeDemote(demote)) => self.demote(index, time, demote)?,
-            Some(Op::MirrorPromote(promote)) => self.promote(index, time, promote)?,
+            Some(Op::VolumeDemote(demote)) if demote.seal => self.seal(index, time, demote),
+            Some(Op::VolumeDemote(demote)) => self.hand_over(demote),
+            Some(Op::MirrorPromote(promote)) => self.promote(index, time, promote),
             Some(Op::SlotCreate(create)) => self.slot_create(time, create),
             Some(Op::SlotReport(report)) => self.slot_report(time, report),
             Some(Op::SlotChange(change)) => self.slot_change(change),
             Some(Op::SecondBucket(ask)) => self.second_bucket(ask),
-            Some(Op::CopiesNeeded(needed)) => self.copies_needed(time, needed)?,
-            Some(Op::CopyReport(report)) => self.copy_report(time, report)?,
+            Some(Op::CopiesNeeded(needed)) => self.copies_needed(time, needed),
+            Some(Op::CopyReport(report)) => self.copy_report(time, report),
             Some(Op::ObjectPut(put)) => self.object_put(index, put),
             Some(Op::ObjectDelete(delete)) => self.object_delete(delete),
-            Some(Op::Inheritance(inheritance)) => self.inherit(index, inheritance),
-            Some(Op::DirtySettled(settled)) => self.dirty_settled(settled),
-            None => LocalReply::Invalid("this build does not know the command".to_owned()),
-        })
+            Some(Op::Inheritance(inheritance)) => Ok(self.inherit(index, inheritance)),
+            Some(Op::DirtySettled(settled)) => Ok(self.dirty_settled(settled)),
+            None => Err(invalid("this build does not know the command")),
+        }
     }
 
-    fn cluster_init(&mut self, init: &v1::ClusterInit) -> LocalReply {
+    fn cluster_init(&mut self, init: &v1::ClusterInit) -> Answer {
         // The first one counts: a retried init must not change what session ids were made of.
         if let Some(cluster) = self.memory.cluster {
-            return LocalReply::Cluster(cluster);
+            return Ok(LocalReply::Cluster(cluster));
         }
         if init.cluster_id == 0 {
-            return LocalReply::Invalid("a cluster's id is not 0".to_owned());
+            return Err(invalid("a cluster's id is not 0"));
         }
         let cluster = ClusterId(init.cluster_id);
         self.memory.cluster = Some(cluster);
         self.put_local(local::CLUSTER, &cluster.0.to_be_bytes());
-        LocalReply::Cluster(cluster)
+        Ok(LocalReply::Cluster(cluster))
     }
 
-    fn put_volume(&mut self, record: &v1::Volume) {
-        let key = local::volume(VolumeId(record.id));
-        self.put_sealed(&key, &record.encode_to_vec());
+    /// Stores the volume's record as it is in memory.
+    fn put_volume(&mut self, volume: VolumeId) {
+        let record = self.memory.volumes[&volume].record.encode_to_vec();
+        self.put_sealed(&local::volume(volume), &record);
         self.volumes_changed = true;
     }
 
-    fn volume_create(
-        &mut self,
-        index: u64,
-        time: UnixNanos,
-        create: &v1::VolumeCreate,
-    ) -> Result<LocalReply, ApplyError> {
+    fn volume_create(&mut self, index: u64, time: UnixNanos, create: &v1::VolumeCreate) -> Answer {
         if let Some(known) = self.memory.named(&create.name) {
-            return Ok(LocalReply::VolumeExists(VolumeId(known.record.id)));
+            return Err(Refused(LocalReply::VolumeExists(VolumeId(known.record.id))));
         }
         if self.memory.objects.get(VOLUME, &create.name).is_some() {
             let name = &create.name;
-            return Ok(LocalReply::Invalid(format!(
+            return Err(invalid(format!(
                 "another meta store has a volume `{name}` already"
             )));
         }
         if create.name.is_empty() {
-            return Ok(LocalReply::Invalid("a volume needs a name".to_owned()));
+            return Err(invalid("a volume needs a name"));
         }
         if !create.block_store.is_empty() {
             let store = self.memory.objects.block_store(&create.block_store);
             let ways = store.zip(create.storage.as_ref());
             // The creator has claimed its prefix in the bucket that it saw.
             if !ways.is_some_and(|(store, storage)| same_way(store, storage)) {
-                return Ok(LocalReply::Invalid(format!(
+                return Err(invalid(format!(
                     "somebody has just changed the block-store `{}`: try again",
                     create.block_store
                 )));
@@ -564,26 +571,19 @@ impl<'e> Group<'_, 'e> {
         };
         let init = volume_init(volume, create);
         let known = Known {
-            record: record.clone(),
-            digest: Digest::default(),
-            waiting: 0,
-            placed: None,
-            slots: BTreeMap::new(),
-            copies: v1::CopyState::default(),
-            incoming: None,
-            loaded: 0,
-            watched: BTreeMap::new(),
+            record,
+            ..Known::default()
         };
         self.memory.volumes.insert(volume, known);
         let outcome = self.command(index, time, Cow::Owned(init))?;
         if let Some(why) = self.init_refused(&outcome) {
             self.memory.volumes.remove(&volume);
-            return Ok(LocalReply::Invalid(why));
+            return Err(invalid(why));
         }
         self.memory.next_volume += 1;
         let next = self.memory.next_volume.to_be_bytes();
         self.put_local(local::NEXT_VOLUME, &next);
-        self.put_volume(&record);
+        self.put_volume(volume);
         self.store_has_volume(index, &create.block_store);
         Ok(LocalReply::VolumeCreated(volume))
     }
@@ -603,39 +603,33 @@ impl<'e> Group<'_, 'e> {
         Some(format!("the settings are refused: {error:?}"))
     }
 
-    fn volume_update(&mut self, update: &v1::VolumeUpdate) -> LocalReply {
-        let Some(known) = self.memory.volumes.get_mut(&VolumeId(update.volume)) else {
-            return LocalReply::NoSuchVolume;
-        };
+    fn volume_update(&mut self, update: &v1::VolumeUpdate) -> Answer {
+        let volume = VolumeId(update.volume);
+        let known = self.memory.known(volume)?;
         known.record.block_store = store_followed(&known.record, update.storage.as_ref());
         known.record.storage.clone_from(&update.storage);
         if update.second.is_some() && known.record.second.is_some() {
             known.record.second.clone_from(&update.second);
         }
-        let record = known.record.clone();
-        self.put_volume(&record);
-        LocalReply::Done
+        self.put_volume(volume);
+        Ok(LocalReply::Done)
     }
 
-    fn volume_fence(&mut self, fence: &v1::VolumeFence) -> LocalReply {
-        let Some(known) = self.memory.volumes.get_mut(&VolumeId(fence.volume)) else {
-            return LocalReply::NoSuchVolume;
-        };
+    fn volume_fence(&mut self, fence: &v1::VolumeFence) -> Answer {
+        let volume = VolumeId(fence.volume);
+        let known = self.memory.known(volume)?;
         if fence.of_source && known.record.mirror.is_none() {
             // It was promoted meanwhile: what fences it was said then.
-            return LocalReply::Done;
+            return Ok(LocalReply::Done);
         }
         known.record.fence.clone_from(&fence.fence);
-        let record = known.record.clone();
-        self.put_volume(&record);
-        LocalReply::Done
+        self.put_volume(volume);
+        Ok(LocalReply::Done)
     }
 
-    fn volume_destroy(&mut self, destroy: &v1::VolumeDestroy) -> LocalReply {
+    fn volume_destroy(&mut self, destroy: &v1::VolumeDestroy) -> Answer {
         let volume = VolumeId(destroy.volume);
-        let Some(known) = self.memory.volumes.remove(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let known = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         if destroy.stays_away {
             let name = known.record.name;
             self.put_local(&local::away(&name), &[]);
@@ -644,7 +638,7 @@ impl<'e> Group<'_, 'e> {
         self.forget_groups_of(volume);
         self.forget(volume);
         self.volumes_changed = true;
-        LocalReply::Done
+        Ok(LocalReply::Done)
     }
 
     /// Nothing of the volume is to be written; what is stored is removed with the batch.
@@ -659,39 +653,30 @@ impl<'e> Group<'_, 'e> {
         self.copies_changed.remove(&volume);
     }
 
-    fn deletions_done(&mut self, done: &v1::DeletionsDone) -> Result<LocalReply, ApplyError> {
+    fn deletions_done(&mut self, done: &v1::DeletionsDone) -> Answer {
         let volume = VolumeId(done.volume);
-        if !self.memory.volumes.contains_key(&volume) {
-            return Ok(LocalReply::NoSuchVolume);
-        }
-        let local = self.generation.local();
-        let mut removed: BTreeSet<SegmentId> = BTreeSet::new();
+        self.memory.known(volume)?;
+        let mut count = 0;
         for segment in done.segments.iter().copied().map(SegmentId) {
-            let of = local::deletion_of(volume, segment);
             let freed_at = self.queued_at(volume, segment)?;
             self.freed.remove(&(volume, segment));
             self.unqueued.insert((volume, segment));
             // Reported twice, by the lessee of an expired lease and by its successor: counts once.
-            let Some(freed_at) = freed_at else {
-                continue;
-            };
-            if removed.insert(segment) {
-                self.batch
-                    .delete_cf(local, local::deletion(volume, freed_at, segment));
-                self.batch.delete_cf(local, of);
+            if let Some(freed_at) = freed_at {
+                self.delete_local(&local::deletion(volume, freed_at, segment));
+                self.delete_local(&local::deletion_of(volume, segment));
+                count += 1;
             }
         }
-        let count = removed.len() as u64;
-        if let Some(known) = self.memory.volumes.get_mut(&volume) {
-            known.waiting = known.waiting.saturating_sub(count);
-        }
+        let known = self.memory.known(volume)?;
+        known.waiting = known.waiting.saturating_sub(count);
         self.queues_changed.insert(volume);
         Ok(LocalReply::DeletionsDone(count))
     }
 
-    fn write(mut self, entries: &[Entry]) -> Result<(Vec<AppliedItem<'e>>, bool), ApplyError> {
+    fn write(mut self, entries: &[Entry]) -> Result<Vec<AppliedItem<'e>>, ApplyError> {
         let Some(last) = entries.last() else {
-            return Ok((self.items, false));
+            return Ok(self.items);
         };
         let replicated = self.generation.replicated();
         let local = self.generation.local();
@@ -762,6 +747,6 @@ impl<'e> Group<'_, 'e> {
             self.generation.write(left).map_err(ApplyError::Write)?;
         }
         self.memory.applied = Some(last.log_id);
-        Ok((self.items, self.volumes_changed))
+        Ok(self.items)
     }
 }

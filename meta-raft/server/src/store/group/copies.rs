@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use heliofs_proto::ids::{Position, SegmentId, UnixNanos, VolumeId};
 use heliofs_proto::v1;
 use meta_core::keys::{self, Tag};
@@ -10,7 +9,7 @@ use meta_core::records::{Record, SegmentRecord};
 use meta_core::{Change, Corruption, View};
 use prost::Message;
 
-use super::{ApplyError, Group};
+use super::{Answer, ApplyError, Group, invalid};
 use crate::replies::LocalReply;
 use crate::store::copy_state::{self, add_gap, give_up_target, is_needless, name_target, position};
 use crate::store::local;
@@ -23,12 +22,6 @@ const MADE_OF_MAX: usize = 256;
 pub(super) type Missing = BTreeMap<(VolumeId, SegmentId), Option<v1::MissingSegment>>;
 
 impl Group<'_, '_> {
-    /// Whether the volume's objects are copied into a bucket of this region.
-    pub(super) fn is_dual(&self, volume: VolumeId) -> bool {
-        let known = self.memory.volumes.get(&volume);
-        known.is_some_and(|known| known.record.second.is_some())
-    }
-
     fn missing(
         &self,
         volume: VolumeId,
@@ -53,25 +46,20 @@ impl Group<'_, '_> {
         old: Option<&v1::MissingSegment>,
         new: Option<v1::MissingSegment>,
     ) {
-        let local = self.generation.local();
         let pending = |record: &v1::MissingSegment| {
-            record
-                .quarantine
-                .is_empty()
-                .then(|| local::pending(volume, position(record.since), segment))
+            let is_pending = record.quarantine.is_empty();
+            is_pending.then(|| local::pending(volume, position(record.since), segment))
         };
         if let Some(index) = old.and_then(pending) {
-            self.batch.delete_cf(local, index);
+            self.delete_local(&index);
         }
         let key = local::missing(volume, segment);
         match &new {
-            Some(record) => {
-                self.batch.put_cf(local, key, record.encode_to_vec());
-                if let Some(index) = pending(record) {
-                    self.batch.put_cf(local, index, []);
-                }
-            }
-            None => self.batch.delete_cf(local, key),
+            Some(record) => self.put_local(&key, &record.encode_to_vec()),
+            None => self.delete_local(&key),
+        }
+        if let Some(index) = new.as_ref().and_then(pending) {
+            self.put_local(&index, &[]);
         }
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
             copy_state::count(&mut known.copies, old, new.as_ref());
@@ -103,12 +91,9 @@ impl Group<'_, '_> {
             }
             let record = SegmentRecord::decode(&change.key, new)?;
             let missing = v1::MissingSegment {
-                since: Some(at.into()),
-                length: record.length,
                 // The ids that a mount had left are used; its object may be in either bucket.
                 look: segment.epoch() != at.epoch,
-                checksum: record.checksum,
-                ..v1::MissingSegment::default()
+                ..missing_since(at, &record)
             };
             let old = self.missing(volume, segment)?;
             self.set_missing(volume, segment, old.as_ref(), Some(missing));
@@ -220,36 +205,31 @@ impl Group<'_, '_> {
         segment: SegmentId,
     ) -> Result<Option<SegmentRecord>, ApplyError> {
         let key = keys::segment(volume, segment);
-        let found: Option<Bytes> = self.overlay.get(&key)?;
+        let found = self.overlay.get(&key)?;
         let record = found.map(|value| SegmentRecord::decode(&key, &value));
         Ok(record.transpose()?)
     }
 
     /// The region gets a bucket of its own; its walk over the records begins.
-    pub(super) fn second_bucket(&mut self, ask: &v1::SecondBucket) -> LocalReply {
+    pub(super) fn second_bucket(&mut self, ask: &v1::SecondBucket) -> Answer {
         let volume = VolumeId(ask.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let known = self.memory.known(volume)?;
         if let Some(own) = &ask.own {
             let storage = known.record.storage.as_ref();
             let same = storage.is_some_and(|storage| storage.uuid == own.uuid);
             if known.record.mirror.is_none() && !same {
-                return LocalReply::Invalid(
-                    "the volume is written here: its objects can't move to another bucket"
-                        .to_owned(),
-                );
+                return Err(invalid(
+                    "the volume is written here: its objects can't move to another bucket",
+                ));
             }
             known.record.block_store = store_followed(&known.record, Some(own));
-            match (&known.record.second, &known.record.mirror) {
-                (None, _) => {
-                    known.record.second = known.record.storage.replace(own.clone());
-                    if let Some(mirror) = &mut known.record.mirror {
-                        mirror.shared = false;
-                    }
+            // With two buckets already: another address or other keys; or another bucket, to be filled anew.
+            let before = known.record.storage.replace(own.clone());
+            if known.record.second.is_none() {
+                known.record.second = before;
+                if let Some(mirror) = &mut known.record.mirror {
+                    mirror.shared = false;
                 }
-                // Another address or other keys; or another bucket, to be filled anew.
-                (Some(_), _) => known.record.storage = Some(own.clone()),
             }
             if !same || ask.emptied {
                 begin_walk(&mut known.copies);
@@ -263,34 +243,17 @@ impl Group<'_, '_> {
             known.copies.walk = known.copies.walks;
             known.copies.walked = 0;
         }
-        let record = known.record.clone();
         self.copies_changed.insert(volume);
-        self.put_volume(&record);
-        LocalReply::Done
+        self.put_volume(volume);
+        Ok(LocalReply::Done)
     }
 
-    /// A volume was loaded into a region with a bucket of its own: what the bucket has must be found out.
-    pub(super) fn walk_after_load(&mut self, volume: VolumeId) {
-        if let Some(known) = self.memory.volumes.get_mut(&volume)
-            && known.record.second.is_some()
-        {
-            begin_walk(&mut known.copies);
-            self.copies_changed.insert(volume);
-        }
-    }
-
-    pub(super) fn copies_needed(
-        &mut self,
-        time: UnixNanos,
-        needed: &v1::CopiesNeeded,
-    ) -> Result<LocalReply, ApplyError> {
+    pub(super) fn copies_needed(&mut self, time: UnixNanos, needed: &v1::CopiesNeeded) -> Answer {
         let volume = VolumeId(needed.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return Ok(LocalReply::NoSuchVolume);
-        };
+        let known = self.memory.known(volume)?;
         let state = &mut known.copies;
         if state.walk == 0 || state.walk != needed.walk {
-            return Ok(LocalReply::Invalid("that walk is over".to_owned()));
+            return Err(invalid("that walk is over"));
         }
         let first = state.first_walk;
         let walked = state.walked;
@@ -328,13 +291,7 @@ impl Group<'_, '_> {
                 Some(_) => {}
                 None if first => {
                     if let Some(record) = self.segment(volume, segment)? {
-                        let missing = v1::MissingSegment {
-                            since: Some(Position::START.into()),
-                            length: record.length,
-                            checksum: record.checksum,
-                            look: true,
-                            ..v1::MissingSegment::default()
-                        };
+                        let missing = missing_since(Position::START, &record);
                         self.set_missing(volume, segment, None, Some(missing));
                     }
                 }
@@ -344,20 +301,12 @@ impl Group<'_, '_> {
         Ok(LocalReply::Done)
     }
 
-    pub(super) fn copy_report(
-        &mut self,
-        time: UnixNanos,
-        report: &v1::CopyReport,
-    ) -> Result<LocalReply, ApplyError> {
+    pub(super) fn copy_report(&mut self, time: UnixNanos, report: &v1::CopyReport) -> Answer {
         let volume = VolumeId(report.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return Ok(LocalReply::NoSuchVolume);
-        };
+        let known = self.memory.known(volume)?;
         let own = known.record.storage.as_ref();
         if own.is_none_or(|own| own.uuid != report.bucket) {
-            return Ok(LocalReply::Invalid(
-                "the report is about another bucket".to_owned(),
-            ));
+            return Err(invalid("the report is about another bucket"));
         }
         known.copies.pulled_bytes += report.pulled_bytes;
         if let Some(check) = &report.check {
@@ -370,10 +319,9 @@ impl Group<'_, '_> {
             match self.missing(volume, segment)? {
                 Some(old) => {
                     self.set_missing(volume, segment, Some(&old), None);
-                    if let Some(known) = self.memory.volumes.get_mut(&volume) {
-                        known.copies.copied_segments += 1;
-                        known.copies.copied_bytes += old.length;
-                    }
+                    let copies = &mut self.memory.known(volume)?.copies;
+                    copies.copied_segments += 1;
+                    copies.copied_bytes += old.length;
                     if let Some(freed) = old.freed {
                         self.queue_deletion(volume, segment, time, freed.into())?;
                     }
@@ -428,29 +376,35 @@ impl Group<'_, '_> {
                 "an object of this region's bucket is gone or bad; it is copied again"
             );
             let missing = v1::MissingSegment {
-                since: Some(head.into()),
-                length: record.length,
-                checksum: record.checksum,
-                look: true,
                 replace: lost.replace,
-                ..v1::MissingSegment::default()
+                ..missing_since(head, &record)
             };
             self.set_missing(volume, segment, None, Some(missing));
-            if let Some(known) = self.memory.volumes.get_mut(&volume) {
-                known.copies.lost_segments += 1;
-                if report.check.is_some()
-                    && let Some(check) = &mut known.copies.check
-                {
-                    let counts = match check.under_way {
-                        true => &mut check.now,
-                        // Its last report brought these.
-                        false => &mut check.last,
-                    };
-                    counts.get_or_insert_default().own_lost += 1;
-                }
+            let copies = &mut self.memory.known(volume)?.copies;
+            copies.lost_segments += 1;
+            if report.check.is_some()
+                && let Some(check) = &mut copies.check
+            {
+                let counts = match check.under_way {
+                    true => &mut check.now,
+                    // Its last report brought these.
+                    false => &mut check.last,
+                };
+                counts.get_or_insert_default().own_lost += 1;
             }
         }
         Ok(LocalReply::Done)
+    }
+}
+
+/// A segment that the region's bucket may lack, and that is looked for there first.
+fn missing_since(since: Position, record: &SegmentRecord) -> v1::MissingSegment {
+    v1::MissingSegment {
+        since: Some(since.into()),
+        length: record.length,
+        checksum: record.checksum,
+        look: true,
+        ..v1::MissingSegment::default()
     }
 }
 
@@ -483,7 +437,7 @@ fn note_check(state: &mut v1::CheckState, report: &v1::CheckReport, time: UnixNa
 }
 
 /// Everything that the records name may be missing, and is looked for.
-fn begin_walk(state: &mut v1::CopyState) {
+pub(super) fn begin_walk(state: &mut v1::CopyState) {
     state.walks += 1;
     state.walk = state.walks;
     state.walked = 0;

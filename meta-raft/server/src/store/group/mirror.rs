@@ -11,54 +11,38 @@ use meta_core::records::{HeadRecord, Record};
 use meta_core::{Sums, keys, query};
 use prost::Message;
 
-use super::{ApplyError, Group, Outcome};
-use crate::replies::{LocalReply, Proposed};
+use super::copies::begin_walk;
+use super::{Answer, Group, Halt, NO_SUCH_VOLUME, Outcome, Refused, invalid};
+use crate::replies::LocalReply;
 use crate::store::digests::Digest;
 use crate::store::local::Place;
 use crate::store::objects::store_followed;
 use crate::store::state::{Incoming, Known};
 use crate::store::{halves, local};
 
-pub(super) fn invalid(why: impl Into<String>) -> LocalReply {
-    LocalReply::Invalid(why.into())
-}
-
 impl<'e> Group<'_, 'e> {
     /// The refusal of a command whose volume is a mirror: it takes no position, since positions are the source's.
     pub(super) fn read_only(&self, command: &v1::Command) -> Option<Outcome> {
         let known = self.memory.volumes.get(&VolumeId(command.volume))?;
         known.record.mirror.as_ref()?;
-        let reply = v1::Reply {
+        Some(Outcome::refusal(v1::Reply {
             error: FsError::ReadOnly.into(),
             position: Some(known.digest.position.into()),
             ..v1::Reply::default()
-        };
-        Some(Outcome::Other(Box::new(Proposed::Reply(reply))))
-    }
-
-    /// The volume's objects are in a bucket from which another region deletes.
-    pub(super) fn in_anothers_bucket(&self, volume: VolumeId) -> bool {
-        let known = self.memory.volumes.get(&volume);
-        known.is_some_and(|known| known.record.mirror.is_some())
+        }))
     }
 
     /// Applies what follows the volume's position; what it has is passed over; a gap stops the mirror.
-    pub(super) fn replay(
-        &mut self,
-        index: u64,
-        replay: &'e v1::Replay,
-    ) -> Result<LocalReply, ApplyError> {
+    pub(super) fn replay(&mut self, index: u64, replay: &'e v1::Replay) -> Answer {
         let volume = VolumeId(replay.volume);
         if self.swapped.contains(&volume) {
-            return Ok(invalid("the volume was loaded in this very entry"));
+            return Err(invalid("the volume was loaded in this very entry"));
         }
         for entry in &replay.entries {
-            let Some(known) = self.memory.volumes.get(&volume) else {
-                return Ok(LocalReply::NoSuchVolume);
-            };
+            let known = self.memory.known(volume)?;
             let state = known.record.mirror.as_ref().map(v1::MirrorOf::state);
             if state != Some(MirrorState::Following) {
-                return Ok(invalid("the volume is no mirror that follows"));
+                return Err(invalid("the volume is no mirror that follows"));
             }
             let head = known.digest.position;
             let position = entry.position.map(Position::from).unwrap_or_default();
@@ -68,15 +52,15 @@ impl<'e> Group<'_, 'e> {
             }
             let Some(command) = &entry.command else {
                 let why = format!("entry {position} holds no command");
-                return Ok(self.stop_mirror(volume, why));
+                return self.stop_mirror(volume, why);
             };
             if position != meta_core::next_position(head, command) {
                 let why = format!("entry {position} came after {head}: entries are missing");
-                return Ok(self.stop_mirror(volume, why));
+                return self.stop_mirror(volume, why);
             }
             if command.volume != volume.0 {
                 let why = format!("entry {position} is of volume {}", command.volume);
-                return Ok(self.stop_mirror(volume, why));
+                return self.stop_mirror(volume, why);
             }
             // Its answer was the source's to give.
             self.command(index, UnixNanos(entry.time), Cow::Borrowed(command))?;
@@ -84,24 +68,20 @@ impl<'e> Group<'_, 'e> {
                 self.command(index, UnixNanos(entry.time), Cow::Borrowed(command))?;
             }
         }
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return Ok(LocalReply::NoSuchVolume);
-        };
+        let known = self.memory.known(volume)?;
         for beat in &replay.beats {
             known.digest.compare(&known.record.name, beat);
         }
         Ok(LocalReply::Replayed(known.digest.position))
     }
 
-    fn stop_mirror(&mut self, volume: VolumeId, why: String) -> LocalReply {
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+    fn stop_mirror(&mut self, volume: VolumeId, why: String) -> Answer {
+        let known = self.memory.known(volume)?;
         let Some(mirror) = &mut known.record.mirror else {
-            return invalid("the volume is no mirror");
+            return Err(invalid("the volume is no mirror"));
         };
         if mirror.state() == MirrorState::Loading {
-            return invalid("the volume is being loaded");
+            return Err(invalid("the volume is being loaded"));
         }
         tracing::error!(
             volume = known.record.name,
@@ -111,139 +91,114 @@ impl<'e> Group<'_, 'e> {
         mirror.set_state(MirrorState::Stopped);
         mirror.followed = false;
         mirror.reason.clone_from(&why);
-        let record = known.record.clone();
-        self.put_volume(&record);
-        invalid(why)
+        self.put_volume(volume);
+        Err(invalid(why))
     }
 
-    pub(super) fn mirror_stop(&mut self, stop: &v1::MirrorStop) -> LocalReply {
+    pub(super) fn mirror_stop(&mut self, stop: &v1::MirrorStop) -> Answer {
         let volume = VolumeId(stop.volume);
-        let known = self.memory.volumes.get(&volume);
-        let mirror = known.and_then(|known| known.record.mirror.as_ref());
+        let mirror = self.memory.known(volume)?.record.mirror.as_ref();
         let followed = mirror.is_some_and(|it| it.state() == MirrorState::Following || it.followed);
         match self.stop_mirror(volume, stop.reason.clone()) {
-            LocalReply::Invalid(why) if why == stop.reason => {}
+            Err(Refused(LocalReply::Invalid(why))) if why == stop.reason => {}
             other => return other,
         }
         if stop.reload
-            && let Some(known) = self.memory.volumes.get_mut(&volume)
-            && let Some(mirror) = &mut known.record.mirror
+            && let Some(mirror) = &mut self.memory.known(volume)?.record.mirror
         {
             mirror.reload = true;
             mirror.followed = followed;
-            let record = known.record.clone();
-            self.put_volume(&record);
+            self.put_volume(volume);
         }
-        LocalReply::Done
+        Ok(LocalReply::Done)
     }
 
     /// One that was destroyed here is loaded again by whoever follows the source.
-    pub(super) fn mirror_wanted(&mut self, name: &str) -> LocalReply {
+    pub(super) fn mirror_wanted(&mut self, name: &str) -> Answer {
         if !self.memory.away.remove(name) {
-            return LocalReply::NoSuchVolume;
+            return Err(NO_SUCH_VOLUME);
         }
-        let local = self.generation.local();
-        self.batch.delete_cf(local, local::away(name));
-        LocalReply::Done
+        self.delete_local(&local::away(name));
+        Ok(LocalReply::Done)
     }
 
     /// What was handed over is not taken back any more: an undo names the position before.
-    fn seal(
+    pub(super) fn seal(
         &mut self,
         index: u64,
         time: UnixNanos,
         demote: &v1::VolumeDemote,
-    ) -> Result<LocalReply, ApplyError> {
+    ) -> Answer {
         let volume = VolumeId(demote.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return Ok(LocalReply::NoSuchVolume);
-        };
+        let known = self.memory.known(volume)?;
         let position = known.digest.position;
         let at = demote.at.map(Position::from).unwrap_or_default();
         let handed_over = |mirror: &&mut v1::MirrorOf| mirror.was_handed_over();
         let Some(mirror) = known.record.mirror.as_mut().filter(handed_over) else {
-            return Ok(invalid("the volume was taken back"));
+            return Err(invalid("the volume was taken back"));
         };
         let same = mirror.source == demote.successor;
         let other = format!("the volume was handed over to {}", mirror.source);
         if at != position {
-            return Ok(match same && mirror.sealed && at < position {
+            if same && mirror.sealed && at < position {
                 // Asked twice.
-                true => LocalReply::Replayed(position),
-                false => invalid(format!("{other} at {position}")),
-            });
+                return Ok(LocalReply::Replayed(position));
+            }
+            return Err(invalid(format!("{other} at {position}")));
         }
         if same {
             mirror.sealed = true;
-            let record = known.record.clone();
-            self.put_volume(&record);
+            self.put_volume(volume);
         }
         // Whoever reads the log knows the position and not to whom the volume was handed over: it is taken either way.
         self.command(index, time, Cow::Owned(sealed(volume)))?;
         if !same {
-            return Ok(invalid(other));
+            return Err(invalid(other));
         }
-        let known = self.memory.volumes.get(&volume);
-        Ok(LocalReply::Replayed(
-            known.map_or(position, |known| known.digest.position),
-        ))
+        let position = self.memory.known(volume)?.digest.position;
+        Ok(LocalReply::Replayed(position))
     }
 
     /// No command of the volume takes effect from here on; the answer is the position that it stays at.
-    pub(super) fn demote(
-        &mut self,
-        index: u64,
-        time: UnixNanos,
-        demote: &v1::VolumeDemote,
-    ) -> Result<LocalReply, ApplyError> {
-        match demote.seal {
-            true => self.seal(index, time, demote),
-            false => Ok(self.hand_over(demote)),
-        }
-    }
-
-    fn hand_over(&mut self, demote: &v1::VolumeDemote) -> LocalReply {
+    pub(super) fn hand_over(&mut self, demote: &v1::VolumeDemote) -> Answer {
         let volume = VolumeId(demote.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let known = self.memory.known(volume)?;
         let position = known.digest.position;
         match &known.record.mirror {
-            None if demote.undo => return LocalReply::Replayed(position),
+            None if demote.undo => return Ok(LocalReply::Replayed(position)),
             None => {}
             Some(mirror) if demote.undo => {
                 let at = demote.at.map(Position::from).unwrap_or_default();
                 let same = mirror.source == demote.successor && at == position;
                 if !mirror.was_handed_over() || !same {
-                    return invalid(format!(
+                    return Err(invalid(format!(
                         "the volume was not handed over to {} at {at}: there is nothing to take back",
                         demote.successor
-                    ));
+                    )));
                 }
                 if mirror.prefix != known.record.name {
                     known.record.prefix.clone_from(&mirror.prefix);
                 }
                 known.record.mirror = None;
-                let record = known.record.clone();
                 self.drop_incoming(volume);
-                self.put_volume(&record);
-                return LocalReply::Replayed(position);
+                self.put_volume(volume);
+                return Ok(LocalReply::Replayed(position));
             }
             Some(mirror) if mirror.was_handed_over() && mirror.source == demote.successor => {
-                return LocalReply::Replayed(position);
+                return Ok(LocalReply::Replayed(position));
             }
             Some(mirror) if demote.hand_over => {
                 let who = match mirror.was_handed_over() {
                     true => "was handed over to",
                     false => "is a mirror of",
                 };
-                return invalid(format!(
+                return Err(invalid(format!(
                     "the volume {who} {}/{}: it is not this cluster's to hand over",
                     mirror.source, mirror.volume
-                ));
+                )));
             }
             // It is not written here: that is all that is asked for.
-            Some(_) => return LocalReply::Replayed(position),
+            Some(_) => return Ok(LocalReply::Replayed(position)),
         }
         let prefix = match known.record.prefix.as_str() {
             "" => known.record.name.clone(),
@@ -264,9 +219,8 @@ impl<'e> Group<'_, 'e> {
             load: 1,
             ..v1::MirrorOf::default()
         });
-        let record = known.record.clone();
-        self.put_volume(&record);
-        LocalReply::Replayed(position)
+        self.put_volume(volume);
+        Ok(LocalReply::Replayed(position))
     }
 
     /// The mirror becomes the volume: a new epoch, in which commands take effect.
@@ -275,35 +229,29 @@ impl<'e> Group<'_, 'e> {
         index: u64,
         time: UnixNanos,
         promote: &v1::MirrorPromote,
-    ) -> Result<LocalReply, ApplyError> {
+    ) -> Answer {
         let volume = VolumeId(promote.volume);
         if self.swapped.contains(&volume) {
-            return Ok(invalid("the volume was loaded in this very entry"));
+            return Err(invalid("the volume was loaded in this very entry"));
         }
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return Ok(LocalReply::NoSuchVolume);
-        };
+        let known = self.memory.known(volume)?;
         let at = promote.at.map(Position::from).unwrap_or_default();
         let (head, time_before) = (known.digest.position, known.digest.time);
         // What a changelog reader sees decides alone, so that it can tell whether this took effect.
         if head != at || promote.epoch <= head.epoch.0 {
-            return Ok(invalid(format!("the mirror is at {head} and not at {at}")));
+            return Err(invalid(format!("the mirror is at {head} and not at {at}")));
         }
-        let Some(mirror) = known
-            .record
-            .mirror
-            .take_if(|m| m.state() != MirrorState::Loading)
-        else {
-            return Ok(invalid("the volume is no mirror, or is being loaded"));
+        let whole = |mirror: &mut v1::MirrorOf| mirror.state() != MirrorState::Loading;
+        let Some(mirror) = known.record.mirror.take_if(whole) else {
+            return Err(invalid("the volume is no mirror, or is being loaded"));
         };
         if mirror.prefix != known.record.name {
             known.record.prefix = mirror.prefix;
         }
         known.record.fence.clone_from(&promote.fence);
-        let record = known.record.clone();
         // A copy that is not whole is of a source that is not followed any more.
         self.drop_incoming(volume);
-        self.put_volume(&record);
+        self.put_volume(volume);
         // Whoever has all of the epoch before goes on here, also if nothing was replayed since a copy was loaded.
         let place = Place {
             seq: head.seq + 1,
@@ -322,40 +270,42 @@ impl<'e> Group<'_, 'e> {
             ..v1::Command::default()
         };
         self.command(index, time, Cow::Owned(begin))?;
-        let known = self.memory.volumes.get(&volume);
-        Ok(LocalReply::Replayed(
-            known.map_or(head, |known| known.digest.position),
-        ))
+        let position = self.memory.known(volume)?.digest.position;
+        Ok(LocalReply::Replayed(position))
     }
 
     /// From here on parts of a copy may arrive; what is served stays until the copy is whole.
-    pub(super) fn load_begin(&mut self, begin: &v1::MirrorLoadBegin) -> LocalReply {
+    pub(super) fn load_begin(&mut self, begin: &v1::MirrorLoadBegin) -> Answer {
         let volume = VolumeId(begin.volume);
         let Some(mirror) = &begin.mirror else {
-            return invalid("a mirror needs a source");
+            return Err(invalid("a mirror needs a source"));
         };
         if volume.0 == 0 || begin.name.is_empty() {
-            return invalid("a mirror needs the volume's id and a name");
+            return Err(invalid("a mirror needs the volume's id and a name"));
         }
         if !halves::has_halves(volume) {
-            return invalid(format!("volume id {volume} is too large to be mirrored"));
+            return Err(invalid(format!(
+                "volume id {volume} is too large to be mirrored"
+            )));
         }
         if self.destroyed.contains(&volume) || self.swapped.contains(&volume) {
             // By the same entry: its records are removed behind everything else that the group writes.
-            return invalid("the volume has just been destroyed or loaded: ask again");
+            return Err(invalid(
+                "the volume has just been destroyed or loaded: ask again",
+            ));
         }
         if let Some(other) = self.named_so(begin) {
-            return LocalReply::VolumeExists(other);
+            return Err(Refused(LocalReply::VolumeExists(other)));
         }
         let before = self.memory.volumes.get(&volume);
         let load = match before.map(|known| known.record.mirror.as_ref()) {
             None => 1,
             Some(Some(known)) => known.load.max(known.loading) + 1,
             Some(None) => {
-                return invalid(format!(
+                return Err(invalid(format!(
                     "volume {volume} exists in this cluster and is no mirror: a mirrored volume keeps its id, so that this one \
                      would have to be destroyed first"
-                ));
+                )));
             }
         };
         self.drop_incoming(volume);
@@ -383,27 +333,19 @@ impl<'e> Group<'_, 'e> {
                 }),
                 ..v1::Volume::default()
             },
-            digest: Digest::default(),
-            waiting: 0,
-            placed: None,
-            slots: BTreeMap::new(),
-            copies: v1::CopyState::default(),
-            incoming: None,
-            loaded: 0,
-            watched: BTreeMap::new(),
+            ..Known::default()
         });
         known.incoming = Some(incoming);
         if let Some(mirror) = &mut known.record.mirror {
             mirror.loading = load;
         }
-        let record = known.record.clone();
         if self.memory.next_volume <= volume.0 {
             self.memory.next_volume = volume.0 + 1;
             let next = self.memory.next_volume.to_be_bytes();
             self.put_local(local::NEXT_VOLUME, &next);
         }
-        self.put_volume(&record);
-        LocalReply::Load(load)
+        self.put_volume(volume);
+        Ok(LocalReply::Load(load))
     }
 
     /// Another volume that has the name of one that is loaded.
@@ -419,41 +361,36 @@ impl<'e> Group<'_, 'e> {
         let [_, (from, to)] = self.generation.halves.places().both(volume);
         let replicated = self.generation.replicated();
         self.batch.delete_range_cf(replicated, from, to);
-        let local = self.generation.local();
-        self.batch.delete_cf(local, local::incoming(volume));
-        let (from, to) = local::incoming_sums(volume);
-        self.batch.delete_range_cf(local, from, to);
+        self.delete_local(&local::incoming(volume));
+        self.delete_local_range(local::incoming_sums(volume));
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
             known.incoming = None;
         }
     }
 
     /// The copy of a load that is under way, or why there is none.
-    fn loading(&mut self, volume: VolumeId, load: u64) -> Result<&mut Incoming, LocalReply> {
-        let known = self.memory.volumes.get_mut(&volume);
-        let known = known.ok_or(LocalReply::NoSuchVolume)?;
-        let incoming = known.incoming.as_mut();
+    fn loading(&mut self, volume: VolumeId, load: u64) -> Result<&mut Incoming, Halt> {
+        let incoming = self.memory.known(volume)?.incoming.as_mut();
         incoming
             .filter(|incoming| incoming.record.load == load)
             .ok_or_else(|| invalid(format!("load {load} is not under way")))
     }
 
-    pub(super) fn load(&mut self, load: &v1::MirrorLoad) -> LocalReply {
+    pub(super) fn load(&mut self, load: &v1::MirrorLoad) -> Answer {
         let volume = VolumeId(load.volume);
-        let incoming = match self.loading(volume, load.load) {
-            Ok(incoming) => incoming,
-            Err(refusal) => return refusal,
-        };
-        if load.part != incoming.record.parts {
-            let parts = incoming.record.parts;
-            return invalid(format!("part {} came instead of {parts}", load.part));
+        let incoming = self.loading(volume, load.load)?;
+        let (part, parts) = (load.part, incoming.record.parts);
+        if part != parts {
+            return Err(invalid(format!("part {part} came instead of {parts}")));
         }
         let (from, to) = keys::volume_range(volume);
         let head = keys::head(volume);
         let fits =
             |record: &v1::StoredRecord| from <= record.key && record.key < to && record.key != head;
         if !load.records.iter().all(fits) {
-            return invalid("a record of another volume, or the head, which comes last");
+            return Err(invalid(
+                "a record of another volume, or the head, which comes last",
+            ));
         }
         incoming.record.parts += 1;
         let mut summed = BTreeMap::new();
@@ -474,32 +411,27 @@ impl<'e> Group<'_, 'e> {
             let key = places.beside(&record.key);
             self.batch.put_cf(replicated, key, &record.value);
         }
-        LocalReply::Done
+        Ok(LocalReply::Done)
     }
 
     /// The copy takes the place of what was served. The entry stands alone in its group (see [`super::stands_alone`]).
-    pub(super) fn load_end(&mut self, index: u64, end: &v1::MirrorLoadEnd) -> LocalReply {
+    pub(super) fn load_end(&mut self, index: u64, end: &v1::MirrorLoadEnd) -> Answer {
         let volume = VolumeId(end.volume);
-        let incoming = match self.loading(volume, end.load) {
-            Ok(incoming) => incoming,
-            Err(refusal) => return refusal,
-        };
+        let incoming = self.loading(volume, end.load)?;
         let sums = incoming.sums.clone();
         if end.digest != sums.total().to_le_bytes()[..] {
-            return invalid("the records that arrived are not those that were sent");
+            return Err(invalid(
+                "the records that arrived are not those that were sent",
+            ));
         }
         let key = keys::head(volume);
-        let head = match HeadRecord::decode(&key, &end.head) {
-            Ok(head) => head,
-            Err(error) => return invalid(format!("the head that arrived: {error}")),
-        };
+        let head = HeadRecord::decode(&key, &end.head)
+            .map_err(|error| invalid(format!("the head that arrived: {error}")))?;
         let begin = incoming.record.begin.clone().unwrap_or_default();
         if let Some(other) = self.named_so(&begin) {
-            return LocalReply::VolumeExists(other);
+            return Err(Refused(LocalReply::VolumeExists(other)));
         }
-        let Some(before) = self.memory.volumes.remove(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         // What was shown before is a part of what is shown now.
         let at = before.digest.position;
         let goes_on = at <= head.position && query::other_epoch(&head.epochs, at).is_none();
@@ -511,29 +443,24 @@ impl<'e> Group<'_, 'e> {
             self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         }
         self.memory.dirty.remove(&volume);
-        let families = self.generation.local();
-        for (from, to) in [
-            local::places(volume),
-            local::all_dirty(volume),
-            local::all_pending(volume),
-            local::all_missing(volume),
-            local::all_deletions(volume),
-            local::all_deletions_of(volume),
-            local::incoming_sums(volume),
-        ] {
-            self.batch.delete_range_cf(families, from, to);
-        }
-        self.batch.delete_cf(families, local::incoming(volume));
+        self.delete_local_range(local::places(volume));
+        self.delete_local_range(local::all_dirty(volume));
+        self.delete_local_range(local::all_pending(volume));
+        self.delete_local_range(local::all_missing(volume));
+        self.delete_local_range(local::all_deletions(volume));
+        self.delete_local_range(local::all_deletions_of(volume));
+        self.delete_local_range(local::incoming_sums(volume));
+        self.delete_local(&local::incoming(volume));
         let places = self.generation.halves.places();
         match places.is_upper(&key) {
-            true => self.batch.delete_cf(families, local::upper(volume)),
+            true => self.delete_local(&local::upper(volume)),
             false => self.put_local(&local::upper(volume), &[]),
         }
         let replicated = self.generation.replicated();
         self.batch
             .put_cf(replicated, places.beside(&key), &end.head);
-        let known = Known {
-            record: record.clone(),
+        let mut known = Known {
+            record,
             digest: Digest::new(head.position, head.time, sums),
             // What waited for deletion may live in the history that was loaded; `gc` finds what does not.
             waiting: 0,
@@ -552,15 +479,17 @@ impl<'e> Group<'_, 'e> {
             loaded: index,
             watched: BTreeMap::new(),
         };
+        if known.record.second.is_some() {
+            begin_walk(&mut known.copies);
+        }
         self.memory.volumes.insert(volume, known);
         self.swapped.insert(volume);
         self.queues_changed.insert(volume);
         self.copies_changed.insert(volume);
         self.sums
             .extend((0..=u8::MAX).map(|bucket| (volume, bucket)));
-        self.put_volume(&record);
-        self.walk_after_load(volume);
-        LocalReply::Replayed(head.position)
+        self.put_volume(volume);
+        Ok(LocalReply::Replayed(head.position))
     }
 }
 

@@ -4,45 +4,44 @@ use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, admin_object::Is};
 use prost::Message;
 
-use super::Group;
+use super::{Answer, Group, Refused, invalid};
 use crate::replies::LocalReply;
 use crate::store::local;
 use crate::store::objects::{self, Objects};
 
 impl Group<'_, '_> {
-    pub(super) fn object_put(&mut self, index: u64, put: &v1::ObjectPut) -> LocalReply {
+    pub(super) fn object_put(&mut self, index: u64, put: &v1::ObjectPut) -> Answer {
         let Some(object) = &put.object else {
-            return LocalReply::Invalid("no object is named".to_owned());
+            return Err(invalid("no object is named"));
         };
         let Some(kind) = objects::kind(object) else {
-            return LocalReply::Invalid("this build does not know the object's kind".to_owned());
+            return Err(invalid("this build does not know the object's kind"));
         };
         let known = self.memory.objects.get(kind, &object.name);
         match known.map_or(0, |known| known.revision) {
             found if found == put.replaces => {}
-            0 => return LocalReply::NoSuchObject,
-            _ if put.replaces == 0 => return LocalReply::ObjectExists,
+            0 => return Err(Refused(LocalReply::NoSuchObject)),
+            _ if put.replaces == 0 => return Err(Refused(LocalReply::ObjectExists)),
             _ => {
                 let name = &object.name;
-                return LocalReply::Invalid(format!(
+                return Err(invalid(format!(
                     "somebody else has just changed the {kind} `{name}`: look at it and try again"
-                ));
+                )));
             }
         }
         if let Some((lacks, name)) = self.memory.objects.lacks(object) {
-            return LocalReply::Invalid(format!(
+            return Err(invalid(format!(
                 "there is no {lacks} `{name}`: create it first, or see `heliofs admin list {lacks}`"
-            ));
+            )));
         }
-        LocalReply::Object(Box::new(self.heed_object(index, kind, object)))
+        let kept = self.heed_object(index, kind, object);
+        Ok(LocalReply::Object(Box::new(kept)))
     }
 
     /// All objects become those of the deployment's first meta store.
     pub(super) fn inherit(&mut self, index: u64, inheritance: &v1::Inheritance) -> LocalReply {
-        let (now, wanted) = (
-            self.memory.objects.clone(),
-            Objects::of(&inheritance.objects),
-        );
+        let now = self.memory.objects.clone();
+        let wanted = Objects::of(&inheritance.objects);
         if let (Some((_, had)), Some((_, comes))) = (now.deployment(), wanted.deployment())
             && had.cluster_id == comes.cluster_id
             && (had.term, had.index) > (comes.term, comes.index)
@@ -93,8 +92,7 @@ impl Group<'_, '_> {
             };
             let storage = known.record.storage.take().unwrap_or_default();
             known.record.storage = Some(objects::reached_as(&storage, now));
-            let record = known.record.clone();
-            self.put_volume(&record);
+            self.put_volume(volume);
         }
     }
 
@@ -105,33 +103,33 @@ impl Group<'_, '_> {
         follow.map(|(volume, _)| *volume).collect()
     }
 
-    pub(super) fn object_delete(&mut self, delete: &v1::ObjectDelete) -> LocalReply {
+    pub(super) fn object_delete(&mut self, delete: &v1::ObjectDelete) -> Answer {
         if let Some((kind, name)) = self.memory.objects.user_of(&delete.kind, &delete.name) {
-            return LocalReply::Invalid(format!(
+            return Err(invalid(format!(
                 "the {} `{}` is in use by the {kind} `{name}`: delete that first",
                 delete.kind, delete.name
-            ));
+            )));
         }
         if delete.kind == objects::BLOCK_STORE {
             let volumes = self.followers(&delete.name).into_iter();
             let names = volumes.filter_map(|it| self.memory.volumes.get(&it));
             let names: Vec<_> = names.map(|it| format!("`{}`", it.record.name)).collect();
             if !names.is_empty() {
-                return LocalReply::Invalid(format!(
+                return Err(invalid(format!(
                     "the block-store `{}` is in use by the volumes {}: move them with `heliofs config --bucket` first",
                     delete.name,
                     names.join(", ")
-                ));
+                )));
             }
         }
         let Some(object) = self.memory.objects.get(&delete.kind, &delete.name) else {
-            return LocalReply::NoSuchObject;
+            return Err(Refused(LocalReply::NoSuchObject));
         };
         if let Some(Is::Volume(placed)) = &object.is {
             self.forget_groups_of(VolumeId(placed.number));
         }
         self.drop_object(&delete.kind, &delete.name);
-        LocalReply::Done
+        Ok(LocalReply::Done)
     }
 
     /// The volume is no more.
@@ -143,8 +141,7 @@ impl Group<'_, '_> {
 
     fn drop_object(&mut self, kind: &str, name: &str) {
         self.memory.objects.remove(kind, name);
-        let key = local::object(kind, name);
-        self.batch.delete_cf(self.generation.local(), key);
+        self.delete_local(&local::object(kind, name));
         self.objects_changed = true;
     }
 }

@@ -3,79 +3,68 @@
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1;
 
-use super::{Group, mirror};
+use super::{Answer, Group, invalid, mirror};
 use crate::replies::LocalReply;
 use crate::store::local;
 
 impl Group<'_, '_> {
     /// Records, deletion queue and what the bucket lacks are of the history that both share, and stay. So do the slots of its own
     /// mirrors, which go on through the change of epoch.
-    pub(super) fn rejoin(&mut self, rejoin: &v1::MirrorRejoin) -> LocalReply {
+    pub(super) fn rejoin(&mut self, rejoin: &v1::MirrorRejoin) -> Answer {
         let Some(begin) = &rejoin.begin else {
-            return mirror::invalid("a mirror needs a source");
+            return Err(invalid("a mirror needs a source"));
         };
         let volume = VolumeId(begin.volume);
-        let Some(known) = self.memory.volumes.get(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let known = self.memory.known(volume)?;
         let handed_over = known.record.mirror.as_ref();
         let Some(was) = handed_over.filter(|mirror| mirror.was_handed_over()) else {
-            return mirror::invalid("the volume was taken back, or follows already");
+            return Err(invalid("the volume was taken back, or follows already"));
         };
         let here = known.digest.position;
         let at = rejoin.at.map(Position::from).unwrap_or_default();
         if at != here {
-            return mirror::invalid(format!("the volume is at {here}, and not at {at}"));
+            return Err(invalid(format!("the volume is at {here}, and not at {at}")));
         }
         // Not the number of the time as a source: sessions and leases of that are over.
         let load = was.load.max(was.loading) + 1;
         let record = mirror::follows(&known.record, begin, load, true);
         let bucket = |of: &Option<v1::StorageConfig>| of.as_ref().map(|it| it.uuid.clone());
         if known.lacks_any() && bucket(&known.record.second) != bucket(&record.second) {
-            return mirror::invalid(
+            return Err(invalid(
                 "this region's bucket lacks objects that are in another one than the source's",
-            );
+            ));
         }
         // The source was a mirror of this: nobody would ever report to its slot again.
         let source = begin.mirror.as_ref().map_or(0, |it| it.source_cluster);
         let over = known.slots.values().filter(|it| it.cluster_id == source);
         let over: Vec<String> = over.map(|slot| slot.name.clone()).collect();
         for name in &over {
-            let key = local::slot(volume, name);
-            self.batch.delete_cf(self.generation.local(), key);
+            self.delete_local(&local::slot(volume, name));
         }
         self.drop_incoming(volume);
         if record.second.is_none() {
             // One bucket: only who writes the volume deletes, and knows what other mirrors of it still need.
-            let families = self.generation.local();
-            for (from, to) in [
-                local::all_deletions(volume),
-                local::all_deletions_of(volume),
-            ] {
-                self.batch.delete_range_cf(families, from, to);
-            }
+            self.delete_local_range(local::all_deletions(volume));
+            self.delete_local_range(local::all_deletions_of(volume));
+            self.memory.known(volume)?.waiting = 0;
             self.queues_changed.insert(volume);
         }
-        if let Some(known) = self.memory.volumes.get_mut(&volume) {
-            if record.second.is_none() {
-                known.waiting = 0;
-            }
-            // The leader has compared. A replica that differs is named, and must not go another way than the others.
-            let beat = v1::Beat {
-                volume: volume.0,
-                position: rejoin.at,
-                digest: rejoin.digest.clone(),
-            };
-            known.digest.compare(&known.record.name, &beat);
-            known.slots.retain(|name, _| !over.contains(name));
-            if let Some(check) = &mut known.copies.check {
-                // What the bucket has lost since it was the source's nobody has looked for.
-                check.ended = 0;
-            }
-            known.record = record.clone();
+        let known = self.memory.known(volume)?;
+        // The leader has compared. A replica that differs is named, and must not go another way than the others.
+        let beat = v1::Beat {
+            volume: volume.0,
+            position: rejoin.at,
+            digest: rejoin.digest.clone(),
+        };
+        known.digest.compare(&known.record.name, &beat);
+        known.slots.retain(|name, _| !over.contains(name));
+        if let Some(check) = &mut known.copies.check {
+            // What the bucket has lost since it was the source's nobody has looked for.
+            check.ended = 0;
         }
+        known.record = record;
         self.copies_changed.insert(volume);
-        self.put_volume(&record);
-        LocalReply::Replayed(here)
+        self.put_volume(volume);
+        Ok(LocalReply::Replayed(here))
     }
 }

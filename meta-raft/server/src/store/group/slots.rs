@@ -4,7 +4,7 @@ use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, slot_change::Change};
 use prost::Message;
 
-use super::Group;
+use super::{Answer, Group, Refused, invalid};
 use crate::replies::LocalReply;
 use crate::store::local;
 
@@ -12,28 +12,28 @@ use crate::store::local;
 const LOG_BYTES_MAX: u64 = 1 << 30;
 
 impl Group<'_, '_> {
-    fn put_slot(&mut self, slot: &v1::MirrorSlot) {
+    /// Stores a slot and answers with it; `made`: by this command.
+    fn put_slot(&mut self, slot: v1::MirrorSlot, made: bool) -> Answer {
         let volume = VolumeId(slot.volume);
         self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         if let Some(known) = self.memory.volumes.get_mut(&volume) {
             known.slots.insert(slot.name.clone(), slot.clone());
         }
+        Ok(LocalReply::Slot(Box::new(slot), made))
     }
 
     /// From here on log and segments are kept. One that exists stays as it is, unless it is to begin anew; it then keeps
     /// its cap if none is named.
-    pub(super) fn slot_create(&mut self, time: UnixNanos, create: &v1::SlotCreate) -> LocalReply {
+    pub(super) fn slot_create(&mut self, time: UnixNanos, create: &v1::SlotCreate) -> Answer {
         let Some(asked) = &create.slot else {
-            return LocalReply::Invalid("a slot needs a name".to_owned());
+            return Err(invalid("a slot needs a name"));
         };
-        let Some(known) = self.memory.volumes.get(&VolumeId(asked.volume)) else {
-            return LocalReply::NoSuchVolume;
-        };
+        let known = self.memory.known(VolumeId(asked.volume))?;
         let before = known.slots.get(&asked.name);
         if let Some(before) = before
             && !create.reset
         {
-            return LocalReply::Slot(Box::new(before.clone()), false);
+            return Ok(LocalReply::Slot(Box::new(before.clone()), false));
         }
         let now = Some(v1::Position::from(known.digest.position));
         let slot = v1::MirrorSlot {
@@ -51,18 +51,14 @@ impl Group<'_, '_> {
             reported: time.0,
             ..asked.clone()
         };
-        self.put_slot(&slot);
-        LocalReply::Slot(Box::new(slot), true)
+        self.put_slot(slot, true)
     }
 
     /// A mirror says how far it is. Positions never go back: a report may arrive late.
-    pub(super) fn slot_report(&mut self, time: UnixNanos, report: &v1::SlotReport) -> LocalReply {
-        let Some(known) = self.memory.volumes.get(&VolumeId(report.volume)) else {
-            return LocalReply::NoSuchVolume;
-        };
-        let Some(mut slot) = known.slots.get(&report.name).cloned() else {
-            return LocalReply::NoSuchSlot;
-        };
+    pub(super) fn slot_report(&mut self, time: UnixNanos, report: &v1::SlotReport) -> Answer {
+        let known = self.memory.known(VolumeId(report.volume))?;
+        let slot = known.slots.get(&report.name).cloned();
+        let mut slot = slot.ok_or(Refused(LocalReply::NoSuchSlot))?;
         let later = |old: &mut Option<v1::Position>, new: Option<v1::Position>| {
             let latest = old.map(Position::from).max(new.map(Position::from));
             *old = latest.map(Into::into);
@@ -72,18 +68,14 @@ impl Group<'_, '_> {
         later(&mut slot.oldest, report.oldest);
         slot.reported = slot.reported.max(time.0);
         slot.cluster_id = report.cluster_id;
-        self.put_slot(&slot);
-        LocalReply::Slot(Box::new(slot), false)
+        self.put_slot(slot, false)
     }
 
-    pub(super) fn slot_change(&mut self, change: &v1::SlotChange) -> LocalReply {
+    pub(super) fn slot_change(&mut self, change: &v1::SlotChange) -> Answer {
         let volume = VolumeId(change.volume);
-        let Some(known) = self.memory.volumes.get_mut(&volume) else {
-            return LocalReply::NoSuchVolume;
-        };
-        let Some(mut slot) = known.slots.get(&change.name).cloned() else {
-            return LocalReply::NoSuchSlot;
-        };
+        let known = self.memory.known(volume)?;
+        let slot = known.slots.get(&change.name).cloned();
+        let mut slot = slot.ok_or(Refused(LocalReply::NoSuchSlot))?;
         match &change.change {
             Some(Change::Pause(pause)) => slot.paused = *pause,
             Some(Change::Invalidate(why)) => {
@@ -99,15 +91,11 @@ impl Group<'_, '_> {
             }
             Some(Change::Delete(_)) => {
                 known.slots.remove(&change.name);
-                let key = local::slot(volume, &change.name);
-                self.batch.delete_cf(self.generation.local(), key);
-                return LocalReply::Done;
+                self.delete_local(&local::slot(volume, &change.name));
+                return Ok(LocalReply::Done);
             }
-            None => {
-                return LocalReply::Invalid("this build does not know the change".to_owned());
-            }
+            None => return Err(invalid("this build does not know the change")),
         }
-        self.put_slot(&slot);
-        LocalReply::Slot(Box::new(slot), false)
+        self.put_slot(slot, false)
     }
 }
