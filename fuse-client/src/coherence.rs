@@ -45,7 +45,7 @@ use crate::data::write::budget::Budget;
 use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::inode::InodeTable;
 use crate::invalidation::Device;
-use crate::meta_cache::MetaCache;
+use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
 use crate::names::dir::DirHandle;
 use crate::notices::{Notices, Outdated};
@@ -462,10 +462,7 @@ impl Coherence {
 
 impl Watcher for Coherence {
     fn invalidated(&self, invalidation: &v1::Invalidation) {
-        let at: Position = invalidation
-            .position
-            .map(Position::from)
-            .unwrap_or_default();
+        let at = position_of(invalidation.position);
         let ino = invalidation.ino;
         if invalidation.attr
             && let Some((attr, _)) = self.cache.attr(ino)

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Ino, Position, VolumeId};
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session, Watcher};
 use tokio::sync::mpsc::Sender;
@@ -85,6 +85,16 @@ impl Context {
         self.session.load().lease_valid()
     }
 
+    /// Nobody else can look at the file without asking this mount.
+    pub(crate) fn holds_write_lease(&self, ino: u64) -> bool {
+        self.session.load().holds_write_lease(Ino(ino))
+    }
+
+    /// The cache's; to be taken before a question is sent.
+    pub(crate) fn generation(&self) -> Generation {
+        self.coherence.cache.generation()
+    }
+
     /// Keeps attributes that the server told, wherever they are of use.
     pub(crate) fn saw(&self, generation: Generation, attr: &v1::Attr, at: Position) {
         self.saw_as(generation, attr, at, false);
@@ -111,7 +121,7 @@ impl Context {
 
     /// Whether what others have changed since this answer is told to this mount. Ask under the inode's lock.
     pub(crate) fn is_current(&self, changed: &Changed) -> bool {
-        changed.generation == self.coherence.cache.generation()
+        changed.generation == self.generation()
     }
 
     /// Attributes as this mount shows them: with uncommitted data, and with what was answered ahead.

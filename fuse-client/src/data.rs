@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use blockstore::SegmentStore;
-use heliofs_proto::ids::{Ino, SegmentId};
+use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -105,7 +105,7 @@ impl Data {
             return;
         };
         let mut state = inode.lock();
-        if !self.cx.session.load().holds_write_lease(Ino(ino)) && !state.is_refused() {
+        if !self.cx.holds_write_lease(ino) && !state.is_refused() {
             return;
         }
         if state.handles > 0 {
@@ -133,6 +133,10 @@ impl Data {
 
     pub(crate) fn has_dropped(&self, ino: u64) -> bool {
         self.dropped.lock().contains(&ino)
+    }
+
+    fn all_dirty(&self) -> Vec<Arc<Inode>> {
+        self.dirty.lock().values().cloned().collect()
     }
 
     /// Whether it has data of this file that is not stored and may yet be.

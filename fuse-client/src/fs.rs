@@ -215,7 +215,8 @@ impl Fs {
         node: NewNode,
         caller: Caller,
     ) -> FsResult<Entry> {
-        self.names.make_node(parent, name, node, caller).await
+        let made = self.names.make(parent, name, node, true, false, caller);
+        Ok(made.await?.0)
     }
 
     /// unlink, or rmdir if `directory`.

@@ -168,16 +168,6 @@ fn open_how(request: &Request, flags: i32) -> OpenHow {
     }
 }
 
-fn new_node(kind: FileKind, mode: u32, umask: u32) -> NewNode {
-    NewNode {
-        kind,
-        mode: mode & 0o7777,
-        umask,
-        rdev: 0,
-        target: Bytes::new(),
-    }
-}
-
 /// Kind of the inode that mknod asks for.
 fn kind_of_mode(mode: u32) -> FsResult<FileKind> {
     Ok(match mode & libc::S_IFMT {
@@ -338,7 +328,7 @@ impl Filesystem for Adapter {
         };
         let node = NewNode {
             rdev,
-            ..new_node(kind, mode, umask)
+            ..NewNode::new(kind, mode & 0o7777, umask)
         };
         self.make(Op::MkNod, request, (parent, name), node, reply);
     }
@@ -352,7 +342,7 @@ impl Filesystem for Adapter {
         umask: u32,
         reply: ReplyEntry,
     ) {
-        let node = new_node(FileKind::Directory, mode, umask);
+        let node = NewNode::new(FileKind::Directory, mode & 0o7777, umask);
         self.make(Op::MkDir, request, (parent, name), node, reply);
     }
 
@@ -374,7 +364,7 @@ impl Filesystem for Adapter {
     ) {
         let node = NewNode {
             target: bytes(target.as_os_str()),
-            ..new_node(FileKind::Symlink, 0o777, 0)
+            ..NewNode::new(FileKind::Symlink, 0o777, 0)
         };
         self.make(Op::SymLink, request, (parent, link_name), node, reply);
     }

@@ -407,10 +407,7 @@ impl MetaCache {
 
     /// Another session changed something.
     pub fn invalidate(&self, invalidation: &v1::Invalidation) {
-        let at: Position = invalidation
-            .position
-            .map(Position::from)
-            .unwrap_or_default();
+        let at = position_of(invalidation.position);
         let ino = invalidation.ino;
         let mut shard = self.shard(ino);
         if invalidation.attr || invalidation.content {
@@ -478,6 +475,11 @@ impl MetaCache {
             }
         }
     }
+}
+
+/// The position of a reply or an invalidation; the start if it has none.
+pub(crate) fn position_of(told: Option<v1::Position>) -> Position {
+    told.map(Position::from).unwrap_or_default()
 }
 
 /// What the caller holds is older than what is known.

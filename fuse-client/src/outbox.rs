@@ -22,7 +22,7 @@ use self::holding::Proposing;
 use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
-use crate::meta_cache::{Found, Generation};
+use crate::meta_cache::{Found, Generation, position_of};
 
 /// Changes that travel together.
 const BATCH: usize = 64;
@@ -203,7 +203,7 @@ impl Outbox {
         if let Err(error) = self.give_back(&inos).await {
             tracing::warn!(%error, "a changed directory could not be given back");
         }
-        let at = reply.position.map(Position::from).unwrap_or_default();
+        let at = position_of(reply.position);
         for attr in attrs {
             self.cx.saw_as(generation, attr, at, own_content);
         }
@@ -269,7 +269,7 @@ impl Outbox {
     /// Proposes a change and keeps every attribute that the reply tells.
     pub(crate) async fn mutate(&self, caller: Caller, op: Op) -> FsResult<Changed> {
         self.cx.writable()?;
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let own_content = match &op {
             Op::Fallocate(change) => Some(change.ino),
             Op::CopyRange(change) => Some(change.target),
@@ -290,11 +290,11 @@ impl Outbox {
 
     /// Proposes a commit. What it says about each file is in the reply, unless it is refused as a whole.
     pub(crate) async fn commit(&self, op: Op) -> Result<(v1::Reply, Position), ClientError> {
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let caller = Caller::default().into();
         let _proposing = self.make_way(&op).await.map_err(unsettled)?;
         let reply = self.cx.session().mutate_raw(caller, op).await?;
-        let at = reply.position.map(Position::from).unwrap_or_default();
+        let at = position_of(reply.position);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
             self.cx.saw_as(generation, attr, at, true);
         }

@@ -28,9 +28,4 @@ impl FileHandle {
         let is_lost = self.lost_lock.load(Ordering::Acquire);
         is_lost.then_some(Errno::IO)
     }
-
-    /// The session ended, and a lock on the file with it.
-    pub(crate) fn lose_lock(&self) {
-        self.lost_lock.store(true, Ordering::Release);
-    }
 }

@@ -150,7 +150,7 @@ impl Kernel {
         caller: Caller,
     ) -> FsResult<u32> {
         let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
-        let progress = || self.data.taken_bytes() + budget.given_back();
+        let progress = || self.data.store().taken_bytes() + budget.given_back();
         let mut hope = (Instant::now(), progress());
         loop {
             let privileges = inode.lock().privileges;

@@ -143,7 +143,7 @@ impl Kernel {
     ) -> FsResult<(v1::Attr, Paid<'_>)> {
         let ino = inode.ino;
         self.outbox.settled(&[ino]).await?;
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let session = self.cx.session();
         let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, write).await?;
         let paid = Paid(&self.cx, Some(ino));
@@ -229,13 +229,7 @@ impl Kernel {
         caller: Caller,
     ) -> FsResult<(Entry, Opened)> {
         drop(self.sent_back.take(caller.pid));
-        let node = NewNode {
-            kind: FileKind::File,
-            mode,
-            umask,
-            rdev: 0,
-            target: bytes::Bytes::new(),
-        };
+        let node = NewNode::new(FileKind::File, mode, umask);
         let adoption = self.adoption.read().await;
         let made = self.names.make(parent, name, node, exclusive, true, caller);
         let made = self.by_path(caller.pid, &[parent], made).await;
@@ -316,7 +310,7 @@ impl Kernel {
         !fails
             && self.cx.options.defer_close
             && self.data.has_ample_room(quota_room)
-            && self.cx.session.load().holds_write_lease(Ino(inode.ino))
+            && self.cx.holds_write_lease(inode.ino)
     }
 
     pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
@@ -326,9 +320,8 @@ impl Kernel {
             let mut state = inode.lock();
             // Nobody can read it any more, here or, under the write lease, elsewhere. Storing it may not even be possible: what
             // was written past a limit would be kept for ever.
-            let forgotten = state.unlinked
-                && state.handles == 1
-                && self.cx.session.load().holds_write_lease(Ino(inode.ino));
+            let forgotten =
+                state.unlinked && state.handles == 1 && self.cx.holds_write_lease(inode.ino);
             if forgotten {
                 self.data.drop_unstored(inode.ino, &mut state);
             }

@@ -41,6 +41,15 @@ struct Stored {
     lost: Vec<u64>,
 }
 
+/// Those of the `held` files that are not staged now (`in_bucket`: all of them), and files with outdated records.
+async fn left(fs: &Fs, mut held: Vec<u64>, in_bucket: bool) -> Vec<u64> {
+    if !in_bucket {
+        held = fs.data.left_unstaged(held).await;
+    }
+    held.extend(fs.data.left_outdated().await);
+    held
+}
+
 /// Stores everything that was written before the call, again and again until that is done or `enough` is told. What a mount with
 /// writeback has staged counts as stored, unless `in_bucket`.
 async fn store(
@@ -66,13 +75,10 @@ async fn store(
             tracing::error!(%error, "an attempt to store everything broke off");
             (false, Vec::new())
         });
-        let (mut missing, over): (Vec<u64>, Vec<u64>) =
+        let (held, over): (Vec<u64>, Vec<u64>) =
             failed.into_iter().partition(|ino| fs.data.holds(*ino));
         lost.extend(over);
-        if !in_bucket() {
-            missing = fs.data.left_unstaged(missing).await;
-        }
-        missing.extend(fs.data.left_outdated().await);
+        let missing = left(fs, held, in_bucket()).await;
         if settled && missing.is_empty() {
             return Stored { missing, lost };
         }
@@ -86,11 +92,7 @@ async fn store(
             () = tokio::time::sleep(PAUSE) => {}
         }
     }
-    let mut missing = fs.data.held_since(began);
-    if !in_bucket() {
-        missing = fs.data.left_unstaged(missing).await;
-    }
-    missing.extend(fs.data.left_outdated().await);
+    let mut missing = left(fs, fs.data.held_since(began), in_bucket()).await;
     missing.extend(fs.coherence().ahead.lock().unsettled());
     missing.sort_unstable();
     missing.dedup();
@@ -125,8 +127,7 @@ pub(super) async fn finish(
     if missing.is_empty() {
         fs.close_all().await;
     }
-    lost.extend(fs.data.left_unstaged(missing).await);
-    lost.extend(fs.data.left_outdated().await);
+    lost.extend(left(&fs, missing, false).await);
     let mut earlier = std::mem::take(&mut *orders.lost.lock());
     // They may have been stored after all, or written anew.
     earlier.retain(|ino| fs.coherence().inodes.lost(*ino).is_some());

@@ -80,7 +80,7 @@ impl AttrChange {
 
 impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
             return Ok(self.cx.entry(attr, at, generation));
         }
@@ -124,7 +124,7 @@ impl Names {
         caller: Caller,
     ) -> FsResult<Entry> {
         self.cx.writable()?;
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let inode = self.cx.coherence.inodes.get(ino);
         if change.size.is_none()
             && let Some((changed, at)) = self
@@ -133,15 +133,12 @@ impl Names {
         {
             return Ok(self.cx.entry(changed, at, generation));
         }
-        let Some(inode) = inode else {
+        let concerns_data = change.size.is_some() || change.mtime.is_some();
+        let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
             let changed = self.propose_attr(ino, &change, caller).await?;
             self.forget_opened(&changed, &change, None);
             return changed.entry(&self.cx);
         };
-        if change.size.is_none() && change.mtime.is_none() {
-            let changed = self.propose_attr(ino, &change, caller).await?;
-            return changed.entry(&self.cx);
-        }
         // A commit under way would bring back a time or a length that this replaces.
         let changing = inode.changing.lock().await;
         // Nothing is staged while it is cut: the record would be of what was before.
@@ -164,16 +161,16 @@ impl Names {
         if is_at_risk && stays && change.size.is_some() {
             // A crash must not bring back what is cut off; and after this change nothing tells any more whether others have written
             // since.
-            self.data.flush_locked(&inode).await?;
+            self.data.flush_locked(inode).await?;
         }
         if let (true, Some(SetTime::At(time))) = (is_dirty && stays, change.mtime)
             && time > self.cx.clock.now()
         {
             // The server limits a commit's time to its own: a time in the future must be set after the data is there.
-            self.data.flush_locked(&inode).await?;
+            self.data.flush_locked(inode).await?;
         }
         let changed = self.propose_attr(ino, &change, caller).await?;
-        self.forget_opened(&changed, &change, Some(&inode));
+        self.forget_opened(&changed, &change, Some(inode));
         let attr = changed.reply.attr.ok_or(Errno::IO)?;
         {
             let mut state = inode.lock();
@@ -185,10 +182,8 @@ impl Names {
                     content.extents.truncate(content.size.min(size));
                 });
                 if let Some(before) = before {
-                    self.cx
-                        .coherence
-                        .cache
-                        .pages_moved(ino, before, attr.data_seq);
+                    let cache = &self.cx.coherence.cache;
+                    cache.pages_moved(ino, before, attr.data_seq);
                 }
             }
             state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
@@ -196,7 +191,7 @@ impl Names {
             self.data.remove_loose_records(&mut state);
         }
         drop(changing);
-        self.data.settle(&inode);
+        self.data.settle(inode);
         self.data.sync_removed(ino).await?;
         changed.entry(&self.cx)
     }

@@ -141,7 +141,7 @@ impl Names {
             listing: tokio::sync::Mutex::new(Listing {
                 buffer: VecDeque::new(),
                 at: Position::START,
-                generation: self.cx.coherence.cache.generation(),
+                generation: self.cx.generation(),
                 plus: false,
                 before: 0,
                 end: false,

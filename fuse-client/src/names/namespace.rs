@@ -44,6 +44,17 @@ pub struct NewNode {
 }
 
 impl NewNode {
+    /// Without a device number or a target.
+    pub(crate) fn new(kind: FileKind, mode: u32, umask: u32) -> Self {
+        Self {
+            kind,
+            mode,
+            umask,
+            rdev: 0,
+            target: Bytes::new(),
+        }
+    }
+
     /// As it is proposed.
     pub(crate) fn to_wire(&self, parent: u64, name: &Bytes) -> v1::Create {
         v1::Create {
@@ -166,7 +177,7 @@ impl Names {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
         self.outbox.hold_if_busy(&[parent]).await;
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let made = self.outbox.ahead(|ahead| {
             let by = (caller, self.cx.clock.now());
             let made = ahead.create((parent, &name), &node, exclusive, by);
@@ -191,7 +202,7 @@ impl Names {
         let session = self.cx.session();
         let changed = if open {
             let _proposing = self.outbox.make_way(&Op::Create(create.clone())).await?;
-            let asked = (self.cx.coherence.cache.generation(), Instant::now());
+            let asked = (self.cx.generation(), Instant::now());
             let reply = self.cx.session().create_open(caller.into(), create).await?;
             self.outbox.replied(asked, reply, false).await
         } else {
@@ -205,16 +216,6 @@ impl Names {
             self.outbox.directory_made(&session, &entry.attr, at);
         }
         Ok((entry, changed.reply.created, changed.reply.quota_room))
-    }
-
-    pub(crate) async fn make_node(
-        &self,
-        parent: u64,
-        name: &[u8],
-        node: NewNode,
-        caller: Caller,
-    ) -> FsResult<Entry> {
-        Ok(self.make(parent, name, node, true, false, caller).await?.0)
     }
 
     pub(crate) async fn unlink(
@@ -373,7 +374,7 @@ impl Names {
         let _proposing = self.outbox.make_way(&op).await?;
         if let Some(inode) = self.cx.coherence.inodes.get(ino)
             && inode.lock().is_held_back()
-            && !self.cx.session().holds_write_lease(Ino(ino))
+            && !self.cx.holds_write_lease(ino)
         {
             self.data.flush(&inode).await?;
         }

@@ -33,13 +33,8 @@ pub(crate) struct Proposing<'a>(&'a Outbox, Vec<u64>);
 
 impl<'a> Proposing<'a> {
     pub(super) fn new(outbox: &'a Outbox, directories: Vec<u64>) -> Self {
-        outbox
-            .cx
-            .coherence
-            .ahead
-            .lock()
-            .wishes
-            .proposing(&directories);
+        let ahead = &outbox.cx.coherence.ahead;
+        ahead.lock().wishes.proposing(&directories);
         Self(outbox, directories)
     }
 }

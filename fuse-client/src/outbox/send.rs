@@ -17,6 +17,7 @@ use crate::context::{all_of, paths};
 use crate::data::write::conflict::Base;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
+use crate::meta_cache::position_of;
 
 /// How long a change waits for others to travel with, unless somebody waits for it. An entry of the log costs a node as much as
 /// a dozen changes in it.
@@ -110,12 +111,12 @@ impl Outbox {
         // An open file outlives its name only if the server knows of it.
         let loses_name = |ino: Ino| changes.iter().any(|it| it.unnamed() == Some(ino.0));
         self.tell_opens(|ino, _| loses_name(ino)).await;
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let (session, reply) = match self.send_surely(&changes).await {
             Ok(answered) => answered,
             Err(errno) => return self.changes_failed(&changes, true, errno),
         };
-        let at = reply.position.map(Position::from).unwrap_or_default();
+        let at = position_of(reply.position);
         self.cx.metrics.ahead_batches.inc();
         let (done, refused) = changes.split_at((reply.applied as usize).min(changes.len()));
         self.forget_changed(done, at);

@@ -31,7 +31,7 @@ impl Upkeep {
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {
             if locked.contains(&file.inode.ino) {
-                file.lose_lock();
+                file.lost_lock.store(true, Ordering::Release);
             }
         }
         let mut lost = Vec::new();

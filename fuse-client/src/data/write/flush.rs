@@ -376,7 +376,7 @@ impl Data {
             files: commits.collect(),
             segments: group.segments.clone(),
         });
-        let generation = self.cx.coherence.cache.generation();
+        let generation = self.cx.generation();
         let committed = match settled {
             Ok(()) => self.outbox.commit(op).await,
             Err(errno) => Err(unsettled(errno)),

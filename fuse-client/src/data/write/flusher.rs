@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::INLINE_BYTES_MAX;
 use tokio::sync::Semaphore;
 
@@ -164,7 +163,7 @@ impl Data {
         age >= staging.upload_delay()
             || state.is_unsafe() && !self.stages()
             // Nobody would ask here before he looks at the file.
-            || !self.cx.session.load().holds_write_lease(Ino(inode.ino))
+            || !self.cx.holds_write_lease(inode.ino)
     }
 
     async fn flush_in_background(self: &Arc<Self>, group: Flushing) {
@@ -209,13 +208,13 @@ impl Data {
         let mut work = std::pin::pin!(work);
         let segment_bytes = self.cx.options.segment_bytes;
         let longest = longest + self.store().bucket().held_back(segment_bytes);
-        let (mut taken, mut since) = (self.taken_bytes(), Instant::now());
+        let (mut taken, mut since) = (self.store().taken_bytes(), Instant::now());
         while let Some(left) = longest.checked_sub(since.elapsed()) {
             tokio::select! {
                 done = &mut work => return Some(done),
                 () = tokio::time::sleep(left.min(RETRY_MIN)) => {}
             }
-            let now = self.taken_bytes();
+            let now = self.store().taken_bytes();
             if now > taken {
                 (taken, since) = (now, Instant::now());
             }
@@ -255,8 +254,7 @@ impl Data {
         if let Err(error) = self.outbox.settled_all(None).await {
             tracing::error!(%error, "changes that were answered are not known to have taken effect");
         }
-        let all = self.dirty.lock().values().cloned().collect();
-        self.flush_files(all).await
+        self.flush_files(self.all_dirty()).await
     }
 
     /// Stores what programs here were told is closed. They tell others of it, say by giving up a lock, and these must find it even if this
@@ -267,7 +265,7 @@ impl Data {
             tracing::warn!("a lock is given up before changes of names under it have taken effect");
         }
         self.lock_ends();
-        let mut closed: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
+        let mut closed = self.all_dirty();
         closed.retain(|inode| {
             let state = inode.lock();
             state.is_held_back() && state.failure().is_none() && state.is_unsafe()

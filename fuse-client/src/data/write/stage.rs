@@ -6,8 +6,7 @@ use std::time::Instant;
 use blockstore::StoreError;
 use bytes::Bytes;
 use futures::StreamExt;
-use heliofs_proto::ids::{Ino, SegmentId};
-use heliofs_proto::limits::INLINE_BYTES_MAX;
+use heliofs_proto::ids::SegmentId;
 
 use super::conflict::Base;
 use super::pieces::{Lent, Pieces};
@@ -216,8 +215,8 @@ impl Data {
             return Ok(Next::Refused);
         }
         let private = state.failure().is_none()
-            && state.size() > INLINE_BYTES_MAX as u64
-            && self.cx.session.load().holds_write_lease(Ino(inode.ino));
+            && state.needs_the_bucket()
+            && self.cx.holds_write_lease(inode.ino);
         if whose == Stage::Private && !private {
             pass.end(&mut state.pieces);
             return Ok(Next::Refused);
@@ -320,7 +319,7 @@ impl Data {
 
     /// Memory runs short: stages the oldest data and leaves it to the disk.
     pub(super) async fn relieve(self: &Arc<Self>) {
-        let mut dirty: Vec<Arc<Inode>> = self.dirty.lock().values().cloned().collect();
+        let mut dirty = self.all_dirty();
         dirty.sort_by_cached_key(|inode| inode.lock().dirty_since);
         futures::stream::iter(dirty)
             .for_each_concurrent(RELIEVED, |inode| async move {

@@ -141,11 +141,6 @@ impl Data {
         Ok((stored, numbers.into_iter().zip(leads).collect()))
     }
 
-    /// See [`blockstore::SegmentStore::taken_bytes`].
-    pub(crate) fn taken_bytes(&self) -> u64 {
-        self.store().taken_bytes()
-    }
-
     /// Commits uploaded batches in the background once enough of them wait.
     async fn commit_when_many(self: &Arc<Self>, inode: &Arc<Inode>) {
         let last = {

@@ -31,11 +31,8 @@ fn leased() -> State {
 
 fn node(kind: FileKind) -> NewNode {
     NewNode {
-        kind,
-        mode: 0o666,
-        umask: 0o022,
-        rdev: 0,
         target: Bytes::from_static(b"target"),
+        ..NewNode::new(kind, 0o666, 0o022)
     }
 }
 
