@@ -528,6 +528,7 @@ impl Watcher for Coherence {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::name;
 
     /// Inodes whose attributes, and names by directory, that the kernel is to forget.
     fn waiting(coherence: &Coherence) -> (HashSet<u64>, HashSet<(u64, Bytes)>) {
@@ -538,10 +539,6 @@ mod tests {
                 .flat_map(|(parent, outdated)| outdated.names.into_iter().map(move |n| (parent, n)))
                 .collect(),
         )
-    }
-
-    fn name(name: &'static str) -> Bytes {
-        Bytes::from_static(name.as_bytes())
     }
 
     #[test]

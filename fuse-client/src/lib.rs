@@ -30,6 +30,8 @@ pub mod compact;
 mod context;
 mod data;
 pub mod errno;
+#[cfg(test)]
+mod fixtures;
 pub mod fs;
 mod fuse;
 pub mod handles;

@@ -1,15 +1,7 @@
 //! Rules of the cache: order of positions, completeness, bounds.
 
-use heliofs_proto::ids::Epoch;
-
 use super::*;
-
-fn at(seq: u64) -> Position {
-    Position {
-        epoch: Epoch(0),
-        seq,
-    }
-}
+use crate::fixtures::{at, name};
 
 fn attr(ino: u64, size: u64) -> v1::Attr {
     v1::Attr {
@@ -17,10 +9,6 @@ fn attr(ino: u64, size: u64) -> v1::Attr {
         size,
         ..Default::default()
     }
-}
-
-fn name(text: &str) -> Bytes {
-    Bytes::copy_from_slice(text.as_bytes())
 }
 
 fn cache() -> (MetaCache, Generation) {

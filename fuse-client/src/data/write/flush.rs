@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
@@ -17,7 +16,7 @@ use meta_client::ClientError;
 
 use super::batches::Upload;
 use super::conflict::Overtaken;
-use super::pieces::{Frame, SentPiece, concat};
+use super::pieces::{Frame, SentPiece};
 use super::staging::StagedRecord;
 use super::stored::Stored;
 use super::upload::uploaded;
@@ -112,11 +111,7 @@ impl Placed {
                 extent.frame = frame.0;
                 extent.frame_offset = lead + piece.sent.frame_offset;
             }
-            Self::Inline(frames) => {
-                let bytes = concat(&frames[piece.sent.frame].pieces);
-                let from = piece.sent.frame_offset as usize;
-                extent.inline_bytes = Bytes::from(bytes).slice(from..from + piece.length as usize);
-            }
+            Self::Inline(frames) => extent.inline_bytes = piece.bytes(frames),
         }
         extent
     }

@@ -272,6 +272,13 @@ impl SentPiece {
         frames.iter().enumerate().map(whole).collect()
     }
 
+    /// Its bytes, of the `frames` of its batch, which are in memory.
+    pub(super) fn bytes(&self, frames: &[Frame]) -> Bytes {
+        let from = self.sent.frame_offset as usize;
+        let frame = Bytes::from(concat(&frames[self.sent.frame].pieces));
+        frame.slice(from..from + self.length as usize)
+    }
+
     /// File offset of the first byte behind it.
     pub fn end(&self) -> u64 {
         self.offset + self.length

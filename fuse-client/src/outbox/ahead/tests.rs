@@ -1,16 +1,9 @@
 use super::*;
+use crate::fixtures::{at, name};
 use crate::names::attr::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
-use heliofs_proto::ids::Epoch;
 
 const SESSION: SessionId = SessionId(7);
-
-fn at(seq: u64) -> Position {
-    Position {
-        epoch: Epoch(0),
-        seq,
-    }
-}
 
 /// Directory 10 is leased, and there are numbers from 100 on.
 fn leased() -> State {
@@ -34,10 +27,6 @@ fn node(kind: FileKind) -> NewNode {
         target: Bytes::from_static(b"target"),
         ..NewNode::new(kind, 0o666, 0o022)
     }
-}
-
-fn name(name: &'static str) -> Bytes {
-    Bytes::from_static(name.as_bytes())
 }
 
 const BY: (Caller, i64) = (

@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::super::pieces::{Pieces, Seen, concat};
+use super::super::pieces::{Pieces, Seen};
 use super::*;
 
 const MAX: usize = 64;
@@ -73,10 +73,7 @@ impl Model {
                 for seen in &mut covered[piece.offset as usize..piece.end() as usize] {
                     assert!(!std::mem::replace(seen, true), "a byte comes twice");
                 }
-                let frame = concat(&frames[piece.sent.frame].pieces);
-                let from = piece.sent.frame_offset as usize;
-                let bytes = &frame[from..from + piece.length as usize];
-                put(&mut self.committed, piece.offset, bytes);
+                put(&mut self.committed, piece.offset, &piece.bytes(&frames));
             }
             self.pieces.commit(number, &pieces);
             self.batches.committed(number, &pieces);

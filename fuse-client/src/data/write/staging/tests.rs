@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::record::{Frames, StagedRecord};
 use crate::data::write::batches::Upload;
 use crate::data::write::budget::Budget;
-use crate::data::write::pieces::{SentPiece, concat};
+use crate::data::write::pieces::SentPiece;
 use crate::inode::Inode;
 
 const FILE_BYTES: usize = 60;
@@ -180,8 +180,7 @@ impl Model {
             };
             let pieces = self.inode.lock().batches.pieces(number);
             for piece in &pieces {
-                let frame = concat(&frames[piece.sent.frame].pieces);
-                let bytes = &frame[piece.sent.frame_offset as usize..][..piece.length as usize];
+                let bytes = &piece.bytes(&frames);
                 self.committed[piece.offset as usize..piece.end() as usize].copy_from_slice(bytes);
             }
             drop(frames);
