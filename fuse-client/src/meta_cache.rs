@@ -118,7 +118,7 @@ impl MetaCache {
         }
     }
 
-    fn shard(&self, ino: u64) -> MutexGuard<'_, Shard> {
+    fn lock_shard(&self, ino: u64) -> MutexGuard<'_, Shard> {
         self.shards[(ino % SHARDS as u64) as usize].lock()
     }
 
@@ -133,22 +133,23 @@ impl MetaCache {
 
     /// Attributes of `ino` and their position.
     pub fn attr(&self, ino: u64) -> Option<(v1::Attr, Position)> {
-        self.shard(ino).nodes.get(&ino)?.attr
+        self.lock_shard(ino).nodes.get(&ino)?.attr
     }
 
     /// Attributes of `ino` if they are newer than `at`, else `Ok(None)`; `Err` when those at `at` are known to be stale.
     pub fn newer_attr(&self, ino: u64, at: Position) -> Result<Option<v1::Attr>, Stale> {
-        let shard = self.shard(ino);
-        match shard.nodes.peek(&ino).and_then(|node| node.attr) {
+        let shard = self.lock_shard(ino);
+        let node = shard.nodes.peek(&ino);
+        match node.and_then(|node| node.attr) {
             Some((attr, known)) if known >= at => Ok(Some(attr)),
-            _ if at < shard.attr_floor(ino) => Err(Stale),
+            _ if at < shard.attr_floor(node) => Err(Stale),
             _ => Ok(None),
         }
     }
 
     /// Keeps attributes that an answer at `at` gave.
     pub fn put_attr(&self, generation: Generation, attr: &v1::Attr, at: Position) {
-        let mut shard = self.shard(attr.ino);
+        let mut shard = self.lock_shard(attr.ino);
         if !self.is_current(generation) {
             let known = shard.nodes.peek(&attr.ino).and_then(|node| node.attr);
             if known.is_none_or(|(_, known)| known < at) {
@@ -198,7 +199,7 @@ impl MetaCache {
     /// What is known about `name` in `parent`.
     pub fn lookup(&self, parent: u64, name: &[u8]) -> Found {
         let Dentry { ino, at, .. } = {
-            let mut shard = self.shard(parent);
+            let mut shard = self.lock_shard(parent);
             let Some(dir) = shard.dir(parent) else {
                 return Found::Unknown { prefetch: None };
             };
@@ -232,7 +233,7 @@ impl MetaCache {
         ino: u64,
         at: Position,
     ) {
-        let mut shard = self.shard(parent);
+        let mut shard = self.lock_shard(parent);
         if !self.is_current(generation) {
             drop(shard);
             return self.name_changed(parent, name, at);
@@ -286,7 +287,7 @@ impl MetaCache {
 
     /// This mount created `ino` as an empty directory at `at`: every name in it is known to be absent.
     pub fn put_new_directory(&self, generation: Generation, ino: u64, at: Position) {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         if self.is_current(generation)
             && let Some(node) = self.node(&mut shard, ino, at)
             && node.dir.is_none()
@@ -300,7 +301,7 @@ impl MetaCache {
 
     /// Begins a listing of `ino` from its start; give the result to [`MetaCache::listed`] at its end.
     pub fn listing(&self, ino: u64) -> u64 {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         let floor = shard.floor;
         let node = self.node(&mut shard, ino, floor);
         node.expect("it is made as of the floor").directory().losses
@@ -308,7 +309,7 @@ impl MetaCache {
 
     /// Every page of a listing was put here: names that are not known don't exist, unless knowledge was lost meanwhile.
     pub fn listed(&self, generation: Generation, ino: u64, listing: u64) {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         if self.is_current(generation)
             && let Some(dir) = shard.dir(ino)
             && dir.losses == listing
@@ -319,7 +320,7 @@ impl MetaCache {
 
     /// A prefetch of `ino` ended; go on after `after` when misses ask for it, or never (`None`).
     pub fn prefetched(&self, ino: u64, after: Option<u64>) {
-        if let Some(dir) = self.shard(ino).dir(ino) {
+        if let Some(dir) = self.lock_shard(ino).dir(ino) {
             dir.prefetch_after = after;
             dir.hits = 0;
             dir.misses = 0;
@@ -328,7 +329,12 @@ impl MetaCache {
 
     /// The value of an extended attribute (`Some(None)`: it isn't set), if known.
     pub fn xattr(&self, ino: u64, name: &[u8]) -> Option<Option<Bytes>> {
-        self.shard(ino).nodes.get(&ino)?.xattrs.get(name).cloned()
+        self.lock_shard(ino)
+            .nodes
+            .get(&ino)?
+            .xattrs
+            .get(name)
+            .cloned()
     }
 
     /// Keeps the value of an extended attribute as of `at`.
@@ -340,7 +346,7 @@ impl MetaCache {
         value: Option<Bytes>,
         at: Position,
     ) {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         if self.is_current(generation)
             && let Some(node) = self.node(&mut shard, ino, at)
             && at >= node.xattr_floor
@@ -351,7 +357,7 @@ impl MetaCache {
 
     /// This mount changed extended attributes of `ino` at `at`.
     pub fn xattrs_changed(&self, ino: u64, at: Position) {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         if let Some(node) = shard.nodes.get_mut(&ino) {
             node.forget_xattrs(at);
         } else {
@@ -361,19 +367,19 @@ impl MetaCache {
 
     /// The attributes of `ino` were changed by this mount at `at` in a way that the reply didn't tell.
     pub fn attr_changed(&self, ino: u64, at: Position) {
-        self.shard(ino).invalidate_attr(ino, at);
+        self.lock_shard(ino).invalidate_attr(ino, at);
     }
 
     /// A file is opened at `data_seq`: whether the kernel's pages are still good. From now on they are of `data_seq`.
     pub fn keep_pages(&self, ino: u64, data_seq: u64) -> bool {
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         let node = shard.nodes.get_mut(&ino);
         node.is_some_and(|node| node.pages.replace(data_seq) == Some(data_seq))
     }
 
     /// A change by this mount took the content from `before` to `after`; the kernel's pages followed it.
     pub fn pages_moved(&self, ino: u64, before: u64, after: u64) {
-        if let Some(node) = self.shard(ino).nodes.get_mut(&ino) {
+        if let Some(node) = self.lock_shard(ino).nodes.get_mut(&ino) {
             node.pages = (node.pages == Some(before)).then_some(after);
         }
     }
@@ -381,13 +387,14 @@ impl MetaCache {
     /// Whether an answer about `ino` (and `name` in `parent`) at `at` is still the newest that is known: what it says may be
     /// given to the kernel with a lifetime.
     pub fn is_fresh(&self, ino: u64, at: Position, name: Option<(u64, &[u8])>) -> bool {
-        if ino != 0 && at < self.shard(ino).attr_floor(ino) {
+        let is_outdated = |shard: &Shard| at < shard.attr_floor(shard.nodes.peek(&ino));
+        if ino != 0 && is_outdated(&self.lock_shard(ino)) {
             return false;
         }
         let Some((parent, name)) = name else {
             return true;
         };
-        let shard = self.shard(parent);
+        let shard = self.lock_shard(parent);
         match shard.nodes.peek(&parent).map(|node| &node.dir) {
             Some(Some(dir)) => {
                 at >= dir.floor && dir.entries.get(name).is_none_or(|known| at >= known.at)
@@ -399,7 +406,7 @@ impl MetaCache {
 
     /// Whether `name` in `parent` is known to be `ino`.
     pub(crate) fn has_name(&self, parent: u64, name: &[u8], ino: u64) -> bool {
-        let shard = self.shard(parent);
+        let shard = self.lock_shard(parent);
         let dir = shard.nodes.peek(&parent).and_then(|node| node.dir.as_ref());
         let dentry = dir.and_then(|dir| dir.entries.get(name));
         dentry.is_some_and(|known| known.valid && known.ino == ino)
@@ -409,7 +416,7 @@ impl MetaCache {
     pub fn invalidate(&self, invalidation: &v1::Invalidation) {
         let at = position_of(invalidation.position);
         let ino = invalidation.ino;
-        let mut shard = self.shard(ino);
+        let mut shard = self.lock_shard(ino);
         if invalidation.attr || invalidation.content {
             shard.invalidate_attr(ino, at);
         }
@@ -491,9 +498,8 @@ impl Shard {
         self.nodes.get_mut(&ino)?.dir.as_deref_mut()
     }
 
-    /// Answers about the attributes of `ino` that are older than this are stale.
-    fn attr_floor(&self, ino: u64) -> Position {
-        let node = self.nodes.peek(&ino);
+    /// Answers about the attributes of an inode that are older than this are stale.
+    fn attr_floor(&self, node: Option<&Node>) -> Position {
         node.map_or(self.floor, |node| node.attr_floor)
     }
 

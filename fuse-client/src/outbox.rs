@@ -177,16 +177,15 @@ impl Outbox {
             Op::Rename(op) => vec![(op.parent, &op.name), (op.new_parent, &op.new_name)],
             _ => Vec::new(),
         };
-        let known =
-            |(parent, name): (u64, &Bytes)| match self.cx.coherence.cache.lookup(parent, name) {
-                Found::Attr(attr, _) => Some(attr.ino),
-                _ => None,
-            };
+        let cache = &self.cx.coherence.cache;
+        let known = |(parent, name): (u64, &Bytes)| match cache.lookup(parent, name) {
+            Found::Attr(attr, _) => Some(attr.ino),
+            _ => None,
+        };
         names.into_iter().filter_map(known).collect()
     }
 
-    /// Takes in the reply to a change that was asked for at `begun`, in the usual way. What it changed of leased directories is not
-    /// known ahead.
+    /// Keeps every attribute that a reply tells. Its change was asked for at `begun`, in the usual way.
     pub(crate) async fn replied(
         &self,
         (generation, begun): (Generation, Instant),
@@ -200,6 +199,7 @@ impl Outbox {
         let parents = reply.parent.iter().chain(&reply.new_parent);
         let attrs = reply.attr.iter().chain(parents).chain(&reply.replaced);
         let inos: Vec<u64> = attrs.clone().map(|attr| attr.ino).collect();
+        // What it changed of leased directories is not known ahead.
         if let Err(error) = self.give_back(&inos).await {
             tracing::warn!(%error, "a changed directory could not be given back");
         }

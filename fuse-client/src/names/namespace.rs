@@ -280,12 +280,12 @@ impl Names {
             self.store_before_renaming(to, from).await?;
         }
         let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
-        let moved = self.outbox.ahead(|ahead| {
+        let plan = |ahead: &mut State| {
             self.loses_name(ahead, new_parent, &new_name);
             let by = (caller, self.cx.clock.now());
             ahead.rename((parent, &name), (new_parent, &new_name), no_replace, by)
-        });
-        if !exchange && let Some((moved, _)) = moved.await? {
+        };
+        if !exchange && let Some((moved, _)) = self.outbox.ahead(plan).await? {
             return moved.map(|_| told());
         }
         let op = Op::Rename(v1::Rename {

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 /// See the module.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Budget {
     used: AtomicU64,
     refused: AtomicU64,
@@ -33,8 +33,13 @@ impl Budget {
     /// A budget of `bytes_max` bytes.
     pub fn new(bytes_max: u64) -> Self {
         Self {
+            used: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            uploading: AtomicU64::new(0),
             bytes_max,
-            ..Self::default()
+            given_back: AtomicU64::new(0),
+            freed: Notify::new(),
+            pressed: Notify::new(),
         }
     }
 

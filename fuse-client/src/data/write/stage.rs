@@ -64,7 +64,7 @@ struct Pass {
 }
 
 impl Pass {
-    /// The next one begins with what was written until then.
+    /// Gives the hidden records back; a next pass, if any, begins with what was written until then.
     fn end(&mut self, pieces: &mut Pieces) {
         pieces.hide(std::mem::take(&mut self.hidden));
         self.begun = false;

@@ -148,7 +148,8 @@ impl Data {
             if state.commit_scheduled {
                 return;
             }
-            let Some((last, COMMIT_BATCHES..)) = state.batches.uploaded() else {
+            let uploaded = state.batches.uploaded();
+            let Some((last, _)) = uploaded.filter(|(_, count)| *count >= COMMIT_BATCHES) else {
                 return;
             };
             state.commit_scheduled = true;
