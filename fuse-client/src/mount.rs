@@ -239,6 +239,13 @@ impl Mounted {
         self.connection.as_ref().is_some_and(Connection::is_there)
     }
 
+    fn unmount_own(&self, force: bool) -> Result<(), MountError> {
+        match self.ended.borrow().is_none() && self.is_there() {
+            true => unmount(&self.mount_point, force),
+            false => Ok(()),
+        }
+    }
+
     /// Waits until it is unmounted, by whomever, and everything is stored.
     ///
     /// Errors: `DataLost`.
@@ -253,28 +260,21 @@ impl Mounted {
     /// Errors: `Busy` (the mount goes on), `Refused`, `DataLost`.
     pub fn unmount(&self) -> BoxFuture<'_, Result<(), MountError>> {
         Box::pin(async move {
-            if self.ended.borrow().is_none() && self.is_there() {
-                unmount(&self.mount_point, false)?;
-            }
+            self.unmount_own(false)?;
             self.wait().await
         })
     }
 
     /// Hides the mount now and ends it when the last file is closed.
     pub async fn detach(&self) -> Result<(), MountError> {
-        if self.ended.borrow().is_none() {
-            unmount(&self.mount_point, true)?;
-        }
+        self.unmount_own(true)?;
         self.wait().await
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if self.ended.borrow().is_none()
-            && self.is_there()
-            && let Err(error) = unmount(&self.mount_point, true)
-        {
+        if let Err(error) = self.unmount_own(true) {
             tracing::warn!(%error, "not unmounted");
         }
     }

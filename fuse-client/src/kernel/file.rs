@@ -255,7 +255,12 @@ impl Kernel {
         };
         // `open` counted an open of its own.
         self.cx.session().release(Ino(ino));
-        Ok((self.names.get_attr(ino).await?, opened?))
+        let entry = self.names.get_attr(ino).await;
+        if let (Err(_), Ok(opened)) = (&entry, &opened) {
+            // The kernel is not told of the handle, and would never release it.
+            self.release(opened.handle).await?;
+        }
+        Ok((entry?, opened?))
     }
 
     /// Opens a file that this mount has just made, as an empty one. `None`: others may have written to it, since the answer was

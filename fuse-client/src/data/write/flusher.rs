@@ -262,7 +262,9 @@ impl Data {
     pub(crate) async fn store_closed(self: &Arc<Self>) -> FsResult<()> {
         let settled = self.outbox.settled_all(None).await;
         if settled.is_err() {
-            tracing::warn!("a lock is given up before changes of names under it have taken effect");
+            tracing::warn!(
+                "changes of names under a lock have not taken effect: its next holder may miss them"
+            );
         }
         self.lock_ends();
         let mut closed = self.all_dirty();
@@ -285,7 +287,9 @@ impl Data {
         match self.while_data_moves(RECALL_WAIT, flush).await {
             Some(Ok(failed)) if failed.is_empty() => settled,
             _ => {
-                tracing::warn!("a lock is given up before what was closed under it is stored");
+                tracing::warn!(
+                    "what was closed under a lock is not stored: its next holder may miss it"
+                );
                 Err(Errno::IO)
             }
         }
