@@ -190,8 +190,10 @@ fn every_kind_of_write_is_refused_by_the_kernel_and_by_the_server() {
     let rmr = mirror.run(&["rmr", seen.join("dir").to_str().unwrap()]);
     assert_ne!(rmr.code, 0, "{rmr:?}");
     let url = mirror.volume_url("far-away");
-    let config = mirror.run(&["config", &url, "--capacity", "1G", "--compress", "zstd"]);
-    config.failure(1, "is a mirror");
+    for [option, value] in [["--capacity", "1G"], ["--fence-store", "none"]] {
+        let config = mirror.run(&["config", &url, option, value, "--compress", "zstd"]);
+        config.failure(1, "is a mirror");
+    }
     let unchanged = mirror.run(&["config", &url, "--json"]).success();
     assert!(!unchanged.out.contains("zstd"), "{unchanged:?}");
     // What would delete objects by what the mirror knows.

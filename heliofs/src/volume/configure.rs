@@ -104,6 +104,19 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         }
         settings.core_level = level;
     }
+    // Whatever can be refused now is, before anything is copied or changed.
+    if let Some(mirror) = volume.mirror.as_ref().filter(|_| settings != before) {
+        let name = &volume.name;
+        let why = format!("volume `{name}` is a mirror: its settings are changed at the source");
+        return Err(Failure::new(why).hint(format!("do it at {}/{}", mirror.source, mirror.volume)));
+    }
+    let fence = options.fence.resolve()?;
+    if fence.is_some() || options.fence.is_none() {
+        fencing::written_here(&volume)?;
+    }
+    if fence.is_some() {
+        fencing::known_by_all(&target.cluster).await?;
+    }
     let mut storage = volume.storage.clone().unwrap_or_default();
     let unchanged = storage.clone();
     if let Some(compress) = options.compress {
@@ -156,13 +169,6 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     };
     if let Some(moving) = moving {
         moving.finish().await?;
-    }
-    let fence = options.fence.resolve()?;
-    if fence.is_some() || options.fence.is_none() {
-        fencing::written_here(&volume)?;
-    }
-    if fence.is_some() {
-        fencing::known_by_all(&target.cluster).await?;
     }
     if (fence.is_some() || options.fence.is_none()) && !options.abandon_fence {
         fencing::give_up(&target.cluster, &volume, fence.as_ref()).await?;
