@@ -73,16 +73,12 @@ impl std::fmt::Display for ClientFacts {
     }
 }
 
-struct Attached {
-    stream: StreamId,
-    outbox: Outbox,
-}
-
 struct Session {
     facts: ClientFacts,
     /// When a frame last came.
     heard: Instant,
-    attached: Option<Attached>,
+    /// Its key in [`Soft::streams`].
+    stream: Option<StreamId>,
     /// It has attached in this term: it is known whether it may hold anything, or hold anything back.
     met: bool,
     /// It was attached, and its stream ended.
@@ -98,7 +94,7 @@ impl Session {
         Self {
             facts: ClientFacts::default(),
             heard,
-            attached: None,
+            stream: None,
             met: false,
             left: false,
             ending: false,
@@ -294,19 +290,19 @@ impl Soft {
         if self.sessions.get(&session).is_none_or(|known| known.ending) {
             return false;
         }
-        if let Some(before) = self.attached(session) {
-            before.outbox.send(Outgoing::Close);
-            self.detach(session, before.stream, now);
+        if let Some(before) = self.stream_of(session) {
+            self.send(session, Outgoing::Close);
+            self.detach(session, before, now);
         }
         if let Some(leader) = &self.moved {
             // The others were told before this one came.
             outbox.send(Outgoing::Moved(leader.clone()));
         }
         self.interest.begin(stream);
-        self.streams.insert(stream, (session, outbox.clone()));
+        self.streams.insert(stream, (session, outbox));
         let known = Session {
             facts,
-            attached: Some(Attached { stream, outbox }),
+            stream: Some(stream),
             met: true,
             ..Session::silent_since(now)
         };
@@ -377,7 +373,7 @@ impl Soft {
         self.interest.end(stream);
         self.streams.remove(&stream);
         if let Some(known) = self.sessions.get_mut(&session)
-            && known.attached.take_if(|it| it.stream == stream).is_some()
+            && known.stream.take_if(|it| *it == stream).is_some()
         {
             known.left = true;
             known.heard = now;
@@ -449,11 +445,11 @@ impl Soft {
     /// All of a session is dropped, and what it held up is granted. Its stream is told.
     pub fn end_session(&mut self, session: u64, now: Instant) -> Wake {
         if let Some(known) = self.sessions.remove(&session)
-            && let Some(attached) = known.attached
+            && let Some(stream) = known.stream
+            && let Some((_, outbox)) = self.streams.remove(&stream)
         {
-            self.interest.end(attached.stream);
-            self.streams.remove(&attached.stream);
-            attached.outbox.send(Outgoing::SessionEnded);
+            self.interest.end(stream);
+            outbox.send(Outgoing::SessionEnded);
         }
         self.deferred.retain(|it| it.ticket.session != session);
         let granted = self.locks.end_session(session);
@@ -484,14 +480,14 @@ impl Soft {
         }
     }
 
-    fn attached(&self, session: u64) -> Option<&Attached> {
-        self.sessions.get(&session)?.attached.as_ref()
+    fn stream_of(&self, session: u64) -> Option<StreamId> {
+        self.sessions.get(&session)?.stream
     }
 
     /// Nothing happens when the session is away.
     fn send(&self, session: u64, outgoing: Outgoing) {
-        if let Some(attached) = self.attached(session) {
-            attached.outbox.send(outgoing);
+        if let Some((_, outbox)) = self.stream_of(session).and_then(|it| self.streams.get(&it)) {
+            outbox.send(outgoing);
         }
     }
 
@@ -507,7 +503,7 @@ impl Soft {
             opens: self.opens.count(*id) as u64,
             locks: self.locks.held(*id) as u64,
             silent_ms: now.saturating_duration_since(known.heard).as_millis() as u64,
-            connected: known.attached.is_some(),
+            connected: known.stream.is_some(),
             token: known.facts.token.clone(),
             proxies: known.facts.proxies.clone(),
         };

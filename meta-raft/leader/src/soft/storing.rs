@@ -55,7 +55,7 @@ impl Soft {
             if !known.may_hold_back() {
                 continue;
             }
-            let Some(attached) = &known.attached else {
+            let Some((_, outbox)) = known.stream.and_then(|it| self.streams.get(&it)) else {
                 let silent = now.saturating_duration_since(known.heard).as_secs();
                 unstored.push(known.unstored(0, format!("not heard of for {silent} s")));
                 continue;
@@ -68,7 +68,7 @@ impl Soft {
                 }
                 if known.storing.asked < call {
                     known.storing.asked = call;
-                    attached.outbox.send(Outgoing::Store(call));
+                    outbox.send(Outgoing::Store(call));
                 }
                 let answer = &known.storing.answer;
                 if answer.call >= call {

@@ -20,7 +20,7 @@ impl Soft {
         let command: &v1::Command = &applied.command;
         let position = applied.position;
         self.seen = self.seen.max(position);
-        let by = self.attached(command.session).map(|it| it.stream);
+        let by = self.stream_of(command.session);
         let send = invalidator(&self.streams, position);
         let crowded = |stream| {
             let found = self.streams.get(&stream);
@@ -29,7 +29,7 @@ impl Soft {
         let effects = match &command.op {
             // Nothing has changed, but what others know may be outdated at any moment.
             Some(Op::Hold(hold)) if !self.mirror => {
-                let holder = self.attached(hold.session).map(|it| it.stream);
+                let holder = self.stream_of(hold.session);
                 for ino in &applied.reply.holds {
                     self.interest.drop_copies(*ino, holder, send);
                 }
