@@ -335,7 +335,7 @@ impl Leader {
                 && !hello.directories.is_empty()
                 && soft.comes_late(session, hello.last_term + 1 < welcome.term, lease, now);
             welcome.late = late;
-            welcome.passed_over = welcome.passed_over.max(soft.passed_over(session));
+            welcome.passed_over = welcome.passed_over.max(soft.recalls.passed_over(session));
             outbox.send(Outgoing::Welcome(Box::new(welcome)));
             if !soft.attach(session, stream, outbox.clone(), facts, now) {
                 return Ok(None);

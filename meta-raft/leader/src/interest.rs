@@ -33,7 +33,8 @@ impl What {
     pub const XATTR: Self = Self(4);
     /// Entries of the directory.
     pub const ENTRIES: Self = Self(8);
-    const ALL: Self = Self(Self::ATTR.0 | Self::CONTENT.0 | Self::XATTR.0 | Self::ENTRIES.0);
+    pub(crate) const ALL: Self =
+        Self(Self::ATTR.0 | Self::CONTENT.0 | Self::XATTR.0 | Self::ENTRIES.0);
     const NONE: Self = Self(0);
 
     /// Both.
@@ -187,23 +188,18 @@ impl Interest {
         by: Option<StreamId>,
         mut send: impl FnMut(StreamId, v1::Invalidation),
     ) {
-        for (stream, what) in self.knowing(ino).filter(|(stream, _)| Some(*stream) != by) {
-            send(stream, everything(ino, what));
+        let mut send = |stream, what| {
+            if Some(stream) != by && self.streams.contains(&stream) {
+                send(stream, everything(ino, what));
+            }
+        };
+        for (stream, _) in &self.followers {
+            send(*stream, What::ALL);
         }
         for holder in self.inodes.peek_mut(&ino).into_iter().flatten() {
+            send(holder.stream, holder.what);
             holder.has_dropped = Some(holder.stream) != by;
         }
-    }
-
-    /// The streams that may know something of the inode, and what.
-    fn knowing(&self, ino: u64) -> impl Iterator<Item = (StreamId, What)> {
-        let followers = self.followers.iter();
-        let followers = followers.map(|(stream, _)| (*stream, What::ALL));
-        let holders = self.inodes.peek(&ino).into_iter().flatten();
-        let holders = holders.map(|holder| (holder.stream, holder.what));
-        followers
-            .chain(holders)
-            .filter(|(stream, _)| self.streams.contains(stream))
     }
 
     /// A stream begins.

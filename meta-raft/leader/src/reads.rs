@@ -223,7 +223,7 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
                 && reply.created
             {
                 // A new directory is known to be empty, a new file to have no content.
-                told.push(attr.ino, content.and(What::ENTRIES).and(What::XATTR));
+                told.push(attr.ino, What::ALL);
             }
         }
         Some(Op::Link(op)) => told.push(op.parent, What::ENTRIES),
@@ -278,8 +278,7 @@ fn told_by_change(change: &v1::Change, told: &mut ToldList) {
     match &change.op {
         Some(Op::Create(op)) => {
             told.push(op.parent, directory);
-            let content = What::ATTR.and(What::CONTENT);
-            told.push(op.ino, content.and(What::ENTRIES).and(What::XATTR));
+            told.push(op.ino, What::ALL);
         }
         Some(Op::Link(op)) => {
             told.push(op.parent, directory);

@@ -122,7 +122,7 @@ pub struct Wake {
 }
 
 impl Wake {
-    fn reaper(reap: bool) -> Self {
+    pub(crate) fn reaper(reap: bool) -> Self {
         Self { reap, work: false }
     }
 
@@ -360,12 +360,8 @@ impl Soft {
         if rested {
             self.resting = false;
         }
-        let ended = if self.deferred.is_empty() {
-            Wake::default()
-        } else {
-            self.end_grace(now)
-        };
-        ended.and(Wake::reaper(rested))
+        let ended = !self.deferred.is_empty() && self.end_grace(now).reap;
+        Wake::reaper(ended || rested)
     }
 
     /// A stream ended. The session lives on until it is back or its time is over.

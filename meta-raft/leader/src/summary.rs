@@ -20,15 +20,7 @@ pub(crate) async fn walk(
 ) -> Result<Body, QueryError> {
     let attr = records.snapshot_view(|view| query::get_attr(view, volume, Ino(ino)))?;
     let mut count = Count::default();
-    count.reply.size_bytes = attr.size;
-    count.reply.allocated_bytes = attr.allocated;
-    if attr.kind() == FileKind::Directory {
-        count.reply.directories = 1;
-        count.open.push((Ino(ino), 0));
-    } else {
-        count.reply.files = 1;
-        count.reply.file_bytes = attr.size;
-    }
+    count.add(Ino(ino), attr.kind(), attr.size, attr.allocated);
     while records.snapshot_view(|view| count.turn(view, volume))? {
         tokio::task::yield_now().await;
     }
@@ -57,18 +49,23 @@ impl Count {
             self.open.push((dir, last.cookie));
         }
         for child in children {
-            if child.kind == FileKind::Directory {
-                self.reply.directories += 1;
-                self.open.push((child.ino, 0));
-            } else if child.nlink > 1 && !self.linked.insert(child.ino) {
-                continue;
-            } else {
-                self.reply.files += 1;
-                self.reply.file_bytes = self.reply.file_bytes.saturating_add(child.size);
+            let has_other_names = child.kind != FileKind::Directory && child.nlink > 1;
+            if !has_other_names || self.linked.insert(child.ino) {
+                self.add(child.ino, child.kind, child.size, child.allocated);
             }
-            self.reply.size_bytes = self.reply.size_bytes.saturating_add(child.size);
-            self.reply.allocated_bytes = self.reply.allocated_bytes.saturating_add(child.allocated);
         }
         Ok(true)
+    }
+
+    fn add(&mut self, ino: Ino, kind: FileKind, size: u64, allocated: u64) {
+        if kind == FileKind::Directory {
+            self.reply.directories += 1;
+            self.open.push((ino, 0));
+        } else {
+            self.reply.files += 1;
+            self.reply.file_bytes = self.reply.file_bytes.saturating_add(size);
+        }
+        self.reply.size_bytes = self.reply.size_bytes.saturating_add(size);
+        self.reply.allocated_bytes = self.reply.allocated_bytes.saturating_add(allocated);
     }
 }

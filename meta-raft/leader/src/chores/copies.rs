@@ -73,7 +73,6 @@ impl CopyLeases {
         rate: u64,
         now: Instant,
     ) -> Vec<u64> {
-        let candidates: Vec<(u64, u64)> = candidates.into_iter().collect();
         if rate == 0 {
             let ids = candidates.into_iter().map(|(id, _)| id);
             return self.segments.take(session, ids, max, now);

@@ -40,11 +40,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
         if !failed.is_empty() {
             rest(Step::Failed, Instant::now()).await;
             for volume in failed {
-                let wake = Wake {
-                    reap: true,
-                    work: false,
-                };
-                leader.hub.wake(&volume, wake);
+                leader.hub.wake(&volume, Wake::reaper(true));
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::recalls::Returned;
 
 /// Such a lease, until it is returned.
 pub(super) struct Lease {
-    hold: Grant,
+    pub hold: Grant,
     is_directory: bool,
 }
 
@@ -33,22 +33,14 @@ impl Soft {
         }
     }
 
-    pub(super) fn has_earlier_leases(&self) -> bool {
-        !self.earlier.is_empty()
-    }
-
     /// Whether an inode is leased so.
     pub fn has_earlier_lease(&self, ino: u64) -> bool {
         self.earlier.contains_key(&ino)
     }
 
-    pub(super) fn earlier_leases(&self) -> impl Iterator<Item = Grant> {
-        self.earlier.values().map(|lease| lease.hold)
-    }
-
     /// What `by` has to wait for of such leases, for these inodes.
     pub fn wait_for_earlier(&mut self, by: u64, inos: impl FnOnce() -> Vec<u64>) -> Vec<Returned> {
-        if !self.has_earlier_leases() {
+        if self.earlier.is_empty() {
             return Vec::new();
         }
         let wait = |ino| {

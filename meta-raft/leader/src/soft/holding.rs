@@ -92,7 +92,7 @@ impl Soft {
     /// Whether another session than `by` may hold anything.
     pub fn has_other_holders(&self, by: u64) -> bool {
         let may_hold = |(id, known): (&u64, &Session)| *id != by && known.may_hold();
-        self.has_holders() && self.sessions.iter().any(may_hold) || self.has_earlier_leases()
+        self.has_holders() && self.sessions.iter().any(may_hold) || !self.earlier.is_empty()
     }
 
     /// Recalls a hold that the records name as of `at`. `None`: it is over, and they show all that was answered under it. Otherwise wait,
@@ -135,7 +135,8 @@ impl Soft {
                 number,
             })
             .collect();
-        holds.extend(self.earlier_leases().filter(|hold| hold.session != by));
+        let earlier = self.earlier.values().map(|lease| lease.hold);
+        holds.extend(earlier.filter(|hold| hold.session != by));
         holds.into_iter().map(|hold| self.ask(hold)).collect()
     }
 
@@ -195,11 +196,6 @@ impl Soft {
             session,
             number,
         });
-    }
-
-    /// The number up to which this leader has ended a session's grants.
-    pub fn passed_over(&self, session: u64) -> u64 {
-        self.recalls.passed_over(session)
     }
 
     /// Recalls all directories, and grants no more. Does nothing the second time.

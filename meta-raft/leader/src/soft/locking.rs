@@ -79,7 +79,7 @@ impl Soft {
         let (verdict, granted) = self.locks.request(ticket, lock);
         self.granted(granted);
         match verdict {
-            Verdict::Granted => Some(self.lock_granted(ticket)),
+            Verdict::Granted => Some(self.lock_answer(ticket, None)),
             Verdict::Waits => {
                 self.waits(ticket.session, 1);
                 None
@@ -93,11 +93,7 @@ impl Soft {
     }
 
     fn test_lock(&self, ticket: Ticket, lock: &v1::Lock) -> v1::Response {
-        let conflict = self.locks.test(ticket.session, lock);
-        v1::Response {
-            body: Some(v1::response::Body::Lock(v1::LockReply { conflict })),
-            ..self.lock_granted(ticket)
-        }
+        self.lock_answer(ticket, self.locks.test(ticket.session, lock))
     }
 
     fn too_many_waits(&self, session: u64) -> bool {
@@ -113,24 +109,23 @@ impl Soft {
     }
 
     /// Answers a request that has waited.
-    pub(super) fn end_wait(&mut self, ticket: Ticket, response: v1::Response) {
+    fn end_wait(&mut self, ticket: Ticket, response: v1::Response) {
         self.waits(ticket.session, -1);
         self.send(ticket.session, Outgoing::Response(response));
     }
 
     pub(super) fn granted(&mut self, tickets: Vec<Ticket>) {
         for ticket in tickets {
-            self.end_wait(ticket, self.lock_granted(ticket));
+            self.end_wait(ticket, self.lock_answer(ticket, None));
         }
     }
 
     /// With a position: what is written under the lock builds on all that was written under those before.
-    fn lock_granted(&self, ticket: Ticket) -> v1::Response {
+    fn lock_answer(&self, ticket: Ticket, conflict: Option<v1::Lock>) -> v1::Response {
         v1::Response {
             id: ticket.request,
             position: (!self.mirror).then(|| self.seen.into()),
-            body: Some(v1::response::Body::Lock(v1::LockReply { conflict: None })),
-            ..Default::default()
+            ..reads::carrying(v1::response::Body::Lock(v1::LockReply { conflict }))
         }
     }
 }

@@ -14,13 +14,6 @@ impl Soft {
         self.opens.open(session, ino)
     }
 
-    /// The files that a session's command made count as open.
-    pub(super) fn made(&mut self, command: &v1::Command, reply: &v1::Reply) {
-        for ino in Makes::of(command).made(reply) {
-            self.opens.pin(command.session, command.sequence, ino);
-        }
-    }
-
     /// Takes an open back. `last`: the latest registration that the session knows of; one that it is yet to be told of stays.
     pub fn release(&mut self, session: u64, ino: u64, last: u64) -> Wake {
         if self.opens.number(session, ino) > last {

@@ -73,7 +73,10 @@ impl Soft {
                 return wake;
             }
             if self.knows(command.session) {
-                self.made(command, reply);
+                // The files that it made count as open.
+                for ino in Makes::of(command).made(reply) {
+                    self.opens.pin(command.session, command.sequence, ino);
+                }
             }
             for ino in &reply.orphans {
                 self.orphans.add(*ino);
@@ -130,8 +133,7 @@ impl Soft {
         outbox.send(Outgoing::Response(v1::Response {
             id,
             registration: self.opens.made(session, makes.made(&reply)),
-            body: Some(v1::response::Body::Reply(reply)),
-            ..Default::default()
+            ..reads::carrying(v1::response::Body::Reply(reply))
         }));
     }
 

@@ -56,6 +56,11 @@ pub(super) struct Read {
 impl SessionStream {
     /// A read is not answered. What it registered is taken back.
     pub(super) fn refuse_read(&self, read: &Read, error: FsError) {
+        self.take_back_open(read);
+        self.respond(read.id, refusal(error));
+    }
+
+    fn take_back_open(&self, read: &Read) {
         if let (Some(opened), Body::Open(open)) = (read.opened, &read.body)
             && opened.first
         {
@@ -63,7 +68,6 @@ impl SessionStream {
             let wake = soft.release(self.session, open.ino, opened.number);
             self.wake(wake);
         }
-        self.respond(read.id, refusal(error));
     }
 
     /// Answers what waits for one linearizable round. Reads of what another session holds wait until it is
@@ -121,12 +125,8 @@ impl SessionStream {
                     waits.push((read, recalled));
                     continue;
                 }
-                if let (Some(opened), Body::Open(open)) = (read.opened, &read.body)
-                    && opened.first
-                    && answer.response.error() != FsError::None
-                {
-                    let wake = volume.soft().release(session, open.ino, opened.number);
-                    self.wake(wake);
+                if answer.response.error() != FsError::None {
+                    self.take_back_open(&read);
                 }
                 answers.push((read.id, answer));
             }
