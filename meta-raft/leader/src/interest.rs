@@ -353,7 +353,7 @@ fn invalidate(
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use heliofs_proto::ids::Ino;
 
     use super::*;
@@ -400,7 +400,7 @@ mod tests {
         sent.iter().map(|(stream, _)| *stream).collect()
     }
 
-    fn attr(ino: u64) -> Touched {
+    pub(crate) fn attr(ino: u64) -> Touched {
         Touched::Inode {
             ino: Ino(ino),
             attr: true,
@@ -409,7 +409,7 @@ mod tests {
         }
     }
 
-    fn entry(parent: u64, name: &'static str) -> Touched {
+    pub(crate) fn entry(parent: u64, name: &'static str) -> Touched {
         Touched::Entry {
             parent: Ino(parent),
             name: Bytes::from(name),

@@ -10,7 +10,7 @@ use heliofs_proto::planted::Bug;
 use heliofs_proto::v1::{self, LockKind};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 /// Most inodes that one session may have locks on, and most ranges on one inode: bounds the memory and the time that a
 /// hostile client can take. Linux has no such bound, so it is far above what programs use.

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::Verdict::{Conflict, Deadlock, Granted, Invalid, Waits};
 use super::*;
 
-const INO: u64 = 7;
+pub(crate) const INO: u64 = 7;
 
 fn lock(owner: u64, kind: LockKind, start: u64, end: u64) -> v1::Lock {
     v1::Lock {
@@ -21,18 +21,18 @@ fn lock(owner: u64, kind: LockKind, start: u64, end: u64) -> v1::Lock {
     }
 }
 
-fn waiting(lock: v1::Lock) -> v1::Lock {
+pub(crate) fn waiting(lock: v1::Lock) -> v1::Lock {
     v1::Lock { wait: true, ..lock }
 }
 
-fn flock(owner: u64, kind: LockKind) -> v1::Lock {
+pub(crate) fn flock(owner: u64, kind: LockKind) -> v1::Lock {
     v1::Lock {
         flock: true,
         ..lock(owner, kind, 0, u64::MAX)
     }
 }
 
-fn ticket(session: u64, request: u64) -> Ticket {
+pub(crate) fn ticket(session: u64, request: u64) -> Ticket {
     Ticket { session, request }
 }
 

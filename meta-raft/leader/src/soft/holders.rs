@@ -76,32 +76,21 @@ mod tests {
     use heliofs_proto::v1::LockKind;
 
     use super::*;
-    use crate::soft::tests::{soft, ticket};
-
-    fn lock(ino: u64, owner: u64) -> v1::Lock {
-        v1::Lock {
-            ino,
-            owner,
-            kind: LockKind::Write as i32,
-            flock: true,
-            wait: true,
-            pid: 77,
-            end: u64::MAX,
-            ..Default::default()
-        }
-    }
+    use crate::locks::tests::{INO, flock, ticket, waiting};
+    use crate::soft::tests::soft;
 
     #[test]
     fn holders_and_those_who_wait_are_told_apart() {
         let now = Instant::now();
         let mut soft = soft(&[1, 2], now);
-        soft.opens.open(1, 7).unwrap();
+        soft.opens.open(1, INO).unwrap();
         soft.opens.open(2, 9).unwrap();
         for session in [1, 2] {
-            let _ = soft.locks.request(ticket(session, 5), &lock(7, session));
+            let lock = waiting(flock(session, LockKind::Write));
+            let _ = soft.locks.request(ticket(session, 5), &lock);
         }
         let ask = v1::ListOpensRequest {
-            ino: 7,
+            ino: INO,
             ..Default::default()
         };
         let held = soft.holders(3, &ask, now);

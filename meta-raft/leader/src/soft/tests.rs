@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 
 use futures::StreamExt;
-use heliofs_proto::ids::{Epoch, Ino, SessionId, UnixNanos, VolumeId};
+use heliofs_proto::ids::{Epoch, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{FileKind, FsError, LockKind, change::Op as Change, command::Op};
 use meta_core::Touched;
 
 use super::*;
+use crate::interest::tests::attr;
 use crate::interest::{Told, What};
+use crate::locks::tests::ticket;
 use crate::observer::AppliedItem;
 use crate::outbox::{Frames, outbox};
 
@@ -46,10 +48,6 @@ fn one(now: Instant) -> (Soft, Frames) {
 
 pub(super) async fn next(frames: &mut Frames) -> v1::ServerFrame {
     frames.next().await.unwrap().unwrap()
-}
-
-pub(super) fn ticket(session: u64, request: u64) -> Ticket {
-    Ticket { session, request }
 }
 
 fn told(ino: u64, what: What) -> [Told; 1] {
@@ -110,17 +108,11 @@ fn batch(ops: impl IntoIterator<Item = Change>) -> Op {
 }
 
 fn chmod(seq: u64, session: u64, ino: u64) -> AppliedItem<'static> {
-    let touched = Touched::Inode {
-        ino: Ino(ino),
-        attr: true,
-        content: false,
-        xattr: false,
-    };
     let op = Op::SetAttr(v1::SetAttr {
         ino,
         ..Default::default()
     });
-    applied(seq, session, op, reply_about(seq, ino), vec![touched])
+    applied(seq, session, op, reply_about(seq, ino), vec![attr(ino)])
 }
 
 fn write_lock(wait: bool) -> v1::Lock {

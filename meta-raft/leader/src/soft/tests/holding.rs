@@ -6,6 +6,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 
 use super::super::holding::{ALONE_FOR, STANDSTILL};
 use super::*;
+use crate::interest::tests::entry;
 use crate::recalls::Returned;
 
 /// As the records name it; no leader here has granted it.
@@ -163,10 +164,7 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
     assert!(dropped.ino == HOLD.ino && dropped.all_names);
     // Not name after name: it knows none.
     for seq in [7, 8] {
-        let touched = Touched::Entry {
-            parent: Ino(HOLD.ino),
-            name: "made".into(),
-        };
+        let touched = entry(HOLD.ino, "made");
         let op = Op::Unlink(v1::Unlink::default());
         let item = applied(seq, 1, op, v1::Reply::default(), vec![touched]);
         let _ = soft.applied(&item, now);
