@@ -64,8 +64,8 @@ impl SessionStream {
         if let (Some(opened), Body::Open(open)) = (read.opened, &read.body)
             && opened.first
         {
-            let mut soft = self.volume.soft();
-            let wake = soft.release(self.session, open.ino, opened.number);
+            let (session, last) = (self.session, opened.number);
+            let wake = self.volume.soft().release(session, open.ino, last);
             self.wake(wake);
         }
     }
