@@ -465,14 +465,9 @@ async fn publish_metrics(
             }
             changed
         });
-        tokio::select! {
-            changed = metrics.changed() => {
-                if changed.is_err() {
-                    break;
-                }
-            }
-            () = cancel.cancelled() => break,
-        }
+        let Some(Ok(())) = cancel.run_until_cancelled(metrics.changed()).await else {
+            break;
+        };
     }
     sender.send_replace(Leadership::Stopped);
 }

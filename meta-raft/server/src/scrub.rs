@@ -21,11 +21,7 @@ pub async fn run(state: State, damage: Damage, every: Duration, cancel: Cancella
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     // What was just opened, or is being loaded, need not be read at once.
     ticks.tick().await;
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
         for volume in state.volumes() {
             let (state, damage, cancel) = (state.clone(), damage.clone(), cancel.clone());
             let (volume, name) = (VolumeId(volume.id), volume.name);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use heliofs_proto::ids::UnixNanos;
 use heliofs_proto::v1::{self, log_item::Item};
 use meta_leader::clock::now;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::sessions::Context;
@@ -16,11 +17,7 @@ const EVERY: Duration = Duration::from_millis(100);
 
 /// Lets go of positions that are not needed any more, on every node, until cancelled.
 pub async fn keep(state: State, cancel: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return,
-            () = tokio::time::sleep(EVERY) => {}
-        }
+    while cancel.run_until_cancelled(sleep(EVERY)).await.is_some() {
         for volume in state.pinned_volumes() {
             if let Err(error) = state.advance_pins(volume) {
                 tracing::warn!(volume = state.name(volume), %error, "what the bucket lacks can't be read");
@@ -74,6 +71,6 @@ pub(super) async fn run(ctx: Context) {
                 volume.soft().show(pin);
             }
         }
-        tokio::time::sleep(EVERY).await;
+        sleep(EVERY).await;
     }
 }

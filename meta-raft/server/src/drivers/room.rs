@@ -31,11 +31,7 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
     let mut others = Others::new();
     let mut asked: Option<Instant> = None;
     let mut transferred: Option<Instant> = None;
-    loop {
-        tokio::select! {
-            () = cancel.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
         let due = |last: Option<Instant>, every| last.is_none_or(|last| last.elapsed() >= every);
         if let Some(free) = ctx.room.look(&data_dir) {
             let (free_mib, disk) = (free >> 20, data_dir.display());

@@ -37,11 +37,7 @@ impl SlotDriver {
     pub async fn run(self, cancel: CancellationToken) {
         let mut ticks = tokio::time::interval(EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                () = cancel.cancelled() => return,
-                _ = ticks.tick() => {}
-            }
+        while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
             if self.ctx.leadership.borrow().leading().is_some()
                 && let Err(error) = self.look().await
             {

@@ -77,10 +77,7 @@ pub struct DepartureWatch {
 impl DepartureWatch {
     /// Until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
-        tokio::select! {
-            () = cancel.cancelled() => {}
-            () = self.watch() => {}
-        }
+        cancel.run_until_cancelled(self.watch()).await;
     }
 
     async fn watch(self) {

@@ -144,11 +144,7 @@ impl PurgeDriver {
     pub async fn run(self, cancel: CancellationToken) {
         let mut tick = tokio::time::interval(self.retention.check_every);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            tokio::select! {
-                () = cancel.cancelled() => return,
-                _ = tick.tick() => {}
-            }
+        while cancel.run_until_cancelled(tick.tick()).await.is_some() {
             if let Err(error) = self.look().await {
                 tracing::warn!(%error, "the log is not trimmed");
             }
