@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use heliofs_proto::ids::{Epoch, NodeId, Position, UnixNanos, VolumeId};
-use heliofs_proto::v1::{self, command, log_item::Item};
+use heliofs_proto::v1::{self, log_item::Item};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, LogIdOptionExt};
 
@@ -19,7 +20,7 @@ use crate::raft::machine::StateMachine;
 use crate::raft::types::{Entry, LogData, LogId, Membership, RaftPeer, Vote};
 use crate::store::directory::StateDirectory;
 use crate::store::identity::Identity;
-use crate::store::{LogStore, OpenError, Seal, State};
+use crate::store::{LogStore, OpenError, Seal, State, epoch_begin};
 
 /// Elections that only lost nodes took part in: what mounts know of them must lie in the past.
 const TERMS_SKIPPED: u64 = 1000;
@@ -180,17 +181,10 @@ impl Survivor {
         let membership = membership.expect("the one voter is the one node");
         let time = meta_leader::clock::now();
         let begun = self.volumes.iter().filter_map(|volume| {
-            let begin = v1::EpochBegin {
-                epoch: volume.epoch?.0,
-                ..v1::EpochBegin::default()
-            };
+            let begin = epoch_begin(VolumeId(volume.record.id), volume.epoch?.0, Bytes::new());
             Some(v1::LogItem {
                 time,
-                item: Some(Item::Command(v1::Command {
-                    volume: volume.record.id,
-                    op: Some(command::Op::EpochBegin(begin)),
-                    ..v1::Command::default()
-                })),
+                item: Some(Item::Command(begin)),
                 ..v1::LogItem::default()
             })
         });

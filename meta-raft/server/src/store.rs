@@ -38,6 +38,7 @@ mod writer;
 
 pub(crate) use copy_state::is_needless;
 pub use log::LogStore;
+pub(crate) use mirrors::epoch_begin;
 pub use pins::Pin;
 pub use scrub::Scrubbed;
 pub use seal::{BadSealKey, Seal};

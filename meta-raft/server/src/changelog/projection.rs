@@ -6,6 +6,7 @@ use openraft::EntryPayload;
 use tonic::Status;
 
 use crate::raft::types::Entry;
+use crate::store::epoch_begin;
 use crate::store::group::{sealed, volume_init};
 use crate::store::local::Place;
 
@@ -146,14 +147,7 @@ impl Projection {
             return;
         }
         self.mirrored = false;
-        let begin = v1::Command {
-            volume: self.volume.0,
-            op: Some(v1::command::Op::EpochBegin(v1::EpochBegin {
-                epoch: promote.epoch,
-                digest: promote.digest,
-            })),
-            ..v1::Command::default()
-        };
+        let begin = epoch_begin(self.volume, promote.epoch, promote.digest);
         self.command(time, begin, found);
     }
 

@@ -4,13 +4,13 @@ use std::io;
 use std::time::Instant;
 
 use futures::{FutureExt, Stream, StreamExt};
+use openraft::OptionalSend;
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend};
 use tokio::task::spawn_blocking;
 
 use super::snapshot::SnapshotData;
 use super::types::{
-    BatchReply, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig,
+    BatchReply, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, batch_bytes,
 };
 use crate::observer::Observers;
 use crate::store::State;
@@ -22,14 +22,6 @@ const GROUP_ENTRIES_MAX: usize = 512;
 /// Bytes of entries at which a group is full: tens of milliseconds of work. Whoever waits for the state, or for the thread that
 /// applies, waits that long; above it groups gain nothing.
 const GROUP_BYTES_MAX: usize = 128 << 10;
-
-/// About how much work an entry is.
-fn bytes(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(data) => data.bytes().len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
-}
 
 /// Applies the log to the state.
 pub struct StateMachine {
@@ -97,7 +89,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                     self.apply_group(&group, std::mem::take(&mut responders))?;
                     group.clear();
                 }
-                group_bytes += bytes(&entry);
+                group_bytes += batch_bytes(&entry);
                 group.push(entry);
                 responders.push(responder);
                 if !pins.is_empty() {

@@ -21,10 +21,8 @@ impl Dirty {
         let mut dirty = Self::default();
         for item in generation.local_range(local::all_dirty(volume)) {
             let (key, value) = item.map_err(|error| bad(WHAT, error))?;
-            let id = key
-                .last_chunk()
-                .ok_or_else(|| bad(WHAT, "a key is cut off"))?;
-            let segment = SegmentId(u64::from_be_bytes(*id));
+            let id = key.last_chunk().map(|id| u64::from_be_bytes(*id));
+            let segment = SegmentId(id.ok_or_else(|| bad(WHAT, "a key is cut off"))?);
             dirty.add(segment, local::decode_freed(&value));
         }
         Ok(dirty)

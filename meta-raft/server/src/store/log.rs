@@ -23,7 +23,7 @@ use super::identity::{FORMAT, Identity, sync_directory};
 use super::seal::Seal;
 use super::writer::{Job, Writer, put_entry};
 use super::{OpenError, io_error};
-use crate::raft::types::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
 
 pub(super) const VOTE: &[u8] = b"vote";
@@ -60,19 +60,13 @@ pub(super) struct Tail {
 fn entry_bytes(entry: &Entry) -> usize {
     // An entry's own fields and allocations come on top of its encoded data; nobody here asks for the decoded form.
     const OVERHEAD: usize = 256;
-    match &entry.payload {
-        openraft::EntryPayload::Normal(data) => OVERHEAD + data.bytes().len(),
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => OVERHEAD,
-    }
+    OVERHEAD + batch_bytes(entry)
 }
 
 /// About what an entry takes on disk.
 fn stored_bytes(entry: &Entry) -> u64 {
     const OVERHEAD: u64 = 48;
-    match &entry.payload {
-        openraft::EntryPayload::Normal(data) => OVERHEAD + data.bytes().len() as u64,
-        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => OVERHEAD,
-    }
+    OVERHEAD + batch_bytes(entry) as u64
 }
 
 impl Tail {
@@ -297,10 +291,6 @@ impl LogStore {
             tail: Mutex::new(tail),
             seal: seal.clone(),
         });
-        Self::start(shared, bytes, identity)
-    }
-
-    fn start(shared: Arc<Shared>, bytes: u64, identity: Identity) -> Result<Self, OpenError> {
         let (jobs, receiver) = std::sync::mpsc::channel();
         let writer = Writer {
             shared: shared.clone(),

@@ -1,5 +1,6 @@
 //! What the state knows of mirrors: slots of the volumes that have some, and which volumes are mirrors themselves.
 
+use bytes::Bytes;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1;
 use meta_core::{Corruption, Sums, View, keys};
@@ -149,10 +150,20 @@ impl State {
     }
 }
 
+/// The command that opens an epoch; `digest` is that of the records before it, or empty.
+pub(crate) fn epoch_begin(volume: VolumeId, epoch: u32, digest: Bytes) -> v1::Command {
+    let begin = v1::EpochBegin { epoch, digest };
+    v1::Command {
+        volume: volume.0,
+        op: Some(v1::command::Op::EpochBegin(begin)),
+        ..v1::Command::default()
+    }
+}
+
 /// What a copy came to.
 pub struct Copied {
     /// The head record.
-    pub head: bytes::Bytes,
+    pub head: Bytes,
     /// The sum of the digest sums of all records.
     pub digest: u128,
     /// How many records were sent.

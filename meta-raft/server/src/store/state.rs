@@ -329,7 +329,6 @@ impl State {
         }
         let generation = Generation::new(db, number)?;
         let memory = load(&generation, seal)?;
-        halves::empty_unused(&generation, &memory.volumes)?;
         let flushed = memory.applied.map_or(0, |applied| applied.index + 1);
         let lacking = memory.lacks_any();
         let fenced = memory.fenced();
@@ -697,7 +696,6 @@ impl State {
         let db = open_db(path, &self.inner.sizes, &self.inner.cache, false)?;
         let generation = Generation::new(db, number)?;
         let memory = load(&generation, self.seal())?;
-        halves::empty_unused(&generation, &memory.volumes)?;
         sync_directory(path)
             .and_then(|()| directory.switch(number))
             .map_err(OpenError::io("switch to the received state"))?;
@@ -757,6 +755,7 @@ fn unseal<M: Message + Default>(
     M::decode(&*plain).map_err(|error| bad(what, error))
 }
 
+/// Reads what is kept in memory, and finishes what a crash cut off. Before anybody else reads.
 fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
     let (applied, membership) = load_applied(generation)?;
     let cluster = generation.local_array(local::CLUSTER, "cluster id")?;
@@ -791,6 +790,7 @@ fn load(generation: &Generation, seal: &Seal) -> Result<Memory, OpenError> {
         let kind = objects::kind(&object).ok_or_else(|| bad("an object", "of no known kind"))?;
         made.put(kind, object);
     }
+    halves::empty_unused(generation, &volumes)?;
     Ok(Memory {
         objects: made,
         dirty,

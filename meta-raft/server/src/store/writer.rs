@@ -60,9 +60,9 @@ pub(super) struct Writer {
 #[derive(Default)]
 struct Batch {
     batch: WriteBatch,
-    sync: bool,
     bytes: usize,
     buffer: Vec<u8>,
+    /// Who waits for the sync.
     completions: Vec<Completion>,
     committed: Option<LogId>,
     purged: Option<LogId>,
@@ -76,19 +76,14 @@ impl Writer {
         // After a failed write RocksDB's state is not known: nothing may be acknowledged any more.
         let mut failed: Option<std::io::ErrorKind> = None;
         loop {
-            let job = if batch.committed.is_some() {
-                match self.jobs.recv_timeout(COMMITTED_DELAY_MAX) {
-                    Ok(job) => Some(job),
-                    Err(RecvTimeoutError::Timeout) => None,
-                    Err(RecvTimeoutError::Disconnected) => return,
-                }
-            } else {
-                match self.jobs.recv() {
-                    Ok(job) => Some(job),
-                    Err(_) => return,
-                }
+            let job = match batch.committed {
+                Some(_) => self.jobs.recv_timeout(COMMITTED_DELAY_MAX),
+                None => self.jobs.recv().map_err(RecvTimeoutError::from),
             };
-            if let Some(job) = job {
+            if matches!(job, Err(RecvTimeoutError::Disconnected)) {
+                return;
+            }
+            if let Ok(job) = job {
                 batch.add(job, &self.shared.seal);
                 while batch.bytes < BATCH_BYTES_MAX
                     && batch.stop.is_none()
@@ -96,7 +91,7 @@ impl Writer {
                 {
                     batch.add(job, &self.shared.seal);
                 }
-                if !batch.sync && batch.stop.is_none() {
+                if !batch.is_awaited() {
                     // A commit index alone: it may wait for company.
                     continue;
                 }
@@ -109,6 +104,10 @@ impl Writer {
 }
 
 impl Batch {
+    fn is_awaited(&self) -> bool {
+        !self.completions.is_empty() || self.stop.is_some()
+    }
+
     fn add(&mut self, job: Job, seal: &Seal) {
         match job {
             Job::Append {
@@ -127,12 +126,10 @@ impl Batch {
                     put_entry(&mut self.batch, seal, entry, &mut self.buffer);
                     self.bytes += self.buffer.len();
                 }
-                self.sync = true;
                 self.completions.push(Completion::Appended(last, flushed));
             }
             Job::Vote(vote, done) => {
                 self.batch.put(VOTE, vote_to_wire(&vote).encode_to_vec());
-                self.sync = true;
                 self.completions.push(Completion::Done(done));
             }
             Job::Truncate { keep, last, done } => {
@@ -140,7 +137,6 @@ impl Batch {
                 for index in keep.map_or(0, |keep| keep + 1)..=last {
                     self.batch.delete(entry_key(index));
                 }
-                self.sync = true;
                 self.completions.push(Completion::Truncated(keep, done));
             }
             Job::Purge { upto, done } => {
@@ -148,7 +144,6 @@ impl Batch {
                 self.batch
                     .delete_range(entry_key(0), entry_key(upto.index + 1));
                 self.purged = Some(upto);
-                self.sync = true;
                 self.completions.push(Completion::Done(done));
             }
             Job::Committed(committed) => self.committed = committed,
@@ -163,7 +158,7 @@ impl Batch {
                 .put(COMMITTED, log_id_to_wire(committed).encode_to_vec());
         }
         let mut options = WriteOptions::default();
-        options.set_sync((self.sync || self.stop.is_some()) && !Bug::UnsyncedLog.is_planted());
+        options.set_sync(self.is_awaited() && !Bug::UnsyncedLog.is_planted());
         let batch = std::mem::take(&mut self.batch);
         let result = match failed {
             Some(kind) => Err(std::io::Error::new(
@@ -186,7 +181,6 @@ impl Batch {
             }
             *failed = Some(error.kind());
         }
-        self.sync = false;
         self.bytes = 0;
         let again = || match &result {
             Ok(()) => Ok(()),

@@ -18,7 +18,7 @@ use crate::store::digests::Digest;
 use crate::store::local::Place;
 use crate::store::objects::store_followed;
 use crate::store::state::{Incoming, Known};
-use crate::store::{halves, local};
+use crate::store::{epoch_begin, halves, local};
 
 impl<'e> Group<'_, 'e> {
     /// The refusal of a command whose volume is a mirror: it takes no position, since positions are the source's.
@@ -261,14 +261,7 @@ impl<'e> Group<'_, 'e> {
             mirrored: true,
         };
         self.put_local(&local::place(volume, place.seq), &place.encode());
-        let begin = v1::Command {
-            volume: volume.0,
-            op: Some(v1::command::Op::EpochBegin(v1::EpochBegin {
-                epoch: promote.epoch,
-                digest: promote.digest.clone(),
-            })),
-            ..v1::Command::default()
-        };
+        let begin = epoch_begin(volume, promote.epoch, promote.digest.clone());
         self.command(index, time, Cow::Owned(begin))?;
         let position = self.memory.known(volume)?.digest.position;
         Ok(LocalReply::Replayed(position))
@@ -495,11 +488,7 @@ impl<'e> Group<'_, 'e> {
 
 /// The command that a final hand-over takes a position with: it opens no epoch, and changes nothing but how far the volume is.
 pub fn sealed(volume: VolumeId) -> v1::Command {
-    v1::Command {
-        volume: volume.0,
-        op: Some(v1::command::Op::EpochBegin(v1::EpochBegin::default())),
-        ..v1::Command::default()
-    }
+    epoch_begin(volume, 0, bytes::Bytes::new())
 }
 
 /// The record of a volume that follows its source from now on: of which a copy was loaded, or which `goes_on` with what it had.
@@ -556,14 +545,9 @@ fn buckets(
         // What is loaded says where its objects are.
         return (ours, before.second.clone());
     }
-    let uuid = |storage: &Option<v1::StorageConfig>| {
-        storage
-            .as_ref()
-            .map(|storage| storage.uuid.clone())
-            .unwrap_or_default()
-    };
+    let both = ours.as_ref().zip(theirs.as_ref());
     let shared = before.mirror.as_ref().is_some_and(|mirror| mirror.shared);
-    if shared || ours.is_none() || uuid(&ours) == uuid(&theirs) {
+    if shared || both.is_none_or(|(ours, theirs)| ours.uuid == theirs.uuid) {
         (theirs, None)
     } else {
         (ours, theirs)
