@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use crate::auth::Grant;
 use crate::context::NodeContext;
 use crate::damage::Damage;
-use crate::grpc::checks::{Answer, internal, no_volume};
+use crate::grpc::checks::{Answer, internal};
 use crate::grpc::status;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::raft::purge::LogHolds;
@@ -100,21 +100,15 @@ impl ChangelogService {
         }
     }
 
-    /// What the caller may not see is not there for him.
-    async fn volume(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
-        let sees = |volume: &v1::Volume| grant.sees(VolumeId(volume.id));
-        if let Some(found) = self.ctx.state.volume_named(name).filter(sees) {
-            return Ok(found);
-        }
-        // Perhaps this replica has not heard of it yet.
-        self.ctx.catch_up().await?;
-        let found = self.ctx.state.volume_named(name).filter(sees);
-        found.ok_or_else(|| no_volume(name))
-    }
-
-    /// A volume that is complete here.
+    /// A volume that is complete here. What the caller may not see is not there for him.
     async fn served(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
-        let record = self.volume(name, grant).await?;
+        let mut found = self.ctx.seen(name, grant);
+        if found.is_err() {
+            // Perhaps this replica has not heard of it yet.
+            self.ctx.catch_up().await?;
+            found = self.ctx.seen(name, grant);
+        }
+        let record = found?;
         match &record.mirror {
             Some(mirror) if mirror.state() == v1::MirrorState::Loading => Err(Status::unavailable(
                 format!("volume `{name}` is a mirror that is being loaded"),
@@ -462,13 +456,11 @@ impl Follower {
             }
             let frame = v1::ChangelogFrame {
                 entries,
-                beat: None,
                 // With the last entries: what they are of comes before.
                 digests: match found.entries.is_empty() {
                     true => std::mem::take(&mut found.digests),
                     false => Vec::new(),
                 },
-                head: self.head(),
                 ..Default::default()
             };
             self.send(frame).await?;
@@ -498,11 +490,7 @@ impl Follower {
             }
             if told.elapsed() >= BEAT_EVERY {
                 told = Instant::now();
-                let frame = v1::ChangelogFrame {
-                    head: self.head(),
-                    ..Default::default()
-                };
-                self.send(frame).await?;
+                self.send(v1::ChangelogFrame::default()).await?;
             }
             tokio::time::sleep(DIRTY_LOOK).await;
         }
@@ -511,7 +499,7 @@ impl Follower {
     /// How far this replica is, and when that was.
     fn head(&self) -> Option<v1::ChangelogHead> {
         let now = meta_leader::clock::now();
-        let (position, _) = self.state.head(self.projection.volume)?;
+        let position = self.state.position(self.projection.volume)?;
         Some(v1::ChangelogHead {
             position: Some(position.into()),
             now,
@@ -536,14 +524,14 @@ impl Follower {
         };
         let frame = v1::ChangelogFrame {
             beat: Some(beat),
-            head: self.head(),
             ..Default::default()
         };
         self.send(frame).await
     }
 
-    /// Errors: the follower is gone, which ends its task.
-    async fn send(&mut self, frame: v1::ChangelogFrame) -> Result<(), Status> {
+    /// Every frame tells the head. Errors: the follower is gone, which ends its task.
+    async fn send(&mut self, mut frame: v1::ChangelogFrame) -> Result<(), Status> {
+        frame.head = self.head();
         let frame = match &mut self.packer {
             None => frame,
             Some(packer) => v1::ChangelogFrame {

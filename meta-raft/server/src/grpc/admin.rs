@@ -151,15 +151,6 @@ impl AdminService {
         volume.ok_or_else(|| no_volume(name))
     }
 
-    /// As [`AdminService::named`]; what the caller may not see is not there for him.
-    pub(super) fn seen(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
-        let volume = self.named(name)?;
-        match grant.sees(VolumeId(volume.id)) {
-            true => Ok(volume),
-            false => Err(no_volume(name)),
-        }
-    }
-
     /// This node, with everything that it knows of others; `brief`: without sessions.
     pub(super) fn own_status(&self, brief: bool) -> v1::StatusResponse {
         let raft = self.raft.status();
@@ -407,10 +398,10 @@ impl Admin for AdminService {
         self.ctx.catch_up().await?;
         // Mirrored, or promoted: nodes that still run with --mirror-of would load it again.
         let found = self.ctx.state.volume(id);
-        let promoted = self.ctx.state.head(id);
+        let promoted = self.ctx.state.position(id);
         let name = self.ctx.state.name(id);
         destroy.stays_away = found.is_some_and(|found| found.mirror.is_some())
-            || promoted.is_some_and(|(head, _)| head.epoch.0 > 0);
+            || promoted.is_some_and(|head| head.epoch.0 > 0);
         // Tokens name it by its id, which a volume that is loaded or mirrored later may bring along.
         for token in self.objects().tokens_of(id) {
             self.propose_local(Op::ObjectDelete(token)).await?;
@@ -462,7 +453,7 @@ impl Admin for AdminService {
     async fn get_volume(&self, request: Request<v1::GetVolumeRequest>) -> Answer<v1::Volume> {
         let grant = Grant::of(&request)?;
         self.ctx.catch_up().await?;
-        let record = self.seen(&request.into_inner().name, &grant)?;
+        let record = self.ctx.seen(&request.into_inner().name, &grant)?;
         let mut volume = self.describe(record)?;
         volume.read_only = !grant.writes();
         if !grant.is_admin() {
@@ -503,7 +494,7 @@ impl Admin for AdminService {
         let ask = ask.into_inner();
         self.ctx.check_lead()?;
         self.ctx.catch_up().await?;
-        let volume = VolumeId(self.seen(&ask.volume, &grant)?.id);
+        let volume = VolumeId(self.ctx.seen(&ask.volume, &grant)?.id);
         let sessions = self.ctx.hub.volume(volume);
         let sessions = sessions
             .map_err(|found| status::corrupt(&self.ctx.damage, "sessions", &found))?
@@ -631,7 +622,7 @@ impl Admin for AdminService {
         ask: Request<v1::ListProxyGroupsRequest>,
     ) -> Answer<v1::ListProxyGroupsResponse> {
         let grant = Grant::of(&ask)?;
-        let volume = self.seen(&ask.into_inner().volume, &grant)?;
+        let volume = self.ctx.seen(&ask.into_inner().volume, &grant)?;
         let groups = self.objects().groups_of(VolumeId(volume.id));
         Ok(Response::new(v1::ListProxyGroupsResponse { groups }))
     }

@@ -3,10 +3,12 @@
 use std::fmt::Display;
 
 use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1;
 use meta_core::query;
 use tonic::{Response, Status};
 
 use super::status;
+use crate::auth::Grant;
 use crate::sessions::Context;
 
 pub(crate) type Answer<T> = Result<Response<T>, Status>;
@@ -34,10 +36,16 @@ impl Context {
         self.gate.linearizable().await.map_err(status::read)
     }
 
+    /// The volume of a name; what the caller may not see is not there for him.
+    pub(crate) fn seen(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
+        let sees = |volume: &v1::Volume| grant.sees(VolumeId(volume.id));
+        let found = self.state.volume_named(name).filter(sees);
+        found.ok_or_else(|| no_volume(name))
+    }
+
     /// How far this replica has applied a volume.
     pub(crate) fn position_of(&self, volume: VolumeId) -> Position {
-        let head = self.state.head(volume);
-        head.map_or(Position::START, |(position, _)| position)
+        self.state.position(volume).unwrap_or(Position::START)
     }
 
     /// Errors: `ABORTED` for a position behind which another epoch began: what it names was lost, and will not come.

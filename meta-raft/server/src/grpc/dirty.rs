@@ -24,7 +24,7 @@ impl AdminService {
     ) -> Answer<v1::DirtySegments> {
         self.ctx.check_lead()?;
         self.ctx.catch_up().await?;
-        let record = self.seen(&ask.volume, grant)?;
+        let record = self.ctx.seen(&ask.volume, grant)?;
         let (state, volume) = (&self.ctx.state, VolumeId(record.id));
         let mut segments = ask.settled;
         if segments.len() > SETTLED_MAX {

@@ -286,7 +286,7 @@ impl AdminService {
             store.map(|(_, store)| store.clone())
         };
         // What is known is told without a majority, too: volumes don't move.
-        if self.seen(name, grant).is_err() && look().is_none() {
+        if self.ctx.seen(name, grant).is_err() && look().is_none() {
             self.ctx.catch_up().await?;
         }
         Ok(Response::new(look().unwrap_or_default()))

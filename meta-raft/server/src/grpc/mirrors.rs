@@ -91,7 +91,7 @@ impl AdminService {
         let mut slots = Vec::new();
         for volume in volumes {
             let id = VolumeId(volume.id);
-            let head = self.ctx.state.head(id).map(|(head, _)| head.into());
+            let head = self.ctx.state.position(id).map(Into::into);
             for slot in self.ctx.state.slots(id) {
                 let index = match slot.invalid.is_empty() {
                     true => self.ctx.state.slot_index(&slot).map_err(internal)?,
@@ -137,13 +137,13 @@ impl AdminService {
         match self.change(volume, Op::SlotReport(report)).await? {
             LocalReply::Slot(slot, _) => {
                 self.ctx.core_levels.reported(&slot, core_level);
-                let head = self.ctx.state.head(VolumeId(slot.volume));
+                let head = self.ctx.state.position(VolumeId(slot.volume));
                 let volume = self.ctx.state.volume(VolumeId(slot.volume));
                 Ok(Response::new(v1::MirrorSlot {
                     fence: volume.map(|volume| v1::SourceFence {
                         store: volume.fence,
                     }),
-                    head: head.map(|(head, _)| head.into()),
+                    head: head.map(Into::into),
                     now: now(),
                     ..*slot
                 }))
@@ -378,8 +378,8 @@ impl AdminService {
         ask: v1::PromoteMirrorRequest,
     ) -> Answer<v1::PromoteMirrorResponse> {
         let volume = self.named_now(&ask.volume).await?;
-        let head = self.ctx.state.head(VolumeId(volume.id));
-        let (head, _) = head.ok_or_else(|| no_volume(&ask.volume))?;
+        let head = self.ctx.state.position(VolumeId(volume.id));
+        let head = head.ok_or_else(|| no_volume(&ask.volume))?;
         let at = ask.at.map_or(head, Position::from);
         // By it the old source finds out that it ended here, too. One that is not at that position yet does not say.
         let beat = self.ctx.state.beat(VolumeId(volume.id));

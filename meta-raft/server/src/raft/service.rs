@@ -22,6 +22,7 @@ use super::network::{header, hex};
 use super::snapshot::Receiver;
 use super::types::SnapshotMeta;
 use super::wire::{self, BadMessage, VoteKind};
+use crate::grpc::checks::{Answer, internal};
 use crate::read_gate::{ReadError, ReadGate};
 use crate::store::State;
 use crate::store::identity::Identity;
@@ -169,10 +170,7 @@ impl TransportService {
 impl RaftTransport for TransportService {
     type AppendStream = Pin<Box<dyn Stream<Item = Result<v1::AppendResponse, Status>> + Send>>;
 
-    async fn vote(
-        &self,
-        request: Request<v1::VoteRequest>,
-    ) -> Result<Response<v1::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<v1::VoteRequest>) -> Answer<v1::VoteResponse> {
         self.admit(request.metadata(), request.extensions()).await?;
         let (vote, kind) = wire::vote_request_from_wire(request.into_inner()).map_err(bad)?;
         let response = match kind {
@@ -186,7 +184,7 @@ impl RaftTransport for TransportService {
     async fn append(
         &self,
         request: Request<Streaming<v1::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> Answer<Self::AppendStream> {
         let from = self.admit(request.metadata(), request.extensions()).await?;
         let end = self.ends.guard();
         let input = request.into_inner().map(move |message| {
@@ -218,7 +216,7 @@ impl RaftTransport for TransportService {
     async fn install_snapshot(
         &self,
         request: Request<Streaming<v1::SnapshotChunk>>,
-    ) -> Result<Response<v1::SnapshotResponse>, Status> {
+    ) -> Answer<v1::SnapshotResponse> {
         let from = self.admit(request.metadata(), request.extensions()).await?;
         let mut chunks = request.into_inner();
         let first = chunks.message().await?;
@@ -247,7 +245,7 @@ impl RaftTransport for TransportService {
                 Ok(receiver)
             })
             .await
-            .map_err(|error| Status::internal(error.to_string()))?
+            .map_err(internal)?
             .map_err(disk)?;
         }
         let snapshot = Snapshot {
@@ -267,7 +265,7 @@ impl RaftTransport for TransportService {
     async fn transfer_leader(
         &self,
         request: Request<v1::TransferLeaderRequest>,
-    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
+    ) -> Answer<v1::TransferLeaderResponse> {
         self.admit(request.metadata(), request.extensions()).await?;
         let request = request.into_inner();
         let request = TransferLeaderRequest::new(
@@ -286,7 +284,7 @@ impl RaftTransport for TransportService {
     async fn read_index(
         &self,
         request: Request<v1::ReadIndexRequest>,
-    ) -> Result<Response<v1::ReadIndexResponse>, Status> {
+    ) -> Answer<v1::ReadIndexResponse> {
         self.admit(request.metadata(), request.extensions()).await?;
         let log_id = self.reads.read_index().await.map_err(|error| match error {
             ReadError::NoLeader { .. } => Status::failed_precondition(error.to_string()),

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use heliofs_proto::v1::{self, sessions_server::Sessions};
 use meta_leader::Leader;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Streaming};
 
 use super::Context;
 use super::outbox::Frames;
 use crate::auth::Grant;
+use crate::grpc::checks::Answer;
 
 /// The service.
 #[derive(Clone)]
@@ -29,10 +30,7 @@ impl SessionsService {
 impl Sessions for SessionsService {
     type AttachStream = Frames;
 
-    async fn attach(
-        &self,
-        request: Request<Streaming<v1::ClientFrame>>,
-    ) -> Result<Response<Frames>, Status> {
+    async fn attach(&self, request: Request<Streaming<v1::ClientFrame>>) -> Answer<Frames> {
         let caller = Box::new(Grant::of(&request)?);
         let inbound = Box::pin(request.into_inner());
         self.leader.attach(caller, inbound).await.map(Response::new)

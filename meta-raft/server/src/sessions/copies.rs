@@ -63,10 +63,7 @@ pub(super) async fn serve(
     // What the volume refers to where it is may be deleted at the source by now.
     let mirror = record.as_ref().and_then(|record| record.mirror.as_ref());
     let kept_from = mirror.and_then(|mirror| mirror.kept_from);
-    let catches_up = kept_from.is_some_and(|from| {
-        let head = ctx.state.head(id).map(|(head, _)| head);
-        head < Some(from.into())
-    });
+    let catches_up = kept_from.is_some_and(|from| ctx.state.position(id) < Some(from.into()));
     let candidates = match max {
         0 => Vec::new(),
         _ if catches_up => candidates(ctx, id, &ask.wanted, 0).await?,

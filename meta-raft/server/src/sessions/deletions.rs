@@ -57,7 +57,7 @@ pub(super) async fn serve(
         return nothing();
     }
     // Read before the candidates: what dies in a later one is asked about with an earlier one, and kept.
-    let epoch = state.head(id).map_or(Epoch(0), |(at, _)| at.epoch);
+    let epoch = state.position(id).map_or(Epoch(0), |at| at.epoch);
     let queued = state.deletions(id, shown, freed_before(grace_seconds), max + leased);
     let mut candidates = queued.map_err(store_error)?;
     // Their upload would come after the deletion.

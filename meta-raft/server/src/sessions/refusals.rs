@@ -47,7 +47,7 @@ pub(super) async fn no_room(
 fn refusal(ctx: &Context, volume: VolumeId, error: FsError) -> v1::Reply {
     v1::Reply {
         error: error.into(),
-        position: ctx.state.head(volume).map(|(head, _)| head.into()),
+        position: ctx.state.position(volume).map(Into::into),
         ..v1::Reply::default()
     }
 }

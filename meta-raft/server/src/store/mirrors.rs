@@ -52,8 +52,8 @@ impl State {
         let volume = VolumeId(slot.volume);
         // Not by `oldest`, which waits for copies: who copies slowly needs segments and no log.
         let applied = slot.applied.map(Position::from).unwrap_or_default();
-        let head = self.head(volume);
-        if head.is_none_or(|(head, _)| applied.seq >= head.seq) {
+        let head = self.position(volume);
+        if head.is_none_or(|head| applied.seq >= head.seq) {
             return Ok(None);
         }
         let place = self.place(volume, applied.seq + 1)?;

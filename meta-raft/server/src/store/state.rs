@@ -524,6 +524,11 @@ impl State {
         self.known(volume).map_or(0, |known| known.digest.agreed)
     }
 
+    /// How far a volume is.
+    pub(crate) fn position(&self, volume: VolumeId) -> Option<Position> {
+        Some(self.known(volume)?.digest.position)
+    }
+
     /// How far a volume is, and its time.
     pub fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
         let digest = &self.known(volume)?.digest;
