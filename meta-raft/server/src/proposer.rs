@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use heliofs_proto::ids::{NodeId, VolumeId};
-use heliofs_proto::v1::{self, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 pub use meta_leader::ProposeError;
 pub use meta_leader::clock::hasten_stamps;
 use meta_leader::clock::now;
@@ -121,6 +121,12 @@ impl Proposer {
             return Err(ProposeError::Unknown);
         }
         Ok(applied)
+    }
+
+    /// Proposes a command that changes what the nodes keep beside the records.
+    pub(crate) async fn propose_local(&self, op: Op) -> Result<Proposed, ProposeError> {
+        let item = Item::Local(v1::LocalCommand { op: Some(op) });
+        self.propose(item).await
     }
 
     /// What fence stores say.

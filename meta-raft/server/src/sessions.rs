@@ -15,7 +15,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use heliofs_proto::ids::{ClusterId, NodeId, VolumeId};
-use heliofs_proto::v1::{self, FsError, command::Op, local_command, log_item::Item, response};
+use heliofs_proto::v1::{self, FsError, command::Op, log_item::Item, response};
 use meta_core::{Corruption, View};
 use meta_leader::chores::Chore;
 use meta_leader::{Failed, Leader, Node, Records};
@@ -75,12 +75,6 @@ impl Context {
             leadership: self.leadership.clone(),
             damage: self.damage.clone(),
         })
-    }
-
-    /// Logs a command that changes what the nodes keep beside the records.
-    pub(crate) async fn propose_local(&self, op: local_command::Op) -> Result<(), ProposeError> {
-        let item = Item::Local(v1::LocalCommand { op: Some(op) });
-        self.proposer.propose(item).await.map(drop)
     }
 
     async fn propose_command(&self, command: v1::Command) -> Result<v1::Reply, ProposeError> {

@@ -52,11 +52,9 @@ async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
         last: found.len() < SEGMENTS,
         segments: found.into_iter().map(|(segment, _)| segment.0).collect(),
     };
-    Ok(match ctx.propose_local(Op::CopiesNeeded(needed)).await {
-        Ok(()) => Step::More,
-        Err(error) => {
-            tracing::debug!(%error, "a walk over the segments waits");
-            Step::Failed
-        }
-    })
+    if let Err(error) = ctx.proposer.propose_local(Op::CopiesNeeded(needed)).await {
+        tracing::debug!(%error, "a walk over the segments waits");
+        return Ok(Step::Failed);
+    }
+    Ok(Step::More)
 }

@@ -1,5 +1,6 @@
 //! Gives up slots of mirrors for which more log would have to be kept than they may have.
 
+use std::error::Error;
 use std::time::Duration;
 
 use heliofs_proto::v1::{self, local_command::Op};
@@ -47,14 +48,14 @@ impl SlotDriver {
         }
     }
 
-    async fn look(&self) -> Result<(), String> {
-        for volume in self.ctx.state.volumes() {
-            for slot in self.ctx.state.slots(volume.id.into()) {
+    async fn look(&self) -> Result<(), Box<dyn Error>> {
+        let (state, proposer) = (&self.ctx.state, &self.ctx.proposer);
+        for volume in state.volumes() {
+            for slot in state.slots(volume.id.into()) {
                 if !slot.invalid.is_empty() {
                     continue;
                 }
-                let index = self.ctx.state.slot_index(&slot);
-                let Some(index) = index.map_err(|error| error.to_string())? else {
+                let Some(index) = state.slot_index(&slot)? else {
                     continue;
                 };
                 let kept = bytes_from(&self.log, index);
@@ -70,8 +71,7 @@ impl SlotDriver {
                     name: slot.name,
                     change: Some(v1::slot_change::Change::Invalidate(why)),
                 };
-                let proposed = self.ctx.propose_local(Op::SlotChange(change)).await;
-                proposed.map_err(|error| error.to_string())?;
+                proposer.propose_local(Op::SlotChange(change)).await?;
             }
         }
         Ok(())

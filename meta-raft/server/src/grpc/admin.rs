@@ -124,8 +124,7 @@ impl AdminService {
     }
 
     pub(super) async fn propose_local(&self, op: Op) -> Result<LocalReply, Status> {
-        let item = Item::Local(v1::LocalCommand { op: Some(op) });
-        let proposed = self.ctx.proposer.propose(item).await;
+        let proposed = self.ctx.proposer.propose_local(op).await;
         match proposed.map_err(status::propose)? {
             Proposed::Local(LocalReply::Invalid(why)) => Err(Status::invalid_argument(why)),
             Proposed::Local(reply) => Ok(reply),

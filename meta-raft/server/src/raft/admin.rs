@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use heliofs_proto::ids::{ClusterId, NodeId};
 use heliofs_proto::v1::admin_client::AdminClient;
-use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::limits::{CORE_LEVEL_MAX, core_level_known};
 use meta_transport::Refusal;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -149,10 +149,8 @@ impl RaftAdmin {
             .map_err(|_| unavailable("the node did not take the lead in time"))?;
         // Session ids are made of it, so it must not be 0 nor that of another cluster.
         let cluster_id = rand::random::<u32>().max(1);
-        let command = v1::LocalCommand {
-            op: Some(Op::ClusterInit(v1::ClusterInit { cluster_id })),
-        };
-        match self.proposer.propose(Item::Local(command)).await? {
+        let init = Op::ClusterInit(v1::ClusterInit { cluster_id });
+        match self.proposer.propose_local(init).await? {
             Proposed::Local(LocalReply::Cluster(cluster)) => Ok(cluster),
             other => Err(unavailable(format!("unexpected answer {other:?}"))),
         }

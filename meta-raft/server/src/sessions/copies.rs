@@ -43,7 +43,7 @@ pub(super) async fn serve(
             volume: id.0,
             ..reported.clone()
         };
-        ctx.propose_local(Op::CopyReport(report)).await?;
+        ctx.proposer.propose_local(Op::CopyReport(report)).await?;
         let bad = reported.bad.iter().map(|bad| &bad.segment);
         let done = reported.stored.iter().chain(bad);
         volume.soft().copies.segments.done(done);
@@ -176,7 +176,8 @@ async fn note_check(
         lost,
         ..v1::CopyReport::default()
     };
-    Ok(ctx.propose_local(Op::CopyReport(report)).await?)
+    ctx.proposer.propose_local(Op::CopyReport(report)).await?;
+    Ok(())
 }
 
 /// The segments that can be copied: those of `wanted` that are missing, then the first `max` of all, which are missing longest.
@@ -219,7 +220,7 @@ async fn candidates(
             bad: bad.collect(),
             ..v1::CopyReport::default()
         };
-        ctx.propose_local(Op::CopyReport(report)).await?;
+        ctx.proposer.propose_local(Op::CopyReport(report)).await?;
     }
 }
 

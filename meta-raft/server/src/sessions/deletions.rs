@@ -39,7 +39,7 @@ pub(super) async fn serve(
             volume: id.0,
             segments: ask.done.clone(),
         };
-        ctx.propose_local(Op::DeletionsDone(done)).await?;
+        ctx.proposer.propose_local(Op::DeletionsDone(done)).await?;
         volume.soft().deletions.done(&ask.done);
     }
     ctx.gate.linearizable().await?;
