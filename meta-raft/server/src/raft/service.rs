@@ -38,17 +38,8 @@ pub struct TransportService {
     identity: Identity,
     ends: AppendEnds,
     cancel: CancellationToken,
-    told: Told,
-}
-
-/// What was said already: whoever is refused asks again many times a second.
-#[derive(Default)]
-struct Told(Mutex<BTreeSet<String>>);
-
-impl Told {
-    fn first(&self, what: &str) -> bool {
-        self.0.lock().insert(what.to_owned())
-    }
+    /// What was said already: whoever is refused asks again many times a second.
+    told: Mutex<BTreeSet<String>>,
 }
 
 fn bad(error: BadMessage) -> Status {
@@ -83,7 +74,7 @@ impl TransportService {
             identity,
             ends,
             cancel,
-            told: Told::default(),
+            told: Mutex::default(),
         }
     }
 
@@ -117,7 +108,7 @@ impl TransportService {
         if let Some(caller) = extensions.get::<Caller>() {
             caller.expect_node().map_err(|why| {
                 let refusal = format!("node {from} is refused: {why}; {}", why.advice());
-                if self.told.first(&refusal) {
+                if self.told.lock().insert(refusal.clone()) {
                     tracing::error!("{refusal}");
                 }
                 Status::permission_denied(refusal)
@@ -148,7 +139,7 @@ impl TransportService {
                 "the cluster has gone on without node {from}, which was away and knows an earlier disk of node {me}: start node \
                  {from} under a new id with an empty data directory, and `heliofs raft add` it"
             );
-            if self.told.first(&refusal) {
+            if self.told.lock().insert(refusal.clone()) {
                 tracing::warn!("{refusal}");
             }
             return refusal;
@@ -159,7 +150,7 @@ impl TransportService {
              If it is lost: `heliofs raft remove META {me}`, start this node under a new id (--id) with an empty data directory, \
              and `heliofs raft add META ID HOST:PORT`"
         );
-        if self.told.first(&refusal) {
+        if self.told.lock().insert(refusal.clone()) {
             tracing::error!("{refusal}");
         }
         refusal

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 
 use super::identity::{FORMAT, Identity, sync_directory};
 use super::seal::Seal;
-use super::writer::{Job, Writer, put_entry};
+use super::writer::{self, Job, put_entry};
 use super::{OpenError, io_error};
 use crate::raft::types::{Entry, LogId, TypeConfig, Vote, batch_bytes};
 use crate::raft::wire::{entry_from_wire, log_id_from_wire, vote_from_wire, vote_to_wire};
@@ -292,13 +292,10 @@ impl LogStore {
             seal: seal.clone(),
         });
         let (jobs, receiver) = std::sync::mpsc::channel();
-        let writer = Writer {
-            shared: shared.clone(),
-            jobs: receiver,
-        };
+        let written = shared.clone();
         let thread = std::thread::Builder::new()
             .name(format!("log-{}", identity.node))
-            .spawn(move || writer.run())
+            .spawn(move || writer::run(receiver, written))
             .map_err(OpenError::io("start the log's writer"))?;
         Ok(Self {
             inner: Arc::new(Inner {

@@ -52,11 +52,6 @@ enum Completion {
     Done(Done),
 }
 
-pub(super) struct Writer {
-    pub shared: Arc<Shared>,
-    pub jobs: Receiver<Job>,
-}
-
 #[derive(Default)]
 struct Batch {
     batch: WriteBatch,
@@ -69,36 +64,34 @@ struct Batch {
     stop: Option<Done>,
 }
 
-impl Writer {
-    /// Runs until told to stop or until all senders are gone.
-    pub(super) fn run(self) {
-        let mut batch = Batch::default();
-        // After a failed write RocksDB's state is not known: nothing may be acknowledged any more.
-        let mut failed: Option<std::io::ErrorKind> = None;
-        loop {
-            let job = match batch.committed {
-                Some(_) => self.jobs.recv_timeout(COMMITTED_DELAY_MAX),
-                None => self.jobs.recv().map_err(RecvTimeoutError::from),
-            };
-            if matches!(job, Err(RecvTimeoutError::Disconnected)) {
-                return;
+/// Runs until told to stop or until all senders are gone.
+pub(super) fn run(jobs: Receiver<Job>, shared: Arc<Shared>) {
+    let mut batch = Batch::default();
+    // After a failed write RocksDB's state is not known: nothing may be acknowledged any more.
+    let mut failed: Option<std::io::ErrorKind> = None;
+    loop {
+        let job = match batch.committed {
+            Some(_) => jobs.recv_timeout(COMMITTED_DELAY_MAX),
+            None => jobs.recv().map_err(RecvTimeoutError::from),
+        };
+        if matches!(job, Err(RecvTimeoutError::Disconnected)) {
+            return;
+        }
+        if let Ok(job) = job {
+            batch.add(job, &shared.seal);
+            while batch.bytes < BATCH_BYTES_MAX
+                && batch.stop.is_none()
+                && let Ok(job) = jobs.try_recv()
+            {
+                batch.add(job, &shared.seal);
             }
-            if let Ok(job) = job {
-                batch.add(job, &self.shared.seal);
-                while batch.bytes < BATCH_BYTES_MAX
-                    && batch.stop.is_none()
-                    && let Ok(job) = self.jobs.try_recv()
-                {
-                    batch.add(job, &self.shared.seal);
-                }
-                if !batch.is_awaited() {
-                    // A commit index alone: it may wait for company.
-                    continue;
-                }
+            if !batch.is_awaited() {
+                // A commit index alone: it may wait for company.
+                continue;
             }
-            if batch.write(&self.shared, &mut failed) {
-                return;
-            }
+        }
+        if batch.write(&shared, &mut failed) {
+            return;
         }
     }
 }
