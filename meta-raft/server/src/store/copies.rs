@@ -11,13 +11,13 @@ use super::{io_error, local};
 impl State {
     /// Whether the volume's objects are copied into this region's bucket from another one.
     pub fn is_dual(&self, volume: VolumeId) -> bool {
-        let known = self.known(volume);
+        let known = self.lock_volume(volume);
         known.is_some_and(|known| known.record.second.is_some())
     }
 
     /// How far the region's bucket is; `None`: the volume has one bucket.
     pub fn copy_state(&self, volume: VolumeId) -> Option<v1::CopyState> {
-        let known = self.known(volume)?;
+        let known = self.lock_volume(volume)?;
         known.record.second.as_ref()?;
         Some(known.copies.clone())
     }
@@ -26,7 +26,7 @@ impl State {
     /// when it has one bucket.
     pub fn complete(&self, volume: VolumeId) -> std::io::Result<Position> {
         let known = || {
-            let known = self.known(volume)?;
+            let known = self.lock_volume(volume)?;
             let copies = known.record.second.as_ref().map(|_| known.copies.clone());
             Some((known.digest.position, copies))
         };
@@ -59,7 +59,7 @@ impl State {
     /// The oldest position whose segments may still be read or copied from the source's bucket.
     pub fn oldest_in_use(&self, volume: VolumeId) -> Position {
         let (head, has_own, target) = {
-            let Some(known) = self.known(volume) else {
+            let Some(known) = self.lock_volume(volume) else {
                 return Position::START;
             };
             let has_own = known.record.second.is_some();
@@ -105,7 +105,10 @@ impl State {
 
     /// Whether the region's bucket lacks anything.
     pub fn lacks_any(&self, volume: VolumeId) -> bool {
-        self.is_lacking() && self.known(volume).is_some_and(|known| known.lacks_any())
+        self.is_lacking()
+            && self
+                .lock_volume(volume)
+                .is_some_and(|known| known.lacks_any())
     }
 
     /// Missing segments with ids above `after`, ascending.

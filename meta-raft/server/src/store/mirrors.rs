@@ -16,30 +16,30 @@ const SENT_BYTES: usize = 1 << 20;
 impl State {
     /// What makes the volume a mirror; `None`: it is none, or does not exist.
     pub fn mirror(&self, volume: VolumeId) -> Option<v1::MirrorOf> {
-        self.known(volume)?.record.mirror.clone()
+        self.lock_volume(volume)?.record.mirror.clone()
     }
 
     /// Whether the volume is a mirror: its history comes from elsewhere.
     pub fn is_mirror(&self, volume: VolumeId) -> bool {
-        let known = self.known(volume);
+        let known = self.lock_volume(volume);
         known.is_some_and(|known| known.record.mirror.is_some())
     }
 
     /// The log entry at which a copy last took the place of the volume's records, or, if this is not known, the one that this node
     /// had applied when it started; 0: none did.
     pub fn loaded(&self, volume: VolumeId) -> u64 {
-        self.known(volume).map_or(0, |known| known.loaded)
+        self.lock_volume(volume).map_or(0, |known| known.loaded)
     }
 
     /// The slots of a volume, by name.
     pub fn slots(&self, volume: VolumeId) -> Vec<v1::MirrorSlot> {
-        let known = self.known(volume);
+        let known = self.lock_volume(volume);
         known.map_or_else(Vec::new, |known| known.slots.values().cloned().collect())
     }
 
     /// The oldest position whose segments a mirror may still need; `None`: no mirror keeps anything.
     pub fn slots_horizon(&self, volume: VolumeId) -> Option<Position> {
-        self.known(volume)?
+        self.lock_volume(volume)?
             .slots
             .values()
             .filter(|slot| slot.invalid.is_empty())

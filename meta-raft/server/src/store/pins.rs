@@ -137,7 +137,7 @@ impl State {
     /// has one bucket, is being loaded, or is at `known`.
     fn pin(&self, volume: VolumeId, known: Option<Position>) -> Option<Pin> {
         // Groups are applied, and received states switched to, under this lock.
-        let mut of = self.known(volume)?;
+        let mut of = self.lock_volume(volume)?;
         let position = of.digest.position;
         of.record.second.as_ref()?;
         if of.is_loading() || known >= Some(position) {
@@ -151,7 +151,7 @@ impl State {
     fn completeness(&self, volume: VolumeId, position: Position) -> std::io::Result<Completeness> {
         // The oldest first: what is freed afterwards is noted with the position.
         let oldest = self.pending(volume, 1)?.first().map(|(since, _)| *since);
-        let Some(known) = self.known(volume) else {
+        let Some(known) = self.lock_volume(volume) else {
             return Ok(Completeness::Never);
         };
         let copies = &known.copies;
@@ -165,7 +165,7 @@ impl State {
 
     /// Nobody asks for this position any more.
     fn unwatch(&self, volume: VolumeId, position: Position) {
-        if let Some(mut known) = self.known(volume) {
+        if let Some(mut known) = self.lock_volume(volume) {
             known.watched.remove(&position);
         }
     }
@@ -201,7 +201,7 @@ impl State {
     /// is complete next.
     pub fn wants_pin(&self, volume: VolumeId, now: UnixNanos) -> bool {
         let (head, wants_target) = {
-            let Some(known) = self.known(volume) else {
+            let Some(known) = self.lock_volume(volume) else {
                 return false;
             };
             let head = known.digest.position;
@@ -218,7 +218,7 @@ impl State {
     pub fn advance_pins(&self, volume: VolumeId) -> std::io::Result<Option<Arc<Pin>>> {
         // The load of the records, and the oldest one whose positions are of the same history; what readers were shown last.
         let (loads, shown) = {
-            let known = self.known(volume);
+            let known = self.lock_volume(volume);
             let of = known.as_ref().filter(|of| of.record.second.is_some());
             let loads = of.map(|of| {
                 let mirror = of.record.mirror.as_ref();

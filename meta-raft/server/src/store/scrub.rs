@@ -38,7 +38,7 @@ impl State {
         let generation;
         let (view, kept, load) = {
             // Groups are applied, and received states switched to, under this lock: sums and records are of one moment.
-            let Some(known) = self.known(volume) else {
+            let Some(known) = self.lock_volume(volume) else {
                 return Ok(None);
             };
             generation = self.generation();
@@ -77,7 +77,7 @@ impl State {
     /// A scrub found that this node's records of a volume are not what they should be.
     pub fn note_rot(&self, volume: VolumeId, scrubbed: &Scrubbed) {
         let sums = u32::try_from(scrubbed.differing.len()).unwrap_or(u32::MAX);
-        if let Some(mut known) = self.known(volume)
+        if let Some(mut known) = self.lock_volume(volume)
             // What was wrong may have been replaced meanwhile.
             && known.load() == scrubbed.load
         {

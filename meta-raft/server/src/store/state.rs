@@ -391,7 +391,7 @@ impl State {
     }
 
     /// A volume; the memory is locked for as long as it is held.
-    pub(super) fn known(&self, volume: VolumeId) -> Option<MappedMutexGuard<'_, Known>> {
+    pub(super) fn lock_volume(&self, volume: VolumeId) -> Option<MappedMutexGuard<'_, Known>> {
         MutexGuard::try_map(self.memory(), |memory| memory.volumes.get_mut(&volume)).ok()
     }
 
@@ -477,12 +477,12 @@ impl State {
 
     /// One volume.
     pub fn volume(&self, volume: VolumeId) -> Option<v1::Volume> {
-        self.known(volume).map(|known| known.record.clone())
+        self.lock_volume(volume).map(|known| known.record.clone())
     }
 
     /// What a volume is called in the log; its number if this node does not know it.
     pub fn name(&self, volume: VolumeId) -> String {
-        let known = self.known(volume);
+        let known = self.lock_volume(volume);
         known.map_or_else(|| volume.to_string(), |known| known.record.name.clone())
     }
 
@@ -500,13 +500,13 @@ impl State {
 
     /// Digest sums of a volume, and the position they are of.
     pub fn digest(&self, volume: VolumeId) -> Option<(Position, Sums)> {
-        let known = self.known(volume)?;
+        let known = self.lock_volume(volume)?;
         Some((known.digest.position, known.digest.sums.clone()))
     }
 
     /// A beat for a volume: its position and the sum of its sums as this node has them.
     pub fn beat(&self, volume: VolumeId) -> Option<v1::Beat> {
-        let digest = &self.known(volume)?.digest;
+        let digest = &self.lock_volume(volume)?.digest;
         Some(v1::Beat {
             volume: volume.0,
             position: Some(digest.position.into()),
@@ -516,22 +516,23 @@ impl State {
 
     /// The first position at which a beat did not agree with this node; `None`: all agreed.
     pub fn diverged(&self, volume: VolumeId) -> Option<Position> {
-        self.known(volume)?.digest.diverged
+        self.lock_volume(volume)?.digest.diverged
     }
 
     /// How many beats agreed with this node since it started.
     pub fn beats_agreed(&self, volume: VolumeId) -> u64 {
-        self.known(volume).map_or(0, |known| known.digest.agreed)
+        self.lock_volume(volume)
+            .map_or(0, |known| known.digest.agreed)
     }
 
     /// How far a volume is.
     pub(crate) fn position(&self, volume: VolumeId) -> Option<Position> {
-        Some(self.known(volume)?.digest.position)
+        Some(self.lock_volume(volume)?.digest.position)
     }
 
     /// How far a volume is, and its time.
     pub fn head(&self, volume: VolumeId) -> Option<(Position, UnixNanos)> {
-        let digest = &self.known(volume)?.digest;
+        let digest = &self.lock_volume(volume)?.digest;
         Some((digest.position, digest.time))
     }
 
@@ -577,7 +578,7 @@ impl State {
 
     /// Length of a volume's deletion queue.
     pub fn deletions_waiting(&self, volume: VolumeId) -> u64 {
-        self.known(volume).map_or(0, |known| known.waiting)
+        self.lock_volume(volume).map_or(0, |known| known.waiting)
     }
 
     /// The last known place in the log at or before the command `seq` of a volume; `None` when the log no longer reaches
