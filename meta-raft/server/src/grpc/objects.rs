@@ -322,6 +322,8 @@ impl AdminService {
                 true => Some(self.own_status(true)),
                 false => self.ask_node(&member.address).await,
             };
+            // Another node may have its address by now.
+            let answer = answer.filter(|status| status.node == member.id.0);
             (format!("node {} at {}", member.id, member.address), answer)
         });
         join_all(asked).await
