@@ -101,6 +101,37 @@ fn a_dump_that_was_made_while_others_write_is_loaded_by_another_cluster() {
 }
 
 #[test]
+fn a_load_that_hung_and_breaks_off_spares_the_volume_that_another_has_loaded() {
+    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    source.format_file("dumped", &[]);
+    let dump = source.directory.join("dump.json");
+    source
+        .run(&["dump", &source.volume_url("dumped"), text(&dump)])
+        .success();
+    let whole = fs::read(&dump).unwrap();
+    let target = Cluster::with_dirs(1, |_, _| None, &[]);
+    let url = target.volume_url("loaded");
+    let volumes = || target.status()["volumes"].as_array().unwrap().len();
+    let pipe = source.directory.join("pipe");
+    support::cluster::run(std::process::Command::new("mkfifo").arg(&pipe)).success();
+
+    std::thread::scope(|scope| {
+        let hung = scope.spawn(|| target.run(&["load", &url, text(&pipe), "--force"]));
+        let mut slow = File::options().write(true).open(&pipe).unwrap();
+        slow.write_all(&whole[..whole.len() - 10]).unwrap();
+        let has_begun = || (volumes() == 1).then_some(());
+        wait_for("the first load", Duration::from_secs(60), has_begun);
+        target
+            .run(&["load", &url, text(&dump), "--force"])
+            .success();
+        drop(slow);
+        hung.join().unwrap().failure(4, "cannot load");
+    });
+    assert_eq!(volumes(), 1);
+    target.run(&["fsck", &url, "--level", "meta"]).success();
+}
+
+#[test]
 fn objects_that_a_dump_refers_to_stay_while_they_are_held() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("held", &["--deletion-grace", "0s"]);

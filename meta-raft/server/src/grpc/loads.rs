@@ -44,18 +44,14 @@ impl AdminService {
                 ),
             }));
         }
-        let loaded = self.take_in(&begin, &mut frames).await;
-        if loaded.is_err() {
-            let destroy = v1::VolumeDestroy {
-                volume: id.0,
-                ..v1::VolumeDestroy::default()
-            };
+        let load = self.begin_load(&begin).await?;
+        if let Err(failed) = self.take_in(&begin, load, &mut frames).await {
             // If the lead is lost, too, the next load removes it.
-            if let Err(status) = self.propose_local(Op::VolumeDestroy(destroy)).await {
+            if let Err(status) = self.remove_part(id, load).await {
                 tracing::warn!(volume = begin.name, %status, "a part of a volume stays until it is loaded again");
             }
+            return Err(failed);
         }
-        loaded?;
         let promoted = self.promoted(v1::PromoteMirrorRequest {
             volume: begin.name.clone(),
             epoch: begin.epoch,
@@ -66,11 +62,25 @@ impl AdminService {
         Ok(Response::new(v1::LoadVolumeResponse { position }))
     }
 
-    async fn take_in(
-        &self,
-        begin: &v1::LoadBegin,
-        frames: &mut Streaming<v1::LoadFrame>,
-    ) -> Result<(), Status> {
+    /// Removes what a load has left, unless another one has taken its place: that volume may be in use by now.
+    async fn remove_part(&self, volume: VolumeId, load: u64) -> Result<(), Status> {
+        self.ctx.catch_up().await?;
+        let part = self.ctx.state.volume(volume).filter(is_left_over);
+        if part
+            .and_then(|it| it.mirror)
+            .is_some_and(|it| it.loading == load)
+        {
+            let destroy = v1::VolumeDestroy {
+                volume: volume.0,
+                stays_away: false,
+            };
+            self.propose_local(Op::VolumeDestroy(destroy)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the load's number.
+    async fn begin_load(&self, begin: &v1::LoadBegin) -> Result<u64, Status> {
         let begun = v1::MirrorLoadBegin {
             volume: begin.volume,
             name: begin.name.clone(),
@@ -84,10 +94,18 @@ impl AdminService {
             }),
             fence: None,
         };
-        let load = match self.propose_local(Op::MirrorLoadBegin(begun)).await? {
-            LocalReply::Load(load) => load,
-            other => return Err(unexpected(&other)),
-        };
+        match self.propose_local(Op::MirrorLoadBegin(begun)).await? {
+            LocalReply::Load(load) => Ok(load),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn take_in(
+        &self,
+        begin: &v1::LoadBegin,
+        load: u64,
+        frames: &mut Streaming<v1::LoadFrame>,
+    ) -> Result<(), Status> {
         let mut part = 0;
         while let Some(frame) = frames.message().await? {
             if let Some(end) = frame.end {
