@@ -43,7 +43,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::data::write::budget::Budget;
 use crate::fs::KERNEL_LIFETIME_MAX;
-use crate::inode::InodeTable;
+use crate::inode::{InodeTable, Privileges};
 use crate::invalidation::Device;
 use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
@@ -355,14 +355,8 @@ impl Coherence {
         for inode in self.inodes.all() {
             inode.lock().forget();
         }
-        let dirs: Vec<_> = self
-            .open_dirs
-            .lock()
-            .values()
-            .flatten()
-            .filter_map(Weak::upgrade)
-            .collect();
-        for dir in dirs {
+        let handles: Vec<_> = self.open_dirs.lock().values().flatten().cloned().collect();
+        for dir in handles.iter().filter_map(Weak::upgrade) {
             dir.forget();
         }
     }
@@ -471,19 +465,15 @@ impl Watcher for Coherence {
         }
         self.cache.invalidate(invalidation);
         self.ahead.outdated(ino);
-        if invalidation.content
-            && let Some(inode) = self.inodes.get(ino)
-        {
-            inode.lock().invalidate_content(at);
-        }
-        if invalidation.attr
-            && let Some(inode) = self.inodes.get(ino)
-        {
+        if let Some(inode) = self.inodes.get(ino) {
             let mut state = inode.lock();
-            state.privileges = crate::inode::Privileges::Unknown;
-            if state.is_refused() {
-                // Perhaps nobody needs it any more.
-                state.retry = None;
+            if invalidation.content {
+                state.invalidate_content(at);
+            }
+            if invalidation.attr {
+                state.privileges = Privileges::Unknown;
+                // If it was refused, perhaps nobody needs it any more.
+                state.retry = state.retry.filter(|_| !state.is_refused());
             }
         }
         if invalidation.all_names {

@@ -291,11 +291,8 @@ impl Compactor<'_> {
                 return self.add(piece, 0, &frame.placed, progress).await;
             }
             // A block that does not decode is found again below, by its range.
-            whole = self
-                .store
-                .frame_data(frame.segment, *entry, encoded.clone())
-                .await
-                .ok();
+            let (store, encoded) = (self.store, encoded.clone());
+            whole = store.frame_data(frame.segment, *entry, encoded).await.ok();
         }
         for &(from, to) in &frame.ranges {
             let inside =
@@ -393,19 +390,18 @@ impl Compactor<'_> {
         };
         target.bytes += bytes;
         let to_segment = target.builder.id().0;
-        target
-            .moves
-            .extend(placed.iter().map(|(ino, extent)| v1::Move {
-                ino: *ino,
-                offset: extent.offset,
-                length: extent.length,
-                from_segment: extent.segment,
-                from_frame: extent.frame,
-                from_frame_offset: extent.frame_offset,
-                to_segment,
-                to_frame: new_frame.0,
-                to_frame_offset: extent.frame_offset - base as u32,
-            }));
+        let moves = placed.iter().map(|(ino, extent)| v1::Move {
+            ino: *ino,
+            offset: extent.offset,
+            length: extent.length,
+            from_segment: extent.segment,
+            from_frame: extent.frame,
+            from_frame_offset: extent.frame_offset,
+            to_segment,
+            to_frame: new_frame.0,
+            to_frame_offset: extent.frame_offset - base as u32,
+        });
+        target.moves.extend(moves);
         Ok(())
     }
 
@@ -504,10 +500,7 @@ impl Sightings {
             self.unsettled |= !sighting.tried && age(sighting) < wait;
             if age(sighting) >= wait {
                 chosen.push(id);
-                *sighting = Sighting {
-                    since: now,
-                    tried: true,
-                };
+                (sighting.since, sighting.tried) = (now, true);
             }
         }
         chosen

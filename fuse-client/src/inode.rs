@@ -80,7 +80,7 @@ pub enum Trouble {
 }
 
 impl Trouble {
-    fn lost(self) -> Option<Errno> {
+    pub(crate) fn lost(self) -> Option<Errno> {
         match self {
             Self::Lost(errno) | Self::Superseded(errno) => Some(errno),
             Self::Failed(_) => None,
@@ -259,10 +259,7 @@ impl InodeState {
 
     /// The file's size as this mount sees it: what the server has, and what was written over it.
     pub fn size(&self) -> u64 {
-        let committed = match &self.content {
-            Some(content) => content.size,
-            None => self.size_hint,
-        };
+        let committed = self.content.as_ref().map_or(self.size_hint, |it| it.size);
         committed.max(self.pieces.end())
     }
 

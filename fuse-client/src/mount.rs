@@ -289,11 +289,8 @@ pub fn device_at(mount_point: &Path) -> Option<String> {
 ///
 /// Errors: `Busy`; `Refused`, also when nothing is mounted there.
 pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
-    let flags = if force {
-        MntFlags::MNT_DETACH
-    } else {
-        MntFlags::empty()
-    };
+    let mut flags = MntFlags::empty();
+    flags.set(MntFlags::MNT_DETACH, force);
     let refused = |detail: &str| refused(mount_point, "unmount", detail);
     match umount2(mount_point, flags) {
         Ok(()) => Ok(()),
@@ -319,14 +316,12 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
     let mut looked = std::fs::metadata(mount_point);
     // Mounts may be stacked; every dead one is in the way.
     for _ in 0..16 {
-        match &looked {
-            Err(error) if error.raw_os_error() == Some(libc::ENOTCONN) => {
-                tracing::warn!(mount_point = %mount_point.display(), "detaching a dead mount");
-                unmount(mount_point, true)?;
-                looked = std::fs::metadata(mount_point);
-            }
-            _ => break,
+        if !matches!(&looked, Err(error) if error.raw_os_error() == Some(libc::ENOTCONN)) {
+            break;
         }
+        tracing::warn!(mount_point = %mount_point.display(), "detaching a dead mount");
+        unmount(mount_point, true)?;
+        looked = std::fs::metadata(mount_point);
     }
     let metadata = looked.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => MountError::Missing(mount_point.to_owned()),

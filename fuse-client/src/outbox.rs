@@ -16,9 +16,9 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
+use scopeguard::guard;
 
 use self::ahead::{Plan, State};
-use self::holding::Proposing;
 use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
@@ -35,15 +35,6 @@ pub(crate) struct Outbox {
     pub(crate) cx: Arc<Context>,
     /// The session in use, or the next one while that takes over.
     newest: tokio::sync::watch::Sender<Session>,
-}
-
-/// Somebody waits for changes to be settled while this lives.
-struct Waiting<'a>(&'a Outbox);
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.cx.coherence.ahead.lock().waits(-1);
-    }
 }
 
 impl Outbox {
@@ -105,7 +96,7 @@ impl Outbox {
             }
             state.waits(1);
         }
-        let _waiting = Waiting(self);
+        scopeguard::defer!(ahead.lock().waits(-1));
         ahead.work.notify_one();
         ahead
             .until(|state| state.has_settled(mark).then_some(()))
@@ -134,18 +125,21 @@ impl Outbox {
     }
 
     /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
-    /// waits until all that was answered before has taken effect (data: what was answered about its files).
-    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<Proposing<'_>> {
+    /// waits until all that was answered before has taken effect (data: what was answered about its files). Those directories are not
+    /// asked for while the result lives.
+    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<impl Send + use<'_>> {
+        let ahead = &self.cx.coherence.ahead;
         let (mut directories, inos) = named(op);
         if let Op::Link(op) = op {
             // It is to have more than one name, and then the directory of the first covers it no longer.
             let cached = self.cx.coherence.cache.attr(op.ino);
-            let held = self.cx.coherence.ahead.lock().parent_of(op.ino);
+            let held = ahead.lock().parent_of(op.ino);
             directories.extend(held.or(cached.map(|(attr, _)| attr.parent)));
         }
-        let proposing = Proposing::new(self, directories.clone());
+        ahead.lock().wishes.proposing(&directories);
+        let proposing = guard(directories.clone(), |it| ahead.lock().wishes.proposed(&it));
         let mark = {
-            let state = self.cx.coherence.ahead.lock();
+            let state = ahead.lock();
             if state.is_idle() {
                 return Ok(proposing);
             }
@@ -158,7 +152,7 @@ impl Outbox {
         };
         self.give_back(&directories).await?;
         self.settle_soon(mark).await?;
-        let mut state = self.cx.coherence.ahead.lock();
+        let mut state = ahead.lock();
         // Perhaps a moment ago: nothing may be there that was made after what is missing.
         // No program waits for an access time.
         if !matches!(op, Op::SetAttr(op) if op.keep_ctime)

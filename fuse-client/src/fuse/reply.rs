@@ -78,11 +78,9 @@ pub(super) fn file_attr(attr: &v1::Attr) -> FileAttr {
 }
 
 fn open_flags(opened: &Opened) -> FopenFlags {
-    if opened.keep_pages {
-        FopenFlags::FOPEN_KEEP_CACHE
-    } else {
-        FopenFlags::empty()
-    }
+    let mut flags = FopenFlags::empty();
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keep_pages);
+    flags
 }
 
 /// Answers with attributes, and with how long the kernel may keep them.

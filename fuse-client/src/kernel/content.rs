@@ -251,11 +251,8 @@ impl Kernel {
         }
         let attr = changed.reply.attr.ok_or(Errno::IO)?;
         let before = {
-            let mut state = inode.lock();
-            let current = self.cx.is_current(&changed);
-            state.moved(&attr, changed.at, current, |content| {
-                content.extents.clear();
-            })
+            let (mut state, current) = (inode.lock(), self.cx.is_current(&changed));
+            state.moved(&attr, changed.at, current, |it| it.extents.clear())
         };
         if let Some(before) = before {
             let cache = &self.cx.coherence.cache;
@@ -284,15 +281,12 @@ impl Kernel {
             return Err(Errno::INVAL);
         }
         // In the order of their numbers, so that two copies in opposite directions don't wait for each other.
-        let (first, second) = if source.ino <= target.ino {
-            (source, target)
-        } else {
-            (target, source)
-        };
-        let _first = first.changing.lock().await;
+        let mut files = [source, target];
+        files.sort_by_key(|file| file.ino);
+        let _first = files[0].changing.lock().await;
         let _second = match same {
             true => None,
-            false => Some(second.changing.lock().await),
+            false => Some(files[1].changing.lock().await),
         };
         let _staging = target.staging.lock().await;
         // The session may have ended since the call began. The next one waits for `changing`.

@@ -7,13 +7,14 @@ use blockstore::{ReadAhead, ReadAheadOptions};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
 use parking_lot::Mutex;
+use scopeguard::ScopeGuard;
 
 use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
-use crate::inode::{Content, Inode, Trouble};
+use crate::inode::{Content, Inode};
 use crate::names::attr::{AttrChange, SetTime};
 use crate::names::namespace::NewNode;
 
@@ -42,7 +43,14 @@ pub struct OpenHow {
     pub write: bool,
 }
 
+/// An inode's open at the server, which is taken back unless it is kept.
+type Open<'a> = ScopeGuard<(&'a Context, u64), fn((&Context, u64))>;
+
 impl Kernel {
+    fn open_of(&self, ino: u64) -> Open<'_> {
+        scopeguard::guard((&self.cx, ino), |(cx, ino)| cx.session().release(Ino(ino)))
+    }
+
     fn new_handle(&self, inode: Arc<Inode>) -> u64 {
         let max = self.cx.options.read_ahead_bytes_max;
         let options = ReadAheadOptions {
@@ -109,7 +117,7 @@ impl Kernel {
     }
 
     /// Opens a file in a held directory: nobody else can know of it, and what the server would answer is known here.
-    fn open_covered(&self, inode: &Inode, write: bool) -> Option<(v1::Attr, Paid<'_>)> {
+    fn open_covered(&self, inode: &Inode, write: bool) -> Option<(v1::Attr, Open<'_>)> {
         let (cache, session) = (&self.cx.coherence.cache, self.cx.session());
         let generation = cache.generation();
         let (attr, at) = {
@@ -131,7 +139,7 @@ impl Kernel {
         if at >= state.content_floor && generation == cache.generation() {
             state.content.get_or_insert_with(|| Content::of(&attr));
         }
-        Some((attr, Paid(&self.cx, Some(inode.ino))))
+        Some((attr, self.open_of(inode.ino)))
     }
 
     async fn open_at_server(
@@ -140,13 +148,13 @@ impl Kernel {
         write: bool,
         caller: Caller,
         again: Option<&Again>,
-    ) -> FsResult<(v1::Attr, Paid<'_>)> {
+    ) -> FsResult<(v1::Attr, Open<'_>)> {
         let ino = inode.ino;
         self.outbox.settled(&[ino]).await?;
         let generation = self.cx.generation();
         let session = self.cx.session();
         let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, write).await?;
-        let paid = Paid(&self.cx, Some(ino));
+        let open = self.open_of(ino);
         let attr = opened.attr.ok_or(Errno::IO)?;
         self.cx.saw(generation, &attr, at);
         if again.is_none() && self.has_outdated_path(&attr, caller.pid) {
@@ -163,7 +171,7 @@ impl Kernel {
             let mut state = inode.lock();
             state.learn(&attr, at, 0..page.complete_to, &page.extents);
         }
-        Ok((attr, paid))
+        Ok((attr, open))
     }
 
     /// Returns whether the kernel's pages are still good.
@@ -202,10 +210,7 @@ impl Kernel {
                 ..AttrChange::default()
             };
             // What was lost is not wanted any more.
-            let lost = inode
-                .lock()
-                .trouble
-                .take_if(|it| !matches!(it, Trouble::Failed(_)));
+            let lost = inode.lock().trouble.take_if(|it| it.lost().is_some());
             match self.names.set_attr(ino, change, caller).await {
                 Ok(entry) => data_seq = entry.attr.data_seq,
                 Err(error) => {
@@ -215,7 +220,7 @@ impl Kernel {
                 }
             }
         }
-        opened.keep();
+        ScopeGuard::into_inner(opened);
         Ok(self.cx.coherence.cache.keep_pages(ino, data_seq))
     }
 
@@ -367,23 +372,6 @@ impl Kernel {
     fn take_back(&self, inode: &Inode) {
         if self.cx.coherence.inodes.release(inode, true) {
             self.cx.session().release(Ino(inode.ino));
-        }
-    }
-}
-
-/// Takes the open of an inode back unless it is kept.
-struct Paid<'a>(&'a Context, Option<u64>);
-
-impl Paid<'_> {
-    fn keep(mut self) {
-        self.1 = None;
-    }
-}
-
-impl Drop for Paid<'_> {
-    fn drop(&mut self) {
-        if let Some(ino) = self.1 {
-            self.0.session().release(Ino(ino));
         }
     }
 }

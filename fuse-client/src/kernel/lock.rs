@@ -175,17 +175,13 @@ pub struct LockRange {
 
 impl LockRange {
     fn to_wire(self, ino: u64, wait: bool) -> v1::Lock {
-        let end = if self.end >= i64::MAX as u64 {
-            u64::MAX
-        } else {
-            self.end
-        };
+        let is_endless = self.end >= i64::MAX as u64;
         v1::Lock {
             ino,
             owner: self.owner,
             kind: self.kind as i32,
             start: self.start,
-            end,
+            end: if is_endless { u64::MAX } else { self.end },
             flock: self.flock,
             wait,
             pid: self.pid,
@@ -350,14 +346,11 @@ fn has_signal(thread: u32) -> bool {
 
 fn is_signalled(status: &str) -> bool {
     let mask = |name: &str| {
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-            .and_then(|value| u64::from_str_radix(value.trim(), 16).ok())
-            .unwrap_or(0)
+        let value = status.lines().find_map(|line| line.strip_prefix(name));
+        value.map_or(0, |mask| u64::from_str_radix(mask.trim(), 16).unwrap_or(0))
     };
-    let pending = mask("SigPnd") | mask("ShdPnd");
-    pending & !mask("SigBlk") & !mask("SigIgn") != 0
+    let pending = mask("SigPnd:") | mask("ShdPnd:");
+    pending & !mask("SigBlk:") & !mask("SigIgn:") != 0
 }
 
 #[cfg(test)]

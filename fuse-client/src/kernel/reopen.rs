@@ -54,10 +54,14 @@ impl Drop for Held {
 impl Again {
     /// For who opens a file by the name that it has now.
     pub(super) fn now() -> Self {
+        Self::new((Instant::now(), false), None)
+    }
+
+    fn new((since, write): (Instant, bool), held: Option<Arc<Held>>) -> Self {
         Self {
-            since: Instant::now(),
-            write: false,
-            held: None,
+            since,
+            write,
+            held,
             absent: None,
         }
     }
@@ -160,14 +164,8 @@ impl Kernel {
                 }
                 Looked::Found(_) => break,
                 Looked::Absent => {
-                    let (since, write) = looks;
-                    let absent = Some((parent, Bytes::copy_from_slice(name)));
-                    let again = Again {
-                        since,
-                        write,
-                        absent,
-                        held: None,
-                    };
+                    let mut again = Again::new(looks, None);
+                    again.absent = Some((parent, Bytes::copy_from_slice(name)));
                     self.sent_back.put(thread, again);
                     break;
                 }
@@ -181,7 +179,7 @@ impl Kernel {
         self: &Arc<Self>,
         thread: u32,
         ino: u64,
-        (since, write): (Instant, bool),
+        looks @ (_, write): (Instant, bool),
     ) -> FsResult<()> {
         self.outbox.settled(&[ino]).await?;
         let session = self.cx.session();
@@ -193,13 +191,7 @@ impl Kernel {
             quota_room: opened.quota_room,
         });
         let which = Arc::downgrade(&held);
-        let again = Again {
-            since,
-            write,
-            held: Some(held),
-            absent: None,
-        };
-        self.sent_back.put(thread, again);
+        self.sent_back.put(thread, Again::new(looks, Some(held)));
         let kernel = self.clone();
         self.cx.runtime.spawn(async move {
             tokio::time::sleep(KERNEL_LIFETIME_MAX).await;

@@ -65,17 +65,15 @@ impl LookingAgain {
     /// Whether `directory`, where the thread looks for a name and which is gone, was found when it looked again.
     fn tell(&self, thread: u32, directory: u64) -> bool {
         let mut threads = self.0.lock();
-        match threads.peek_mut(&thread) {
-            Some(again) if again.told => {
-                threads.pop(&thread);
-                false
-            }
-            Some(again) => {
-                again.told = again.found.contains(&directory);
-                again.told
-            }
-            None => false,
+        let Some(again) = threads.peek_mut(&thread) else {
+            return false;
+        };
+        if again.told {
+            threads.pop(&thread);
+            return false;
         }
+        again.told = again.found.contains(&directory);
+        again.told
     }
 }
 

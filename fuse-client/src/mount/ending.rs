@@ -87,10 +87,7 @@ async fn store(
             let files = listed(&describe(fs, &missing).await);
             tracing::warn!(count = reported, files, "not stored yet; trying again");
         }
-        tokio::select! {
-            () = enough.cancelled() => {}
-            () = tokio::time::sleep(PAUSE) => {}
-        }
+        enough.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
     }
     let mut missing = left(fs, fs.data.held_since(began), in_bucket()).await;
     missing.extend(fs.coherence().ahead.lock().unsettled());

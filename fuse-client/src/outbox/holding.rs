@@ -3,47 +3,11 @@
 use std::time::Instant;
 
 use heliofs_proto::ids::Ino;
-use meta_client::Session;
 
 use super::Outbox;
 use super::ahead::holding::ENTRIES_MAX;
 use crate::context::next_cookie;
 use crate::errno::FsResult;
-
-/// A directory is being asked for while this lives. Unless it is held by then, whatever was granted goes back.
-struct Asking<'a> {
-    outbox: &'a Outbox,
-    session: Session,
-    ino: u64,
-}
-
-impl Drop for Asking<'_> {
-    fn drop(&mut self) {
-        let mut state = self.outbox.cx.coherence.ahead.lock();
-        if !state.is_leased(self.ino) {
-            self.session.return_directory(Ino(self.ino));
-        }
-        state.wishes.asked_for(self.ino);
-    }
-}
-
-/// A command that names these directories goes the usual way while this lives.
-#[must_use]
-pub(crate) struct Proposing<'a>(&'a Outbox, Vec<u64>);
-
-impl<'a> Proposing<'a> {
-    pub(super) fn new(outbox: &'a Outbox, directories: Vec<u64>) -> Self {
-        let ahead = &outbox.cx.coherence.ahead;
-        ahead.lock().wishes.proposing(&directories);
-        Self(outbox, directories)
-    }
-}
-
-impl Drop for Proposing<'_> {
-    fn drop(&mut self) {
-        self.0.cx.coherence.ahead.lock().wishes.proposed(&self.1);
-    }
-}
 
 impl Outbox {
     /// Before names in these directories are changed, or their files opened for writing.
@@ -63,21 +27,25 @@ impl Outbox {
             if !ahead.lock().wishes.asks_for(ino, attr.size, now) {
                 continue;
             }
-            let asking = Asking {
-                outbox: self,
-                session: self.cx.session(),
-                ino,
-            };
-            if let Err(error) = self.hold_directory(&asking.session, ino).await {
+            if let Err(error) = self.hold_directory(ino).await {
                 // The change meets the same trouble, and tells its program.
                 tracing::debug!(ino, %error, "a directory could not be asked for");
             }
         }
     }
 
-    async fn hold_directory(&self, session: &Session, ino: u64) -> FsResult<()> {
-        self.settled(&[ino]).await?;
+    async fn hold_directory(&self, ino: u64) -> FsResult<()> {
         let (ahead, cache) = (&self.cx.coherence.ahead, &self.cx.coherence.cache);
+        let session = self.cx.session();
+        // However this ends: unless the directory is held by then, whatever was granted goes back.
+        scopeguard::defer! {
+            let mut state = ahead.lock();
+            if !state.is_leased(ino) {
+                session.return_directory(Ino(ino));
+            }
+            state.wishes.asked_for(ino);
+        }
+        self.settled(&[ino]).await?;
         let generation = cache.generation();
         let (mut pages, mut entries, mut after) = (Vec::new(), 0, 0);
         let listed_at = loop {

@@ -179,25 +179,23 @@ impl Outbox {
             for ino in &queued.inos {
                 cache.attr_changed(*ino, at);
             }
-            if let Some(change::Op::SetAttr(op)) = &queued.change.op
-                && let Some(inode) = self.cx.coherence.inodes.get(op.ino)
-            {
-                // A commit's answer may have told of those before.
-                inode.lock().privileges = Privileges::Unknown;
-            }
-            if let Some(change::Op::Create(op)) = &queued.change.op
-                && let Some(inode) = self.cx.coherence.inodes.get(op.ino)
-            {
-                let mut state = inode.lock();
-                if let Some(content) = &mut state.content
-                    && content.data_seq == 0
-                {
-                    content.data_seq = at.seq;
+            let inodes = &self.cx.coherence.inodes;
+            match &queued.change.op {
+                Some(change::Op::SetAttr(op)) if let Some(inode) = inodes.get(op.ino) => {
+                    // A commit's answer may have told of those before.
+                    inode.lock().privileges = Privileges::Unknown;
                 }
-                state.base = state.base.max(Base {
-                    known_seq: at.seq,
-                    data_seq: at.seq,
-                });
+                Some(change::Op::Create(op)) if let Some(inode) = inodes.get(op.ino) => {
+                    let mut state = inode.lock();
+                    if let Some(content) = state.content.as_mut().filter(|it| it.data_seq == 0) {
+                        content.data_seq = at.seq;
+                    }
+                    state.base = state.base.max(Base {
+                        known_seq: at.seq,
+                        data_seq: at.seq,
+                    });
+                }
+                _ => {}
             }
         }
     }

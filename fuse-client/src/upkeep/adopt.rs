@@ -34,8 +34,7 @@ impl Upkeep {
                 file.lost_lock.store(true, Ordering::Release);
             }
         }
-        let mut lost = Vec::new();
-        let mut set_back = Vec::new();
+        let (mut lost, mut set_back) = (Vec::new(), Vec::new());
         for inode in self.cx.coherence.inodes.all() {
             // Not while a flush is under way under the old session.
             let _changing = inode.changing.lock().await;

@@ -105,9 +105,9 @@ impl Upkeep {
         }
         let session = self.outbox.newest();
         let give_back = |ino| {
-            recalls[&ino]
-                .iter()
-                .for_each(|it| session.return_lease(*it))
+            for recall in &recalls[&ino] {
+                session.return_lease(*recall);
+            }
         };
         let mut dirty = Vec::new();
         for ino in recalls.keys() {

@@ -214,17 +214,14 @@ impl Data {
         if ahead.is_empty() {
             return;
         }
-        let frames: Vec<_> = match &file.inode.lock().content {
-            Some(content) => ahead
-                .into_iter()
-                .flat_map(|ahead| {
-                    let end = ahead.end.min(content.size).max(ahead.start);
-                    content.extents.plan(ahead.start..end).unwrap_or_default()
-                })
-                .filter_map(|part| part.source.frame())
-                .collect(),
-            None => return,
-        };
+        let mut frames = Vec::new();
+        if let Some(content) = &file.inode.lock().content {
+            for ahead in ahead {
+                let end = ahead.end.min(content.size).max(ahead.start);
+                let parts = content.extents.plan(ahead.start..end).unwrap_or_default();
+                frames.extend(parts.iter().filter_map(|part| part.source.frame()));
+            }
+        }
         if !frames.is_empty() {
             self.store().prefetch(frames);
         }

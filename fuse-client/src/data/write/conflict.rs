@@ -32,10 +32,8 @@ impl Base {
     /// Whether the cluster would take a commit of `mount` over it, when the file is as it was `opened`.
     pub(crate) fn stands(self, opened: &v1::Opened, mount: MountId) -> bool {
         let is_own = |version: v1::Version| version.last_by_others(mount) <= self.known_seq;
-        opened
-            .attr
-            .is_some_and(|attr| attr.data_seq == self.data_seq || attr.data_seq <= self.known_seq)
-            || opened.version.is_some_and(is_own)
+        let is_known = |it: v1::Attr| it.data_seq == self.data_seq || it.data_seq <= self.known_seq;
+        opened.attr.is_some_and(is_known) || opened.version.is_some_and(is_own)
     }
 }
 

@@ -196,8 +196,7 @@ impl Data {
     async fn flush_all_locked(self: &Arc<Self>, inodes: &[Arc<Inode>]) -> Vec<FsResult<()>> {
         let mut outcomes: Vec<Option<FsResult<()>>> = vec![None; inodes.len()];
         for _ in 0..FENCED_MAX {
-            let mut under_way = Vec::new();
-            let mut places = Vec::new();
+            let (mut under_way, mut places) = (Vec::new(), Vec::new());
             for (place, inode) in inodes.iter().enumerate() {
                 if outcomes[place].is_some() {
                     continue;
@@ -232,10 +231,8 @@ impl Data {
                     Err(_) => state.pieces.hide(flushed.hidden),
                 }
                 self.remove_loose_records(&mut state);
-                drop(state);
                 match flushed.outcome {
                     Ok(()) => {
-                        let mut state = flushed.inode.lock();
                         state.set_failure(None);
                         state.retry = None;
                         state.stored_closes = state.stored_closes.max(flushed.closes);
@@ -245,7 +242,7 @@ impl Data {
                     Err(Refused::Failed(error)) => {
                         self.cx.metrics.flush_failures.inc();
                         let at_once = (Instant::now(), Duration::ZERO);
-                        flushed.inode.lock().retry.get_or_insert(at_once);
+                        state.retry.get_or_insert(at_once);
                         outcomes[place] = Some(Err(error));
                     }
                     Err(Refused::Fenced) => fenced = true,
@@ -511,13 +508,12 @@ impl Data {
 
     /// What the volume has no room for is kept until it has; unless nobody can ever read it, or it is more than memory takes.
     async fn forget_refused(&self, inode: &Inode) {
-        let (refused, is_open) = {
+        let (errno, is_open) = {
             let state = inode.lock();
-            let refused = state.failure().filter(|_| state.is_refused());
-            (refused, state.handles > 0)
-        };
-        let Some(errno) = refused else {
-            return;
+            match state.failure() {
+                Some(errno) if state.is_refused() => (errno, state.handles > 0),
+                _ => return,
+            }
         };
         if !is_open {
             // Its data alone may be what fills the volume, and it is not removed before this mount lets go.

@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_millis(250);
 const PARALLEL: usize = 8;
 
 /// Files in a group at most; they wait for each other.
-const CHUNK_FILES_MAX: usize = 512;
+const GROUP_FILES_MAX: usize = 512;
 
 /// Dirty files beyond which the oldest are flushed whatever their age.
 const DIRTY_FILES_MAX: usize = 8192;
@@ -54,26 +54,21 @@ impl Data {
                 _ = tick.tick() => {}
                 () = self.cx.coherence.budget.pressure() => {}
             }
-            self.show_kept();
-            self.begin_relief(&relief);
             // Under pressure every write wakes this up, and a look goes through all dirty files: not before something can be done
             // about them. Meanwhile memory can be freed by staging.
             let mut turn = loop {
+                self.show_kept();
+                self.begin_relief(&relief);
                 tokio::select! {
                     () = stop.cancelled() => return,
                     turn = Arc::clone(&turns).acquire_owned() => break turn.ok(),
-                    _ = tick.tick() => {
-                        self.show_kept();
-                        self.begin_relief(&relief);
-                    }
+                    _ = tick.tick() => {}
                 }
             };
             for inodes in groups(self.due(), self.cx.options.segment_bytes) {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
-                let Some(turn) = turn
-                    .take()
-                    .or_else(|| Arc::clone(&turns).try_acquire_owned().ok())
-                else {
+                let another = || Arc::clone(&turns).try_acquire_owned().ok();
+                let Some(turn) = turn.take().or_else(another) else {
                     break;
                 };
                 let group = Flushing::new(inodes);
@@ -114,23 +109,21 @@ impl Data {
         let now = Instant::now();
         let flush_age = self.cx.options.flush_age;
         let stages = self.stages();
-        let mut waiting: Vec<(Reverse<Duration>, u64, Arc<Inode>)> = self
-            .dirty
-            .lock()
-            .values()
-            .filter_map(|inode| {
-                let state = inode.lock();
-                if state.flushing {
-                    return None;
-                }
-                let age = state.dirty_since.map_or(flush_age, |since| now - since);
-                // What the bucket doesn't take now, or is to take later, can be staged meanwhile.
-                let stage = stages && age >= flush_age && self.is_to_be_staged(&state, now);
-                let retry = state.retry.is_none_or(|(at, _)| now >= at);
-                let upload = retry && self.is_to_be_uploaded(inode, &state, age);
-                (stage || upload).then(|| (Reverse(age), state.pieces.memory(), inode.clone()))
-            })
-            .collect();
+        let mut waiting: Vec<(Reverse<Duration>, u64, Arc<Inode>)> = Vec::new();
+        for inode in self.dirty.lock().values() {
+            let state = inode.lock();
+            if state.flushing {
+                continue;
+            }
+            let age = state.dirty_since.map_or(flush_age, |since| now - since);
+            // What the bucket doesn't take now, or is to take later, can be staged meanwhile.
+            let stage = stages && age >= flush_age && self.is_to_be_staged(&state, now);
+            let retry = state.retry.is_none_or(|(at, _)| now >= at);
+            let upload = retry && self.is_to_be_uploaded(inode, &state, age);
+            if stage || upload {
+                waiting.push((Reverse(age), state.pieces.memory(), inode.clone()));
+            }
+        }
         waiting.sort_by_key(|(age, _, inode)| (*age, inode.ino));
         let budget = &self.cx.coherence.budget;
         // With a staging folder memory is freed by staging.
@@ -335,31 +328,26 @@ impl Drop for Flushing {
     }
 }
 
-/// As [`chunks`]; but files that lie in the metadata come first, and wait for no others, since they need no bucket.
+/// Cuts a list of files with their bytes into parts that are flushed together. Files that lie in the metadata come first, and wait for
+/// no others, since they need no bucket.
 pub(crate) fn groups(files: Vec<(Arc<Inode>, u64)>, segment_bytes: u64) -> Vec<Vec<Arc<Inode>>> {
-    let (small, others): (Vec<_>, Vec<_>) = files
-        .into_iter()
-        .partition(|(inode, _)| !inode.lock().needs_the_bucket());
-    let mut groups = chunks(small, segment_bytes);
-    groups.extend(chunks(others, segment_bytes));
-    groups
-}
-
-/// Cuts a list of files with their bytes into parts that are flushed together.
-fn chunks(files: Vec<(Arc<Inode>, u64)>, segment_bytes: u64) -> Vec<Vec<Arc<Inode>>> {
-    let mut chunks: Vec<Vec<Arc<Inode>>> = Vec::new();
-    let mut left = 0;
-    for (inode, bytes) in files {
-        match chunks.last_mut() {
-            Some(chunk) if left > 0 && chunk.len() < CHUNK_FILES_MAX => chunk.push(inode),
-            _ => {
-                left = segment_bytes;
-                chunks.push(vec![inode]);
+    let is_small = |(inode, _): &(Arc<Inode>, u64)| !inode.lock().needs_the_bucket();
+    let (small, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
+    let mut groups: Vec<Vec<Arc<Inode>>> = Vec::new();
+    for files in [small, others] {
+        let mut left = 0;
+        for (inode, bytes) in files {
+            match groups.last_mut() {
+                Some(group) if left > 0 && group.len() < GROUP_FILES_MAX => group.push(inode),
+                _ => {
+                    left = segment_bytes;
+                    groups.push(vec![inode]);
+                }
             }
+            left = left.saturating_sub(bytes);
         }
-        left = left.saturating_sub(bytes);
     }
-    chunks
+    groups
 }
 
 #[cfg(test)]

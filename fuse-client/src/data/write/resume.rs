@@ -253,10 +253,8 @@ fn put_staged(inode: &Inode, records: &[(Header, Arc<StagedRecord>)]) {
     for (header, record) in records {
         let mut offset = 0;
         for &(place, length) in &header.ranges {
-            let record = record.clone();
-            state
-                .pieces
-                .put_staged(place, StagedAt { record, offset }, length);
+            let (record, pieces) = (record.clone(), &mut state.pieces);
+            pieces.put_staged(place, StagedAt { record, offset }, length);
             offset += length;
         }
     }

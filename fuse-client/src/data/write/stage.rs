@@ -210,30 +210,25 @@ impl Data {
         if state.records.is_empty() {
             state.committed_beside = false;
         }
-        if state.committed_beside {
-            pass.end(&mut state.pieces);
-            return Ok(Next::Refused);
-        }
-        let private = state.failure().is_none()
+        let private = !state.committed_beside
+            && state.failure().is_none()
             && state.needs_the_bucket()
             && self.cx.holds_write_lease(inode.ino);
-        if whose == Stage::Private && !private {
-            pass.end(&mut state.pieces);
-            return Ok(Next::Refused);
-        }
         let base = match (whose, &state.content) {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
-            (Stage::All, _) => state.base,
-            (Stage::Private, None) => return Ok(Next::Learn),
-            (Stage::Private, Some(content)) if content.data_seq > state.base.known_seq => {
-                // Others may have changed the file since this was written. The commit finds out whose data stays.
+            (Stage::All, _) if !state.committed_beside => state.base,
+            (Stage::Private, None) if private => return Ok(Next::Learn),
+            // If it is newer, others may have changed the file since this was written. The commit finds out whose data stays.
+            (Stage::Private, Some(now)) if private && now.data_seq <= state.base.known_seq => {
+                Base {
+                    data_seq: now.data_seq,
+                    ..state.base
+                }
+            }
+            _ => {
                 pass.end(&mut state.pieces);
                 return Ok(Next::Refused);
             }
-            (Stage::Private, Some(content)) => Base {
-                data_seq: content.data_seq,
-                ..state.base
-            },
         };
         if !pass.begun {
             // What is written from here on is not waited for.
@@ -267,6 +262,7 @@ impl Data {
             return Ok(Next::Done);
         }
         pass.assigned = !state.pieces.has_unassigned();
+        let ranges = parts.iter().map(|(at, bytes)| (*at, bytes.len() as u64));
         let header = Header {
             volume: self.cx.volume.0,
             epoch: self.cx.epoch(),
@@ -275,10 +271,7 @@ impl Data {
             base_seq: base.data_seq,
             known_seq: base.known_seq,
             mtime: state.mtime_on_wire(),
-            ranges: parts
-                .iter()
-                .map(|(offset, bytes)| (*offset, bytes.len() as u64))
-                .collect(),
+            ranges: ranges.collect(),
         };
         Ok(Next::Write(record, header, parts))
     }
@@ -323,11 +316,9 @@ impl Data {
         dirty.sort_by_cached_key(|inode| inode.lock().dirty_since);
         futures::stream::iter(dirty)
             .for_each_concurrent(RELIEVED, |inode| async move {
-                if !self.cx.coherence.budget.is_pressed() {
-                    return;
-                }
+                let is_pressed = self.cx.coherence.budget.is_pressed();
                 // What could not be staged is flushed by the flusher.
-                if let Ok(true) = self.stage(&inode, Stage::Private).await {
+                if is_pressed && let Ok(true) = self.stage(&inode, Stage::Private).await {
                     inode.release_staged();
                 }
             })
@@ -342,12 +333,10 @@ impl Data {
             return;
         };
         let (bytes, files, oldest) = staging.usage();
-        let age = oldest.and_then(|oldest| oldest.elapsed().ok());
+        let age = oldest.and_then(|it| it.elapsed().ok()).unwrap_or_default();
         metrics.staged_bytes.set(bytes as i64);
         metrics.staged_files.set(files as i64);
-        metrics
-            .staged_oldest_seconds
-            .set(age.map_or(0, |age| age.as_secs() as i64));
+        metrics.staged_oldest_seconds.set(age.as_secs() as i64);
     }
 }
 

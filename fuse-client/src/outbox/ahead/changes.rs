@@ -206,15 +206,12 @@ impl State {
             return Plan::Usual;
         }
         match (directory, entry.kind == FileKind::Directory) {
-            (true, true) => match self.directories.get(&entry.ino) {
-                // Whether it is empty is not known.
-                None => return Plan::Usual,
-                Some(inner) if !inner.names.is_empty() => {
-                    return Plan::Answered(Err(FsError::NotEmpty.into()));
-                }
-                Some(_) => {}
-            },
-            (false, false) => {}
+            // Whether it is empty is not known.
+            (true, true) if !self.is_leased(entry.ino) => return Plan::Usual,
+            (true, true) if !self.directories[&entry.ino].names.is_empty() => {
+                return Plan::Answered(Err(FsError::NotEmpty.into()));
+            }
+            (true, true) | (false, false) => {}
             (true, false) => return Plan::Answered(Err(FsError::NotDirectory.into())),
             (false, true) => return Plan::Answered(Err(FsError::IsDirectory.into())),
         }
@@ -270,9 +267,7 @@ impl State {
         }
         let mut inos = vec![moved.ino];
         inos.extend(target.map(|target| target.ino));
-        let mut seen = inos.clone();
-        seen.extend([parent, new_parent]);
-        let time = self.stamp(now, &seen);
+        let time = self.stamp(now, &[&inos[..], &[parent, new_parent]].concat());
         let op = Op::Rename(v1::Rename {
             parent,
             name: name.clone(),
@@ -319,22 +314,14 @@ impl State {
             return Plan::Wait;
         }
         let time = self.stamp(now, &[ino]);
-        let is_directory = attr.kind() == FileKind::Directory;
-        let kill_suidgid = |mode: u32| match (is_directory, mode & 0o010 != 0) {
-            (true, _) => mode,
-            (false, true) => mode & !0o6000,
-            (false, false) => mode & !0o4000,
-        };
-        if let Some(mode) = change.mode {
-            attr.mode = mode & 0o7777;
-        }
-        if change.uid.is_some() || change.gid.is_some() {
-            attr.uid = change.uid.unwrap_or(attr.uid);
-            attr.gid = change.gid.unwrap_or(attr.gid);
-            attr.mode = kill_suidgid(attr.mode);
-        }
-        if change.kill_suidgid {
-            attr.mode = kill_suidgid(attr.mode);
+        attr.mode = change.mode.map_or(attr.mode, |mode| mode & 0o7777);
+        attr.uid = change.uid.unwrap_or(attr.uid);
+        attr.gid = change.gid.unwrap_or(attr.gid);
+        let loses_privileges = change.uid.or(change.gid).is_some() || change.kill_suidgid;
+        if loses_privileges && attr.kind() != FileKind::Directory {
+            // Setgid without group execution is no privilege.
+            let is_run_by_group = attr.mode & 0o010 != 0;
+            attr.mode &= if is_run_by_group { !0o6000 } else { !0o4000 };
         }
         let at = |to: SetTime| match to {
             SetTime::Now => time,
