@@ -159,12 +159,8 @@ impl Leader {
         let rights = caller.rights();
         let mut hello = hello(&mut inbound).await?;
         let term = self.term().await?;
-        let record = self
-            .records()
-            .volumes()
-            .into_iter()
-            .find(|it| it.name == hello.volume);
-        // What the caller may not see is not there for him.
+        let mut records = self.records().volumes().into_iter();
+        let record = records.find(|it| it.name == hello.volume);
         let record = record.filter(|record| rights.sees(VolumeId(record.id)));
         let record = record.ok_or_else(|| {
             Status::not_found(format!("no volume `{}` in this cluster", hello.volume))
@@ -204,10 +200,8 @@ impl Leader {
                 hello.volume
             )));
         }
-        let cluster = self
-            .records()
-            .cluster_id()
-            .ok_or_else(|| Status::unavailable("the cluster was not formed yet"))?;
+        let unformed = || Status::unavailable("the cluster was not formed yet");
+        let cluster = self.records().cluster_id().ok_or_else(unformed)?;
         // Once the volume is written here, what others wrote here is to be seen, whatever its source's bucket alone has.
         let is_pinned = hello.complete && mirror.is_some() && record.second.is_some();
         let confined = rights.directory.map(|directory| {

@@ -383,23 +383,20 @@ impl Node {
         Ok(())
     }
 
-    /// To the voter that is furthest.
+    /// The voter that is furthest, if this node leads.
+    fn successor(&self) -> Option<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
+        let others = metrics.membership_config.voter_ids();
+        let replication = metrics.replication.as_ref().filter(|_| leads)?;
+        let others = others.filter(|id| *id != metrics.id);
+        let matched = others.filter_map(|id| Some(((*replication.get(&id)?)?, id)));
+        matched.max().map(|(_, id)| id)
+    }
+
     async fn hand_over(&self) {
-        let best = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let me = metrics.id;
-            if metrics.state != ServerState::Leader || metrics.running_state.is_err() {
-                return;
-            }
-            let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
-            let replication = metrics.replication.iter().flatten();
-            replication
-                .filter(|(id, matched)| **id != me && voters.contains(id) && matched.is_some())
-                .max_by_key(|(_, matched)| **matched)
-                .map(|(id, _)| *id)
-        };
-        let Some(to) = best else {
+        let Some(to) = self.successor() else {
             return;
         };
         let transfer = self.context.raft.transfer(NodeId(to));

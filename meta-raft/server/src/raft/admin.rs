@@ -165,6 +165,11 @@ impl RaftAdmin {
         Some((peer, voter))
     }
 
+    fn votes(&self, id: NodeId) -> Result<bool, AdminError> {
+        let votes = self.member(id.0).map(|(_, voter)| voter);
+        votes.ok_or_else(|| refused(format!("node {id} is not a member")))
+    }
+
     fn must_lead(&self) -> Result<(), AdminError> {
         let leadership = self.leadership.borrow();
         match leadership.leading() {
@@ -274,12 +279,11 @@ impl RaftAdmin {
         }
         let lacks = || self.lacks(id.0, self.last_log_index());
         let joining = self.until_it_lacks(CAUGHT_UP, lacks).await?;
-        if joining != Joining::Votes {
-            return Ok(joining);
+        if joining == Joining::Votes {
+            let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id.0]));
+            self.change_members(voters, true).await?;
         }
-        let voters = ChangeMembers::AddVoterIds(BTreeSet::from([id.0]));
-        self.change_members(voters, true).await?;
-        Ok(Joining::Votes)
+        Ok(joining)
     }
 
     /// Waits until what a member lacks is `enough` or less, for [`JOIN_WAIT`] at most.
@@ -372,14 +376,10 @@ impl RaftAdmin {
     /// Removes a node, voter or learner; it may be dead. Its id is never used again.
     pub async fn remove_node(&self, id: NodeId) -> Result<(), AdminError> {
         self.must_lead()?;
-        let Some((_, voter)) = self.member(id.0) else {
-            return Err(refused(format!("node {id} is not a member")));
-        };
         let ids = BTreeSet::from([id.0]);
-        let change = if voter {
-            ChangeMembers::RemoveVoters(ids)
-        } else {
-            ChangeMembers::RemoveNodes(ids)
+        let change = match self.votes(id)? {
+            true => ChangeMembers::RemoveVoters(ids),
+            false => ChangeMembers::RemoveNodes(ids),
         };
         self.change_members(change, false).await
     }
@@ -387,12 +387,8 @@ impl RaftAdmin {
     /// Hands the lead to another voter and waits until it has it.
     pub async fn transfer(&self, to: NodeId) -> Result<(), AdminError> {
         self.must_lead()?;
-        match self.member(to.0) {
-            Some((_, true)) => {}
-            Some((_, false)) => {
-                return Err(refused(format!("node {to} does not vote")));
-            }
-            None => return Err(refused(format!("node {to} is not a member"))),
+        if !self.votes(to)? {
+            return Err(refused(format!("node {to} does not vote")));
         }
         let asked = self.raft.trigger().transfer_leader(to.0).await;
         asked.map_err(stopped)?;
