@@ -311,7 +311,10 @@ pub(crate) async fn create(
         // Nothing refers to the marker: give the prefix back, unless the volume may exist after all.
         Err(error @ ClusterError::Unknown { .. }) => Err(error.into()),
         Err(error) => {
-            if let Err(left) = bucket.delete(blockstore::object::marker::MARKER_NAME).await {
+            // With --force another format may have taken the prefix since.
+            if bucket.check_marker(&storage.uuid).await.is_ok()
+                && let Err(left) = bucket.delete(blockstore::object::marker::MARKER_NAME).await
+            {
                 tracing::warn!(%left, "the marker object stays in the bucket; format again with --force");
             }
             Err(error.into())
