@@ -535,10 +535,15 @@ fn a_fence_store_that_was_changed_fences_no_more() {
             "--fence-lease",
             "2s",
         ];
-        let ran = cluster.run_with(&config, |command| s3.keys(command));
-        ran.success();
+        cluster.run_with(&config, |command| s3.keys(command))
     };
-    change(&source, &second);
+    // One that can't be reached leaves the volume as it is.
+    let away = s3_relay(&s3);
+    away.cut();
+    let unreachable = change(&source, &format!("http://{}/fence", away.address()));
+    assert_ne!(unreachable.code, 0, "{unreachable:?}");
+    assert!(source.volume("fenced")["read_only_because"].is_null());
+    change(&source, &second).success();
     // It is written again as soon as the new marker is kept.
     wait_for("writing", Duration::from_secs(30), || {
         fs::write(here.join("changed"), "x").ok()
@@ -554,9 +559,9 @@ fn a_fence_store_that_was_changed_fences_no_more() {
         );
     };
     known(Some(&second));
-    change(&source, "none");
+    change(&source, "none").success();
     known(None);
-    change(&source, &second);
+    change(&source, &second).success();
     known(Some(&second));
     load.stop();
     catch_up(&source, &mirror, "fenced");
@@ -578,7 +583,7 @@ fn a_fence_store_that_was_changed_fences_no_more() {
     let there = mirror.mount("fenced");
     fs::write(there.join("new"), "x").unwrap();
     // What was given up can be used again.
-    change(&mirror, &first);
+    change(&mirror, &first).success();
     wait_for("writing", Duration::from_secs(30), || {
         fs::write(there.join("again"), "x").ok()
     });

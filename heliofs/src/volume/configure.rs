@@ -111,11 +111,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return Err(Failure::new(why).hint(format!("do it at {}/{}", mirror.source, mirror.volume)));
     }
     let fence = options.fence.resolve()?;
-    if fence.is_some() || options.fence.is_none() {
+    if let Some(store) = &fence {
+        fencing::prepare(&target.cluster, &volume, store).await?;
+    } else if options.fence.is_none() {
         fencing::written_here(&volume)?;
-    }
-    if fence.is_some() {
-        fencing::known_by_all(&target.cluster).await?;
     }
     let mut storage = volume.storage.clone().unwrap_or_default();
     let unchanged = storage.clone();

@@ -112,12 +112,8 @@ pub(crate) async fn known_by_all(cluster: &Cluster) -> Outcome {
     }
 }
 
-/// Makes the volume's marker name this cluster, then tells the cluster to keep it.
-pub(crate) async fn fence(
-    cluster: &Cluster,
-    volume: &Volume,
-    store: FenceStore,
-) -> Outcome<Volume> {
+/// Refuses a fence store that can't be reached, or that the volume can't have; makes its bucket. Changes nothing of the volume.
+pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Outcome {
     written_here(volume)?;
     known_by_all(cluster).await?;
     let bucket = store.store.clone().unwrap_or_default();
@@ -128,6 +124,16 @@ pub(crate) async fn fence(
         ..StoreOptions::default()
     };
     blockstore::object::create_bucket(&bucket, &options).await?;
+    Ok(())
+}
+
+/// Makes the volume's marker name this cluster, then tells the cluster to keep it.
+pub(crate) async fn fence(
+    cluster: &Cluster,
+    volume: &Volume,
+    store: FenceStore,
+) -> Outcome<Volume> {
+    prepare(cluster, volume, &store).await?;
     let status = cluster.status().await?;
     let me = Me {
         volume: volume.id,
