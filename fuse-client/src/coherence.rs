@@ -465,7 +465,8 @@ impl Watcher for Coherence {
         }
         self.cache.invalidate(invalidation);
         self.ahead.outdated(ino);
-        if let Some(inode) = self.inodes.get(ino) {
+        let is_about_it = invalidation.content || invalidation.attr;
+        if is_about_it && let Some(inode) = self.inodes.get(ino) {
             let mut state = inode.lock();
             if invalidation.content {
                 state.invalidate_content(at);

@@ -127,7 +127,7 @@ impl Outbox {
     /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
     /// waits until all that was answered before has taken effect (data: what was answered about its files). Those directories are not
     /// asked for while the result lives.
-    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<impl Send + use<'_>> {
+    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<impl Drop + use<'_>> {
         let ahead = &self.cx.coherence.ahead;
         let (mut directories, inos) = named(op);
         if let Op::Link(op) = op {

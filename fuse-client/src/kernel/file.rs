@@ -220,6 +220,7 @@ impl Kernel {
                 }
             }
         }
+        // It stays open.
         ScopeGuard::into_inner(opened);
         Ok(self.cx.coherence.cache.keep_pages(ino, data_seq))
     }

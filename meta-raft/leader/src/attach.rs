@@ -159,9 +159,9 @@ impl Leader {
         let rights = caller.rights();
         let mut hello = hello(&mut inbound).await?;
         let term = self.term().await?;
-        let mut records = self.records().volumes().into_iter();
-        let record = records.find(|it| it.name == hello.volume);
-        let record = record.filter(|record| rights.sees(VolumeId(record.id)));
+        // What the caller may not see is not there for him.
+        let is_meant = |it: &v1::Volume| it.name == hello.volume && rights.sees(VolumeId(it.id));
+        let record = self.records().volumes().into_iter().find(is_meant);
         let record = record.ok_or_else(|| {
             Status::not_found(format!("no volume `{}` in this cluster", hello.volume))
         })?;

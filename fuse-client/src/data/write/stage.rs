@@ -218,13 +218,14 @@ impl Data {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
             (Stage::All, _) if !state.committed_beside => state.base,
             (Stage::Private, None) if private => return Ok(Next::Learn),
-            // If it is newer, others may have changed the file since this was written. The commit finds out whose data stays.
             (Stage::Private, Some(now)) if private && now.data_seq <= state.base.known_seq => {
                 Base {
                     data_seq: now.data_seq,
                     ..state.base
                 }
             }
+            // Something was committed beside records, the file is not private, or others may have changed it since this was written:
+            // the commit finds out whose data stays.
             _ => {
                 pass.end(&mut state.pieces);
                 return Ok(Next::Refused);
