@@ -186,8 +186,8 @@ fn block_stores_outlive_restarts_and_come_with_a_snapshot() {
     cluster.wait_for_trimmed(30);
     cluster.start_node(older);
     cluster.assert_replicas_equal("photos");
-    let log = cluster.nodes[older].process.as_ref().unwrap().log();
-    assert!(log.contains("installed a snapshot"), "{log}");
+    let process = cluster.nodes[older].process.as_ref().unwrap();
+    process.wait_for_line("installed a snapshot");
     // It leads, and refuses by what it was sent.
     let (id, first) = (cluster.nodes[older].id.to_string(), cluster.url());
     cluster.run(&["raft", "transfer", &first, &id]).success();

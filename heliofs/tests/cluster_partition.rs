@@ -149,7 +149,7 @@ fn a_leader_that_is_cut_off_promises_nothing_and_comes_back_by_snapshot() {
     cluster.assert_replicas_equal("cut");
     let process = cluster.nodes[old].process.as_mut().unwrap();
     assert!(process.ended().is_none(), "{}", process.log_tail());
-    assert!(process.log().contains("installed a snapshot"));
+    process.wait_for_line("installed a snapshot");
     assert!(seen_by(&cluster, old)["fatal"].is_null());
     // It takes part again: with it alone beside one other there is a majority.
     let gone = rest[0];

@@ -126,6 +126,13 @@ impl Process {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// What a process has done may be seen before it logs it.
+    pub fn wait_for_line(&self, text: &str) {
+        let what = format!("`{text}` in the log of {}", self.name);
+        let is_logged = || self.log().contains(text).then_some(());
+        wait_for(&what, Duration::from_secs(30), is_logged);
+    }
+
     /// The last lines of the log, for messages.
     pub fn log_tail(&self) -> String {
         let log = self.log();
