@@ -35,11 +35,8 @@ fn look(shared: &Shared) {
     // is merely busy has had time for one more round.
     let silent = state.silent(lease * 3 / 2, now);
     let completions = state.expire(shared.options.op_deadline, Instant::now());
-    if state.ping_if_due(lease / 3, now) {
-        wake(state);
-    } else {
-        drop(state);
-    }
+    state.ping_if_due(lease / 3, now);
+    wake(state);
     for (caller, outcome) in completions {
         // A caller that has gone away doesn't mind.
         let _: Result<(), _> = caller.send(outcome);

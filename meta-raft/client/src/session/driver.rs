@@ -306,7 +306,7 @@ impl Shared {
     }
 }
 
-/// Releases the mutex, then wakes the sender if it slept.
+/// Releases the mutex, then wakes the sender if it sleeps and has something to send.
 pub(super) fn wake(mut state: parking_lot::MutexGuard<'_, State>) {
     let sleeper = state.sleeper();
     drop(state);
@@ -546,11 +546,7 @@ impl Driver {
         let recalls: Vec<Recalled> = recalls.flat_map(|it| state.recalled(it)).collect();
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
         let store = (frame.store != 0).then(|| state.asked_to_store(frame.store));
-        if state.can_go_on() || state.has_queued() {
-            wake(state);
-        } else {
-            drop(state);
-        }
+        wake(state);
         if is_late {
             // Nobody takes the reply in, and the leader tells no session of its own changes.
             shared.forget_all();

@@ -45,16 +45,17 @@ impl Pulse {
         self.last_heard = now;
     }
 
-    /// Makes a ping due when the last one is `every` ago; true when it just became so.
-    pub(super) fn tick(&mut self, every: Duration, now: BootInstant) -> bool {
+    /// Makes a ping due when the last one is `every` ago.
+    pub(super) fn tick(&mut self, every: Duration, now: BootInstant) {
         let due = self
             .last_sent
             .is_none_or(|last| now.saturating_duration_since(last) >= every);
-        if !due || self.due.is_some() {
-            return false;
-        }
-        self.due = Some(now);
-        true
+        self.due = self.due.or(due.then_some(now));
+    }
+
+    /// Whether a ping waits to be sent.
+    pub(super) fn is_due(&self) -> bool {
+        self.due.is_some()
     }
 
     /// The number of the ping to send with the frame that is being built, if one is due.
@@ -101,8 +102,10 @@ mod tests {
         pulse.begin(base);
         assert_eq!(pulse.take_due(at(1)), Some(1));
         assert_eq!(pulse.take_due(at(2)), None);
-        assert!(!pulse.tick(Duration::from_millis(100), at(50)));
-        assert!(pulse.tick(Duration::from_millis(100), at(101)));
+        pulse.tick(Duration::from_millis(100), at(50));
+        assert!(!pulse.is_due());
+        pulse.tick(Duration::from_millis(100), at(101));
+        assert!(pulse.is_due());
         assert_eq!(pulse.take_due(at(102)), Some(2));
         assert_eq!(pulse.pong(2), Some(at(102)));
         assert_eq!(pulse.pong(1), None);

@@ -183,11 +183,6 @@ impl State {
         }
     }
 
-    /// The task that sends, if it sleeps. To be woken after the mutex is released.
-    pub(super) fn sleeper(&mut self) -> Option<Waker> {
-        self.waker.take()
-    }
-
     fn push(&mut self, out: Out) {
         // Without a stream little is queued: attaching queues what is unanswered, and the hello says what is open.
         if matches!(self.phase, Phase::Attached(_))
@@ -673,9 +668,11 @@ impl State {
         self.pulse.pong(ping)
     }
 
-    /// Makes a ping due when the last one is `every` ago; true when the sender is to be woken.
-    pub(super) fn ping_if_due(&mut self, every: Duration, now: BootInstant) -> bool {
-        self.line().is_some() && self.pulse.tick(every, now)
+    /// Makes a ping due when the last one is `every` ago.
+    pub(super) fn ping_if_due(&mut self, every: Duration, now: BootInstant) {
+        if self.line().is_some() {
+            self.pulse.tick(every, now);
+        }
     }
 
     /// Whether the leader has been silent for this long.

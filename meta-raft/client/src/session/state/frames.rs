@@ -118,14 +118,12 @@ impl State {
         }
     }
 
-    /// Whether mutations wait that now have room.
-    pub(in crate::session) fn can_go_on(&self) -> bool {
-        !self.stalled.is_empty() && self.window.has_room() && self.line().is_some()
-    }
-
-    /// Whether anything waits to be sent.
-    pub(in crate::session) fn has_queued(&self) -> bool {
-        !self.outbox.is_empty()
+    /// The sending task, if it sleeps and has something to send. To be woken after the mutex is released. Most closes in a held
+    /// directory send nothing, and a wake-up would cost them a fifth of their time.
+    pub(in crate::session) fn sleeper(&mut self) -> Option<Waker> {
+        let can_go_on = !self.stalled.is_empty() && self.window.has_room();
+        let is_due = !self.outbox.is_empty() || can_go_on || self.pulse.is_due() || self.bye_due();
+        self.waker.take_if(|_| is_due)
     }
 }
 
@@ -143,5 +141,37 @@ fn creates(command: &mut v1::Command) -> Vec<&mut v1::Create> {
             creates.collect()
         }
         _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    fn the_sender_is_woken_only_when_it_has_something_to_send() {
+        let now = BootInstant::now();
+        let mut state = State::new(now);
+        state.attach(1, v1::Welcome::default(), &[], now);
+        let sends_all = |state: &mut State| {
+            while state.frame(now).is_some() {}
+            state.sleep(Waker::noop());
+        };
+        sends_all(&mut state);
+        state.opens.add_untold(7, Instant::now());
+        state.release(7, Instant::now());
+        assert!(state.sleeper().is_none(), "the server knew of no open");
+
+        let request = Body::Open(v1::Open::default());
+        state.submit(request, None, Instant::now()).unwrap();
+        assert!(state.sleeper().is_some(), "a request");
+        sends_all(&mut state);
+        state.ping_if_due(Duration::ZERO, now);
+        assert!(state.sleeper().is_some(), "a ping");
+        sends_all(&mut state);
+        assert!(state.leave());
+        assert!(state.sleeper().is_some(), "the farewell");
     }
 }
