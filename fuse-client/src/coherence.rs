@@ -315,17 +315,17 @@ impl Coherence {
 
     /// The kernel's attributes of `ino` are outdated.
     pub fn tell_attr(&self, ino: u64) {
-        self.files.add(ino, |outdated| outdated.attr = true);
+        self.files.add(&[ino], |outdated| outdated.attr = true);
     }
 
     /// The kernel's pages of `ino` are outdated, and its attributes.
     pub fn tell_pages(&self, ino: u64) {
-        self.files.add(ino, |outdated| outdated.pages = true);
+        self.files.add(&[ino], |outdated| outdated.pages = true);
     }
 
     fn tell_name(&self, parent: u64, name: Bytes) {
-        self.names.add(parent, |outdated| {
-            outdated.names.insert(name);
+        self.names.add(&[parent], |outdated| {
+            outdated.names.insert(name.clone());
         });
     }
 
@@ -379,14 +379,15 @@ impl Coherence {
             }
         }
         // The lease is gone by now, so that nothing is added behind this that would last.
+        let mut attrs = Vec::new();
         for span in told {
-            let attrs = span.attrs.into_iter().filter(|ino| !is_locked(*ino));
-            attrs.for_each(|ino| self.tell_attr(ino));
+            attrs.extend(span.attrs.into_iter().filter(|ino| !is_locked(*ino)));
             for (parent, names) in span.names {
                 let names = names.into_keys();
                 names.for_each(|name| self.tell_name(parent, name));
             }
         }
+        self.files.add(&attrs, |outdated| outdated.attr = true);
     }
 
     /// Starts the threads that tell the kernel; they end after [`Coherence::close`].

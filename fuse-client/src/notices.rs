@@ -52,18 +52,20 @@ pub(crate) struct Notices {
 }
 
 impl Notices {
-    /// Adds to what the kernel is to forget of `ino`.
-    pub(crate) fn add(&self, ino: u64, outdate: impl FnOnce(&mut Outdated)) {
+    /// Adds to what the kernel is to forget of `inos`. Many at once: one by one, the threads that tell would get in the caller's way.
+    pub(crate) fn add(&self, inos: &[u64], outdate: impl Fn(&mut Outdated)) {
         let mut queue = self.queue.lock();
         if queue.closed {
             return;
         }
-        let inode = queue.inodes.entry(ino).or_default();
-        let is_new = inode.next.is_nothing();
-        outdate(&mut inode.next);
-        if is_new && inode.telling.is_none() {
-            queue.ready.push_back(ino);
-            self.filled.notify_one();
+        for &ino in inos {
+            let inode = queue.inodes.entry(ino).or_default();
+            let is_new = inode.next.is_nothing();
+            outdate(&mut inode.next);
+            if is_new && inode.telling.is_none() {
+                queue.ready.push_back(ino);
+                self.filled.notify_one();
+            }
         }
     }
 
@@ -186,19 +188,19 @@ mod tests {
         let slow = Slow::start(Arc::default());
         let notices = slow.notices.clone();
         assert!(is_ready(&mut Box::pin(notices.told(7))), "nothing to tell");
-        notices.add(7, |outdated| outdated.attr = true);
+        notices.add(&[7], |outdated| outdated.attr = true);
         let (ino, first) = slow.told.recv().unwrap();
         assert!(ino == 7 && first.attr && !first.pages);
         let mut during = Box::pin(notices.told(7));
         assert!(!is_ready(&mut during), "the kernel is being told");
-        notices.add(7, |outdated| outdated.pages = true);
+        notices.add(&[7], |outdated| outdated.pages = true);
         let mut after = Box::pin(notices.told(7));
         assert!(!is_ready(&mut after));
         slow.taken.send(()).unwrap();
         let (_, second) = slow.told.recv().unwrap();
         assert!(second.pages);
         assert!(is_ready(&mut during) && !is_ready(&mut after));
-        notices.add(7, |outdated| outdated.attr = true);
+        notices.add(&[7], |outdated| outdated.attr = true);
         slow.taken.send(()).unwrap();
         slow.told.recv().unwrap();
         assert!(is_ready(&mut after), "what came later is not waited for");
@@ -210,11 +212,11 @@ mod tests {
     fn an_inode_that_the_kernel_is_slow_with_holds_up_no_other() {
         let notices = Arc::<Notices>::default();
         let slow = Slow::start(notices.clone());
-        notices.add(7, |outdated| outdated.pages = true);
+        notices.add(&[7], |outdated| outdated.pages = true);
         assert_eq!(slow.told.recv().unwrap().0, 7);
         let other = Slow::start(notices.clone());
-        notices.add(7, |outdated| outdated.attr = true);
-        notices.add(8, |outdated| outdated.pages = true);
+        notices.add(&[7], |outdated| outdated.attr = true);
+        notices.add(&[8], |outdated| outdated.pages = true);
         assert_eq!(other.told.recv().unwrap().0, 8, "7 has its turn already");
         slow.taken.send(()).unwrap();
         assert_eq!(slow.told.recv().unwrap().0, 7);
@@ -230,12 +232,12 @@ mod tests {
     #[test]
     fn the_end_of_the_mount_ends_waits() {
         let notices = Notices::default();
-        notices.add(7, |outdated| outdated.attr = true);
+        notices.add(&[7], |outdated| outdated.attr = true);
         let mut wait = Box::pin(notices.told(7));
         assert!(!is_ready(&mut wait));
         notices.close();
         assert!(is_ready(&mut wait));
-        notices.add(7, |outdated| outdated.attr = true);
+        notices.add(&[7], |outdated| outdated.attr = true);
         assert!(notices.waiting().is_empty());
     }
 }

@@ -547,11 +547,13 @@ impl<'a> Search<'a> {
         &self.detail
     }
 
-    /// The pause before the next attempt: 50 ms while a failover may be under way, and 1/40 of the time searched so far
-    /// later (at most 1 s), so that a long outage doesn't end in a storm. Jittered by half.
+    /// The pause before the next attempt: 10 ms at first, since a leader whose process died has a successor after 25 ms; 50 ms while
+    /// the timers may elect one; later 1/40 of the time searched so far (at most 1 s), so that a long outage doesn't end in a storm.
+    /// Jittered by half.
     pub(crate) fn pace(&self) -> Duration {
-        let pace =
-            (self.begun.elapsed() / 40).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let searched = self.begun.elapsed();
+        let least = (searched / 4).clamp(Duration::from_millis(10), Duration::from_millis(50));
+        let pace = (searched / 40).clamp(least, Duration::from_secs(1));
         pace.mul_f64(rand::random_range(0.5..1.5))
     }
 

@@ -119,7 +119,7 @@ impl State {
     }
 
     /// The sending task, if it sleeps and has something to send. To be woken after the mutex is released. Most closes in a held
-    /// directory send nothing, and a wake-up would cost them a fifth of their time.
+    /// directory send nothing, and a wake-up would be much of their cost.
     pub(in crate::session) fn sleeper(&mut self) -> Option<Waker> {
         let can_go_on = !self.stalled.is_empty() && self.window.has_room();
         let is_due = !self.outbox.is_empty() || can_go_on || self.pulse.is_due() || self.bye_due();
