@@ -176,7 +176,8 @@ fn options(create: bool) -> Options {
     options.create_if_missing(create);
     // A record that was being written when the power went may be cut; anything else is damage and must not be skipped.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-    options.set_write_buffer_size(32 << 20);
+    // Small: recent entries are read from `Tail`.
+    options.set_write_buffer_size(16 << 20);
     options.set_max_write_buffer_number(2);
     options.set_max_total_wal_size(128 << 20);
     options.set_compression_type(DBCompressionType::Lz4);

@@ -269,6 +269,7 @@ fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     table.set_whole_key_filtering(true);
     table.set_optimize_filters_for_memory(true);
     table.set_block_size(BLOCK_BYTES);
+    table.set_block_restart_interval(32);
     table.set_format_version(5);
     let mut options = Options::default()
         .get_options_from_string(INSERT_HINTS)
@@ -277,6 +278,9 @@ fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     options.set_write_buffer_size(sizes.write_buffer_bytes);
     options.set_max_write_buffer_number(2);
     options.set_compression_type(DBCompressionType::Lz4);
+    // Denser, and still LZ4: nodes send each other these files, and older ones know no other codec.
+    options.set_bottommost_compression_type(DBCompressionType::Lz4hc);
+    options.set_bottommost_compression_options(0, /* level */ 2, 0, 0, true);
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }
