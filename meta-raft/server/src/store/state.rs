@@ -269,6 +269,7 @@ fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     table.set_whole_key_filtering(true);
     table.set_optimize_filters_for_memory(true);
     table.set_block_size(BLOCK_BYTES);
+    // Half as many whole keys as by default: they are much alike. Longer runs save little more.
     table.set_block_restart_interval(32);
     table.set_format_version(5);
     let mut options = Options::default()
@@ -280,7 +281,8 @@ fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     // Denser, and still LZ4: nodes send each other these files, and older ones know no other codec.
     options.set_bottommost_compression_type(DBCompressionType::Lz4hc);
-    options.set_bottommost_compression_options(0, /* level */ 2, 0, 0, true);
+    // Level 2: the next one takes 60 % longer for 1 % less.
+    options.set_bottommost_compression_options(0, 2, 0, 0, true);
     options.set_level_compaction_dynamic_level_bytes(true);
     options
 }
