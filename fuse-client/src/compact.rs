@@ -492,10 +492,9 @@ impl Sightings {
                 tried: false,
             };
             let sighting = self.met.entry(id).or_insert(first);
-            let wait = if sighting.tried {
-                self.retry
-            } else {
-                self.settle
+            let wait = match sighting.tried {
+                true => self.retry,
+                false => self.settle,
             };
             self.unsettled |= !sighting.tried && age(sighting) < wait;
             if age(sighting) >= wait {
@@ -539,14 +538,10 @@ fn aligned(from: u64, to: u64) -> u64 {
 
 /// Segments of which at most `live_percent_max` lives, of those listed.
 pub fn sparse(segments: &[v1::Segment], live_percent_max: u32) -> BTreeSet<u64> {
-    segments
-        .iter()
-        .filter(|segment| {
-            let live = u128::from(segment.live_bytes) * 100;
-            live <= u128::from(segment.data_bytes) * u128::from(live_percent_max)
-        })
-        .map(|segment| segment.id)
-        .collect()
+    let is_sparse = |it: &&v1::Segment| {
+        u128::from(it.live_bytes) * 100 <= u128::from(it.data_bytes) * u128::from(live_percent_max)
+    };
+    segments.iter().filter(is_sparse).map(|it| it.id).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The one table from every error a mount meets to the errno that the system call returns.
 
-use blockstore::{Kind, StoreError};
+use blockstore::StoreError;
 use heliofs_proto::v1::FsError;
 use meta_client::ClientError;
 
@@ -81,18 +81,9 @@ impl From<ClientError> for Errno {
 }
 
 impl From<StoreError> for Errno {
-    fn from(error: StoreError) -> Self {
-        match error.kind() {
-            // Nothing that the caller could do differs between these: the bytes can't be had or can't be stored now.
-            Kind::Retry
-            | Kind::NotFound
-            | Kind::AlreadyExists
-            | Kind::Denied
-            | Kind::Corrupt
-            | Kind::Unavailable => Self::IO,
-            // A defect of this crate: it asked for something that makes no sense.
-            Kind::Invalid => Self::IO,
-        }
+    /// Whatever the reason, the caller can do nothing about it: the bytes can't be had or can't be stored now.
+    fn from(_: StoreError) -> Self {
+        Self::IO
     }
 }
 

@@ -70,8 +70,8 @@ struct Dir {
     floor: Position,
     /// Names that are not in `entries` don't exist.
     complete: bool,
-    /// Changes whenever knowledge was lost, so that a listing that began before can't make the directory complete.
-    losses: u64,
+    /// Of the listings that can make it complete: those that began since knowledge was last lost, also by eviction.
+    listing: Option<u64>,
     misses: u32,
     hits: u32,
     /// The cookie to prefetch after; `None`: everything was prefetched, or one is under way.
@@ -292,10 +292,7 @@ impl MetaCache {
             && let Some(node) = self.node(&mut shard, ino, at)
             && node.dir.is_none()
         {
-            node.dir = Some(Box::new(Dir {
-                complete: true,
-                ..Default::default()
-            }));
+            node.dir.insert(Box::default()).complete = true;
         }
     }
 
@@ -304,7 +301,8 @@ impl MetaCache {
         let mut shard = self.lock_shard(ino);
         let floor = shard.floor;
         let node = self.node(&mut shard, ino, floor);
-        node.expect("it is made as of the floor").directory().losses
+        let dir = node.expect("it is made as of the floor").directory();
+        *dir.listing.get_or_insert_with(rand::random)
     }
 
     /// Every page of a listing was put here: names that are not known don't exist, unless knowledge was lost meanwhile.
@@ -312,10 +310,15 @@ impl MetaCache {
         let mut shard = self.lock_shard(ino);
         if self.is_current(generation)
             && let Some(dir) = shard.dir(ino)
-            && dir.losses == listing
+            && dir.listing == Some(listing)
         {
             dir.complete = true;
         }
+    }
+
+    /// Whether all names of the directory are known.
+    pub(crate) fn is_complete(&self, ino: u64) -> bool {
+        self.lock_shard(ino).dir(ino).is_some_and(|it| it.complete)
     }
 
     /// A prefetch of `ino` ended; go on after `after` when misses ask for it, or never (`None`).
@@ -329,12 +332,8 @@ impl MetaCache {
 
     /// The value of an extended attribute (`Some(None)`: it isn't set), if known.
     pub fn xattr(&self, ino: u64, name: &[u8]) -> Option<Option<Bytes>> {
-        self.lock_shard(ino)
-            .nodes
-            .get(&ino)?
-            .xattrs
-            .get(name)
-            .cloned()
+        let mut shard = self.lock_shard(ino);
+        shard.nodes.get(&ino)?.xattrs.get(name).cloned()
     }
 
     /// Keeps the value of an extended attribute as of `at`.
@@ -430,9 +429,8 @@ impl MetaCache {
         if invalidation.all_names || !invalidation.names.is_empty() {
             let dir = node.directory();
             if invalidation.all_names {
-                self.dentries
-                    .fetch_sub(dir.entries.len(), Ordering::Relaxed);
-                dir.forget(at);
+                let lost = std::mem::replace(dir, Dir::since(dir.floor.max(at))).entries;
+                self.dentries.fetch_sub(lost.len(), Ordering::Relaxed);
             }
             for name in &invalidation.names {
                 self.put_dentry(dir, name, None, at);
@@ -474,7 +472,7 @@ impl MetaCache {
                     break;
                 }
                 freed += dir.entries.len();
-                dir.forget(dir.newest());
+                **dir = Dir::since(dir.newest());
             }
             self.dentries.fetch_sub(freed, Ordering::Relaxed);
             if self.dentries.load(Ordering::Relaxed) <= self.dentries_max {
@@ -522,34 +520,23 @@ impl Node {
     }
 
     fn directory(&mut self) -> &mut Dir {
-        let base = self.base;
-        self.dir.get_or_insert_with(|| {
-            Box::new(Dir {
-                floor: base,
-                ..Default::default()
-            })
-        })
+        let dir = || Box::new(Dir::since(self.base));
+        self.dir.get_or_insert_with(dir)
     }
 }
 
 impl Dir {
-    fn newest(&self) -> Position {
-        self.entries
-            .values()
-            .map(|dentry| dentry.at)
-            .fold(self.floor, Position::max)
+    /// Without entries; answers older than `floor` are stale.
+    fn since(floor: Position) -> Self {
+        Self {
+            floor,
+            ..Self::default()
+        }
     }
 
-    /// Drops all entries; answers older than `at` are stale.
-    fn forget(&mut self, at: Position) {
-        self.entries.clear();
-        self.entries.shrink_to_fit();
-        self.floor = self.floor.max(at);
-        self.complete = false;
-        self.losses += 1;
-        self.prefetch_begun = false;
-        self.misses = 0;
-        self.hits = 0;
+    fn newest(&self) -> Position {
+        let positions = self.entries.values().map(|dentry| dentry.at);
+        positions.fold(self.floor, Position::max)
     }
 
     /// Counts a miss; says from where to prefetch when it is time to.

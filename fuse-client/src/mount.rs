@@ -292,19 +292,15 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
     let mut flags = MntFlags::empty();
     flags.set(MntFlags::MNT_DETACH, force);
     let refused = |detail: &str| refused(mount_point, "unmount", detail);
+    let busy = || MountError::Busy(mount_point.to_owned());
     match umount2(mount_point, flags) {
         Ok(()) => Ok(()),
-        Err(Sys::EBUSY) => Err(MountError::Busy(mount_point.to_owned())),
-        Err(Sys::EPERM) => {
-            // Not root: the setuid helper may unmount what this user has mounted.
-            fusermount::unmount(mount_point, force).map_err(|error| {
-                let said = error.to_string();
-                match said.contains("busy") {
-                    true => MountError::Busy(mount_point.to_owned()),
-                    false => refused(&said),
-                }
-            })
-        }
+        Err(Sys::EBUSY) => Err(busy()),
+        // Not root: the setuid helper may unmount what this user has mounted.
+        Err(Sys::EPERM) => match fusermount::unmount(mount_point, force) {
+            Err(said) if said.to_string().contains("busy") => Err(busy()),
+            done => done.map_err(|said| refused(&said.to_string())),
+        },
         Err(Sys::EINVAL) => Err(refused("nothing is mounted there")),
         Err(error) => Err(refused(error.desc())),
     }
@@ -387,17 +383,14 @@ fn config(options: &MountOptions) -> Config {
     }
     let mut config = Config::default();
     config.mount_options = mount_options;
-    config.acl = if options.allow_other {
-        SessionACL::All
-    } else {
-        SessionACL::Owner
+    config.acl = match options.allow_other {
+        true => SessionACL::All,
+        false => SessionACL::Owner,
     };
-    config.n_threads = Some(if options.threads > 0 {
-        options.threads
-    } else {
-        std::thread::available_parallelism()
-            .map_or(THREADS_MIN, usize::from)
-            .clamp(THREADS_MIN, THREADS_MAX)
+    let processors = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
+    config.n_threads = Some(match options.threads {
+        0 => processors.clamp(THREADS_MIN, THREADS_MAX),
+        threads => threads,
     });
     config.clone_fd = true;
     config

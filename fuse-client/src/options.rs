@@ -32,6 +32,8 @@ pub struct FsOptions {
     pub flush_age: Duration,
     /// close returns at once while the session holds the file's write lease; otherwise it waits until the data is committed.
     pub defer_close: bool,
+    /// Changes in held directories are answered at once; otherwise a hold only saves asking for names that are missing.
+    pub defer_names: bool,
     /// After so many changes of names in quick succession, the mount asks for the directories that they are made in.
     pub burst_changes: u32,
     /// Largest read-ahead window of an open file, bytes; 0 turns read-ahead off. Below it the link to the bucket decides.
@@ -81,6 +83,7 @@ impl Default for FsOptions {
             segment_bytes: 4 << 20,
             flush_age: Duration::from_secs(1),
             defer_close: true,
+            defer_names: true,
             burst_changes: 32,
             read_ahead_bytes_max: 32 << 20,
             delete_segments: true,

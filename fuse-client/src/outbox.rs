@@ -8,6 +8,7 @@ pub mod ahead;
 mod holding;
 mod send;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
+use parking_lot::Mutex;
 use scopeguard::guard;
 
 use self::ahead::{Plan, State};
@@ -35,6 +37,8 @@ pub(crate) struct Outbox {
     pub(crate) cx: Arc<Context>,
     /// The session in use, or the next one while that takes over.
     newest: tokio::sync::watch::Sender<Session>,
+    /// Directories that are held while nothing is deferred in them, and whether each was of use lately.
+    undeferred: Mutex<HashMap<u64, bool>>,
 }
 
 impl Outbox {
@@ -42,6 +46,7 @@ impl Outbox {
         Arc::new(Self {
             cx: cx.clone(),
             newest: tokio::sync::watch::Sender::new(cx.session()),
+            undeferred: Mutex::default(),
         })
     }
 
@@ -232,27 +237,6 @@ impl Outbox {
         while let Err(error) = self.cx.session().tell_opens(&which).await {
             tracing::warn!(%error, "the cluster does not know yet which files are open");
         }
-    }
-
-    /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
-    /// and nothing has happened in it yet.
-    pub(crate) fn directory_made(&self, session: &Session, attr: &v1::Attr, at: Position) {
-        let ino = Ino(attr.ino);
-        let ahead = &self.cx.coherence.ahead;
-        {
-            let mut state = ahead.lock();
-            if !session.holds_directory(ino) {
-                return;
-            }
-            let untouched =
-                matches!(self.cx.coherence.cache.attr(attr.ino), Some((_, known)) if known == at);
-            if untouched && session.id() == self.cx.session().id() {
-                state.granted(session.id(), *attr, at);
-                ahead.work.notify_one();
-                return;
-            }
-        }
-        session.return_directory(ino);
     }
 
     /// The session that recalls are answered in: also the next one, while that takes over.

@@ -73,18 +73,16 @@ impl Upkeep {
 
     /// Waits for `work`. `None`: the mount has ended first.
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            () = self.cx.stop.cancelled() => None,
-            done = work => Some(done),
-        }
+        self.cx.stop.run_until_cancelled(work).await
     }
 
-    /// Keeps in mind how full the volume is, while something is held back. Tells the server of what stays open.
+    /// Keeps in mind how full the volume is, while something is held back. Tells the server of what stays open, or is unused.
     async fn run_room(self: Arc<Self>) {
         let mut tick = tokio::time::interval(ROOM_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut known, mut began) = (false, Instant::now());
         while self.unless_stopped(tick.tick()).await.is_some() {
+            self.outbox.return_unused();
             // A mount that is cut off loses its directories to others, who may remove what it reads.
             match self.cx.session().tell_opens(|_, since| since < began).await {
                 Ok(()) => began = Instant::now(),

@@ -1,6 +1,7 @@
 //! Changes that a mount answers ahead of the cluster: seen by everybody who looks, in the order in which they were made, and there
 //! after any crash once they were synced.
 
+mod dir_sync;
 mod files;
 mod late;
 

@@ -76,7 +76,7 @@ impl Kernel {
             && let Some((attr, _)) = self.cx.coherence.cache.attr(ino)
             && attr.nlink == 1
         {
-            self.outbox.hold_if_busy(&[attr.parent]).await;
+            self.outbox.hold_to_defer(&[attr.parent]).await;
         }
         self.open_by(ino, how, caller, again).await
     }

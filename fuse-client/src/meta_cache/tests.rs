@@ -90,6 +90,14 @@ fn a_listing_makes_a_directory_complete_unless_knowledge_was_lost() {
     invalidate(&cache, 10, 3, |it| it.all_names = true);
     cache.listed(now, 10, listing);
     assert!(matches!(cache.lookup(10, b"b"), Found::Unknown { .. }));
+
+    // It is evicted between two pages.
+    let listing = cache.listing(11);
+    cache.put_name(now, 11, &name("a"), 5, at(3));
+    (100..20_000).for_each(|ino| cache.put_attr(now, &attr(ino, 0), at(3)));
+    cache.put_name(now, 11, &name("b"), 6, at(3));
+    cache.listed(now, 11, listing);
+    assert!(matches!(cache.lookup(11, b"a"), Found::Unknown { .. }));
 }
 
 #[test]

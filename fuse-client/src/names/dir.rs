@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
@@ -294,25 +294,19 @@ impl Names {
 
     /// A page has no attributes of files that another mount holds back data of: asking for one makes it come forth. Those of files that
     /// are gone by then stay missing.
-    async fn ask_writers(&self, page: &mut v1::DirPage) -> FsResult<()> {
+    async fn ask_writers<'p>(&self, page: &'p mut v1::DirPage) -> FsResult<()> {
         let session = &self.cx.session();
-        let missing = page.entries.iter().filter(|entry| entry.attr.is_none());
-        let missing: Vec<u64> = missing.map(|entry| entry.ino).collect();
-        let mut asked = futures::stream::iter(missing)
-            .map(|ino| async move { (ino, session.get_attr(Ino(ino)).await) })
-            .buffer_unordered(ASKED_AT_ONCE);
-        let mut answers = HashMap::new();
-        while let Some((ino, answer)) = asked.next().await {
-            match answer {
-                Ok((attr, _)) => answers.insert(ino, attr),
+        let ask = |entry: &'p mut v1::DirEntry| async move {
+            entry.attr = match session.get_attr(Ino(entry.ino)).await {
                 Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => None,
-                Err(error) => return Err(error.into()),
+                answer => Some(answer?.0),
             };
-        }
-        for entry in &mut page.entries {
-            entry.attr = entry.attr.or_else(|| answers.get(&entry.ino).copied());
-        }
-        Ok(())
+            Ok(())
+        };
+        let missing = page.entries.iter_mut().filter(|entry| entry.attr.is_none());
+        let asks: Vec<_> = missing.map(ask).collect();
+        let asked = futures::stream::iter(asks).buffer_unordered(ASKED_AT_ONCE);
+        asked.try_collect().await
     }
 
     /// The entry as it is now.

@@ -94,7 +94,9 @@ impl Names {
         if self.cx.trusted() {
             // Before the look: what has changed up to there is known to the cache by now.
             let before = self.cx.coherence.ahead.lock().at();
+            let is_held = self.outbox.holds_undeferred(parent);
             match cache.lookup(parent, name) {
+                Found::Absent(_) if is_held => return Ok(Looked::Absent),
                 Found::Attr(attr, at) => {
                     self.cx.metrics.cache_hits.inc();
                     let ahead = self.cx.coherence.ahead.lock().known(attr.ino);
@@ -227,7 +229,7 @@ impl Names {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
-        self.outbox.hold_if_busy(&[parent]).await;
+        self.outbox.hold_to_defer(&[parent]).await;
         let gone = self.outbox.ahead(|ahead| {
             self.loses_name(ahead, parent, &name);
             ahead.unlink((parent, &name), directory, (caller, self.cx.clock.now()))
@@ -271,8 +273,8 @@ impl Names {
         let name = Bytes::copy_from_slice(check_name(name)?);
         let new_name = Bytes::copy_from_slice(check_name(new_name)?);
         match parent == new_parent {
-            true => self.outbox.hold_if_busy(&[parent]).await,
-            false => self.outbox.hold_if_busy(&[parent, new_parent]).await,
+            true => self.outbox.hold_to_defer(&[parent]).await,
+            false => self.outbox.hold_to_defer(&[parent, new_parent]).await,
         }
         let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
         self.store_before_renaming(from, to).await?;

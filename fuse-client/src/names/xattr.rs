@@ -93,12 +93,8 @@ impl Names {
         }
         self.outbox.settled(&[ino]).await?;
         let (names, _) = self.cx.session().list_xattr(Ino(ino)).await?;
-        let mut list = Vec::new();
-        for name in names {
-            list.extend_from_slice(&name);
-            list.push(0);
-        }
-        Ok(list.into())
+        let terminated = |name: Bytes| name.into_iter().chain([0]);
+        Ok(names.into_iter().flat_map(terminated).collect())
     }
 
     /// The attributes of an inode that only this mount can change, if they say that it does not have the extended attribute.
@@ -183,14 +179,10 @@ impl Names {
 
 /// The groups of a thread, as /proc tells; empty when it can't be known (then the caller counts as outside of the group).
 fn supplementary_groups(pid: u32) -> Vec<u32> {
-    let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else {
-        return Vec::new();
-    };
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("Groups:"));
-    line.unwrap_or_default()
-        .split_whitespace()
-        .filter_map(|group| group.parse().ok())
-        .collect()
+    let groups = line.unwrap_or_default().split_whitespace();
+    groups.filter_map(|group| group.parse().ok()).collect()
 }
 
 #[cfg(test)]

@@ -1,8 +1,14 @@
-//! Asks for the leases of directories in which this mount is busy. When is [`crate::outbox::ahead::holding`]'s matter.
+//! How directories come to be held: this mount has made them, or is busy in them ([`crate::outbox::ahead::holding`]).
+//!
+//! A mount that defers no names holds directories, too, but only while it uses them. The kernel looks for each name before it
+//! is made, and only a holder knows without asking that nobody else has just made it.
 
+use std::mem::take;
 use std::time::Instant;
 
-use heliofs_proto::ids::Ino;
+use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::v1;
+use meta_client::Session;
 
 use super::Outbox;
 use super::ahead::holding::ENTRIES_MAX;
@@ -10,14 +16,55 @@ use crate::context::next_cookie;
 use crate::errno::FsResult;
 
 impl Outbox {
-    /// Before names in these directories are changed, or their files opened for writing.
+    /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
+    /// and nothing has happened in it yet.
+    pub(crate) fn directory_made(&self, session: &Session, attr: &v1::Attr, at: Position) {
+        let (ino, ahead) = (Ino(attr.ino), &self.cx.coherence.ahead);
+        let mut state = ahead.lock();
+        if !session.holds_directory(ino) {
+            return;
+        }
+        let known = self.cx.coherence.cache.attr(attr.ino);
+        if known.is_none_or(|(_, known)| known != at) || session.id() != self.cx.session().id() {
+            session.return_directory(ino);
+        } else if self.cx.options.defer_names {
+            state.granted(session.id(), *attr, at);
+            ahead.work.notify_one();
+        } else {
+            self.undeferred.lock().insert(attr.ino, true);
+        }
+    }
+
+    /// Whether the cache has heard of all that others did in the directory, and they can do no more. Ask before looking into the cache.
+    pub(crate) fn holds_undeferred(&self, ino: u64) -> bool {
+        let was_used = self.undeferred.lock().get_mut(&ino).map(|it| *it = true);
+        was_used.is_some() && self.cx.session().holds_directory(Ino(ino))
+    }
+
+    /// Returns those that were not used since the last call: others would wait for them if this mount died. Also those whose names are
+    /// forgotten, so that they are listed again.
+    pub(crate) fn return_unused(&self) {
+        let (mut held, cache) = (self.undeferred.lock(), &self.cx.coherence.cache);
+        for (ino, _) in held.extract_if(|ino, used| !(take(used) && cache.is_complete(*ino))) {
+            self.cx.session().return_directory(Ino(ino));
+        }
+    }
+
+    /// Before names in these directories are removed or moved, or their files opened for writing.
+    pub(crate) async fn hold_to_defer(&self, directories: &[u64]) {
+        if self.cx.options.defer_names {
+            self.hold_if_busy(directories).await;
+        }
+    }
+
+    /// Before names are made in these directories.
     pub(crate) async fn hold_if_busy(&self, directories: &[u64]) {
         let (ahead, now) = (&self.cx.coherence.ahead, Instant::now());
         if ahead.lock().wishes.change_begins(now) < self.cx.options.burst_changes {
             return;
         }
         for &ino in directories {
-            if ahead.lock().is_leased(ino) || !self.cx.trusted() {
+            if ahead.lock().is_leased(ino) || self.holds_undeferred(ino) || !self.cx.trusted() {
                 continue;
             }
             // The answer to the last change has told it.
@@ -40,13 +87,13 @@ impl Outbox {
         // However this ends: unless the directory is held by then, whatever was granted goes back.
         scopeguard::defer! {
             let mut state = ahead.lock();
-            if !state.is_leased(ino) {
+            if !state.is_leased(ino) && !self.holds_undeferred(ino) {
                 session.return_directory(Ino(ino));
             }
             state.wishes.asked_for(ino);
         }
         self.settled(&[ino]).await?;
-        let generation = cache.generation();
+        let (generation, listing) = (cache.generation(), cache.listing(ino));
         let (mut pages, mut entries, mut after) = (Vec::new(), 0, 0);
         let listed_at = loop {
             let Some((page, at)) = session.hold_page(Ino(ino), after).await? else {
@@ -69,7 +116,10 @@ impl Outbox {
             && session.id() == self.cx.session().id()
             && session.holds_directory(Ino(ino))
             && cache.attr(ino).is_some_and(|(_, at)| at == listed_at);
-        if is_current && state.held(session.id(), pages) {
+        if is_current && !self.cx.options.defer_names {
+            cache.listed(generation, ino, listing);
+            self.undeferred.lock().insert(ino, true);
+        } else if is_current && state.held(session.id(), pages) {
             tracing::debug!(ino, entries, "a directory is private again");
             ahead.work.notify_one();
         }

@@ -50,7 +50,8 @@ impl Mount {
         Self::at(&urls.join(","), &clusters[0].0.token_file, None, flags)
     }
 
-    fn at(url: &str, token_file: &Path, cache: Option<&Path>, flags: &[&str]) -> Self {
+    /// Mounts whatever the URL names.
+    pub fn at(url: &str, token_file: &Path, cache: Option<&Path>, flags: &[&str]) -> Self {
         need_root_and_fuse();
         let scratch = scratch();
         let path = scratch.path().join("mnt");

@@ -46,6 +46,8 @@ pub(crate) struct Mount {
     pub(crate) bucket: Arc<FailingStore>,
     /// With `--writeback`.
     pub(crate) staging: Option<Arc<Staging>>,
+    /// Not with `--dir-sync`.
+    pub(crate) defer_names: bool,
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
@@ -84,7 +86,7 @@ impl Mount {
             host,
             watcher: Some(coherence.clone()),
             takes_leases: defer_close,
-            takes_directories: rand::random_ratio(5, 6),
+            takes_directories: rand::random_ratio(9, 10),
             ..Default::default()
         };
         let session = Session::attach(nodes, options).await?;
@@ -105,10 +107,12 @@ impl Mount {
             VOLUME,
             options,
         )?;
+        let defer_names = rand::random_ratio(5, 6);
         let options = FsOptions {
             segment_bytes: SEGMENT_BYTES,
             compaction: None,
             defer_close,
+            defer_names,
             burst_changes: rand::random_range(0..3),
             ..Default::default()
         };
@@ -132,6 +136,7 @@ impl Mount {
             link,
             bucket,
             staging,
+            defer_names,
             is_dead: Cell::new(false),
             walking: Default::default(),
         })

@@ -3,6 +3,7 @@
 
 mod covered;
 mod locks;
+mod missing;
 mod order;
 mod staged;
 
@@ -50,6 +51,9 @@ pub(crate) enum Scene {
     ReopenedAndSilent,
     /// The same, but the bucket is down for some seconds, and the other mount waits for the file. The first one works on.
     ReopenedWithoutBucket,
+    /// A mount makes names in its directory, and looks for one that another mount makes. It may hear of that late, or be cut off; the leader
+    /// may change.
+    MissingName,
     /// A mount closes a file and cuts it short.
     CutAfterClose,
     /// The answer to a chmod is taken in after that to a later commit of the file.
@@ -87,6 +91,7 @@ impl Scene {
             Self::Reopened => covered::reopened(&cluster, &a, &b).await,
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
+            Self::MissingName => missing::missing_name(&cluster, &a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::ChmodBesideCommit => order::chmod_beside_commit(&a, &b).await,
             Self::OpenBesideRemoval => order::open_beside_removal(&a, &b).await,

@@ -102,6 +102,11 @@ fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
 }
 
 #[test]
+fn a_name_that_was_missing_is_found_as_soon_as_another_mount_has_made_it() {
+    holds("missing-name", 300);
+}
+
+#[test]
 fn a_late_removal_takes_effect_where_others_have_only_looked() {
     holds("late-removal", 20);
 }

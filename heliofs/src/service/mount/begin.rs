@@ -66,7 +66,7 @@ impl Serving {
                 watcher: Some(coherence.clone()),
                 takes_leases: !self.read_only && (!self.close_sync || self.writeback),
                 // Changes that were answered ahead would not go along to another cluster.
-                takes_directories: !self.read_only && !self.dir_sync && others.is_empty(),
+                takes_directories: !self.read_only && others.is_empty(),
                 complete: self.mirror_read == MirrorRead::Complete,
                 others,
                 arrival: Some(home.clone()),
@@ -286,6 +286,7 @@ impl Serving {
                 }),
                 flush_age: self.flush_age,
                 defer_close: !self.close_sync,
+                defer_names: !self.dir_sync,
                 staging: (!read_only).then(|| StagingOptions {
                     directory: staging,
                     active: self.writeback,

@@ -38,7 +38,7 @@ pub(super) async fn reopened(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> Fs
     let (before, is_private) = (holds(), a.fs.session().holds_directory(Ino(place)));
     let written = vec![7; [60, 5_000][rand::random_range(0..2)]];
     save(a, place, "file", &written).await?;
-    if is_private && holds() > before {
+    if is_private && a.defer_names && holds() > before {
         broken("liveness", "the open has waited for the log");
     }
     if rand::random_ratio(1, 3) {

@@ -1,0 +1,78 @@
+//! With `--dir-sync` a mount defers no names, and holds a directory only to know which are missing.
+
+use support::relay::Relay;
+
+use super::*;
+
+#[test]
+fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_leader() {
+    let mut cluster = volume("once", 3);
+    let other = Mount::of(&cluster, "once", &["--dir-sync"]);
+    fs::create_dir(other.join("old")).unwrap();
+    fs::write(other.join("old/file"), "x").unwrap();
+    other.unmount();
+    let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
+    let mount = Mount::of(&cluster, "once", &["--dir-sync", "--metrics", &address]);
+    let asked = || support::metric(&address, "heliofs_fuse_cache_misses_total");
+    let mut names = 0..;
+    let mut gets_fast = |directory: &str| {
+        wait_for("creates that ask nothing", Duration::from_secs(60), || {
+            let before = asked();
+            for n in names.by_ref().take(100) {
+                File::create_new(mount.join(format!("{directory}/{n}"))).unwrap();
+            }
+            (asked() - before < 20).then_some(())
+        });
+    };
+    fs::create_dir(mount.join("new")).unwrap();
+    gets_fast("new");
+    gets_fast("old");
+    cluster.kill_node(cluster.leader());
+    gets_fast("old");
+    assert_eq!(fs::read(mount.join("old/file")).unwrap(), b"x");
+    assert_eq!(commands(&cluster, "once", "batch"), 0);
+}
+
+#[test]
+fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
+    let cluster = volume("far", 1);
+    let relay = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(25));
+    let url = format!("helio://{}/far", relay.address());
+    let far = Mount::at(&url, &cluster.token_file, None, &["--dir-sync"]);
+    let near = Mount::of(&cluster, "far", &["--dir-sync"]);
+    for directory in 0..5 {
+        fs::create_dir(far.join(directory.to_string())).unwrap();
+        // The first one while the directory is held, the others after that.
+        for file in 0..5 {
+            let name = format!("{directory}/{file}");
+            assert!(!far.join(&name).exists());
+            File::create_new(near.join(&name)).unwrap();
+            assert!(far.join(&name).exists(), "{name}");
+        }
+    }
+}
+
+#[test]
+fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
+    let cluster = volume("paused", 1);
+    let a = Mount::of(&cluster, "paused", &["--dir-sync"]);
+    let b = cluster.mount("paused");
+    fs::create_dir(a.join("d")).unwrap();
+    File::create_new(a.join("d/own")).unwrap();
+    assert!(!a.join("d/other").exists());
+    a.process.freeze();
+    File::create_new(b.join("d/other")).unwrap();
+    assert_eq!(names(&b.join("d")), ["other", "own"]);
+    a.process.signal(Signal::SIGCONT);
+    assert!(a.join("d/other").exists());
+}
+
+#[test]
+fn a_directory_that_is_not_in_use_is_returned_unasked() {
+    let cluster = volume("unused", 1);
+    let mount = Mount::of(&cluster, "unused", &["-o", "sync"]);
+    fs::create_dir(mount.join("d")).unwrap();
+    wait_for("its return", Duration::from_secs(60), || {
+        (commands(&cluster, "unused", "yield") > 0).then_some(())
+    });
+}
