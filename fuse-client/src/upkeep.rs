@@ -97,8 +97,7 @@ impl Upkeep {
     /// The kernel serves reads of open files from its pages for one more lease: a cluster that is slow for a moment goes on pushing
     /// changes, and nothing was missed.
     fn forget_if_cut_off(self: Arc<Self>) {
-        let runtime = self.cx.runtime.clone();
-        runtime.spawn(async move {
+        self.cx.runtime.clone().spawn(async move {
             sleep(KERNEL_LIFETIME_MAX).await;
             if !self.cx.trusted() {
                 self.cx.coherence.kernel_forgets_all();

@@ -347,14 +347,13 @@ impl Names {
     }
 
     fn as_read(&self, listing: &Listing, entry: &v1::DirEntry) -> Listed {
+        let shown = |attr| self.cx.entry(attr, listing.at, listing.generation);
         Listed {
             name: entry.name.clone(),
             ino: entry.ino,
             kind: entry.kind(),
             cookie: entry.cookie,
-            entry: entry
-                .attr
-                .map(|attr| self.cx.entry(attr, listing.at, listing.generation)),
+            entry: entry.attr.map(shown),
         }
     }
 }

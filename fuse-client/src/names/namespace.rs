@@ -94,9 +94,10 @@ impl Names {
         if self.cx.trusted() {
             // Before the look: what has changed up to there is known to the cache by now.
             let before = self.cx.coherence.ahead.lock().at();
-            let is_held = self.outbox.holds_undeferred(parent);
             match cache.lookup(parent, name) {
-                Found::Absent(_) if is_held => return Ok(Looked::Absent),
+                Found::Absent(_) if self.outbox.knows_missing(parent, name) => {
+                    return Ok(Looked::Absent);
+                }
                 Found::Attr(attr, at) => {
                     self.cx.metrics.cache_hits.inc();
                     let ahead = self.cx.coherence.ahead.lock().known(attr.ino);
@@ -272,10 +273,9 @@ impl Names {
         self.cx.writable()?;
         let name = Bytes::copy_from_slice(check_name(name)?);
         let new_name = Bytes::copy_from_slice(check_name(new_name)?);
-        match parent == new_parent {
-            true => self.outbox.hold_to_defer(&[parent]).await,
-            false => self.outbox.hold_to_defer(&[parent, new_parent]).await,
-        }
+        let mut directories = vec![parent, new_parent];
+        directories.dedup();
+        self.outbox.hold_to_defer(&directories).await;
         let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
         self.store_before_renaming(from, to).await?;
         if exchange {

@@ -151,8 +151,7 @@ impl Ahead {
 
     /// Wakes whoever waits for the state to change.
     pub fn wake(&self) {
-        self.moved
-            .send_modify(|moved| *moved = moved.wrapping_add(1));
+        self.moved.send_modify(|moved| *moved += 1);
     }
 
     /// Waits until `look` finds something.
@@ -585,8 +584,7 @@ impl State {
 
     /// Directory and name of each inode in a leased directory.
     pub fn names(&self) -> HashMap<u64, (u64, Bytes)> {
-        let directories = self.directories.iter();
-        let names = directories.flat_map(|(parent, directory)| {
+        let names = self.directories.iter().flat_map(|(parent, directory)| {
             let names = directory.names.iter();
             names.map(|(name, entry)| (entry.ino, (*parent, name.clone())))
         });

@@ -1,7 +1,7 @@
 //! How directories come to be held: this mount has made them, or is busy in them ([`crate::outbox::ahead::holding`]).
 //!
-//! A mount that defers no names holds directories, too, but only while it uses them. The kernel looks for each name before it
-//! is made, and only a holder knows without asking that nobody else has just made it.
+//! A mount that defers no names holds directories, too, but only while it looks for missing names there. The kernel looks for each name
+//! before it is made, and only a holder knows without asking that nobody else has just made it.
 
 use std::mem::take;
 use std::time::Instant;
@@ -14,6 +14,7 @@ use super::Outbox;
 use super::ahead::holding::ENTRIES_MAX;
 use crate::context::next_cookie;
 use crate::errno::FsResult;
+use crate::meta_cache::Found;
 
 impl Outbox {
     /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
@@ -35,8 +36,14 @@ impl Outbox {
         }
     }
 
-    /// Whether the cache has heard of all that others did in the directory, and they can do no more. Ask before looking into the cache.
-    pub(crate) fn holds_undeferred(&self, ino: u64) -> bool {
+    /// Whether nobody has made the name. In this order: with the hold, the cache has heard of all that others did.
+    pub(crate) fn knows_missing(&self, parent: u64, name: &[u8]) -> bool {
+        let cache = &self.cx.coherence.cache;
+        self.holds_undeferred(parent) && matches!(cache.lookup(parent, name), Found::Absent(_))
+    }
+
+    /// Asking counts as use.
+    fn holds_undeferred(&self, ino: u64) -> bool {
         let was_used = self.undeferred.lock().get_mut(&ino).map(|it| *it = true);
         was_used.is_some() && self.cx.session().holds_directory(Ino(ino))
     }
@@ -84,6 +91,7 @@ impl Outbox {
     async fn hold_directory(&self, ino: u64) -> FsResult<()> {
         let (ahead, cache) = (&self.cx.coherence.ahead, &self.cx.coherence.cache);
         let session = self.cx.session();
+        self.undeferred.lock().remove(&ino);
         // However this ends: unless the directory is held by then, whatever was granted goes back.
         scopeguard::defer! {
             let mut state = ahead.lock();

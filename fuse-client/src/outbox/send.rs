@@ -1,5 +1,6 @@
 //! Sends the changes that were answered: one batch at a time, each once, also after the end of a session.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -168,9 +169,7 @@ impl Outbox {
     /// What the caches know from before these changes is outdated; files that they made have a content now.
     fn forget_changed(&self, changes: &[Queued], at: Position) {
         let cache = &self.cx.coherence.cache;
-        let mut directories: Vec<u64> = changes.iter().flat_map(Queued::parents).collect();
-        directories.sort_unstable();
-        directories.dedup();
+        let directories: BTreeSet<u64> = changes.iter().flat_map(Queued::parents).collect();
         for ino in directories {
             cache.invalidate(&all_of(ino, Some(at.into())));
             self.cx.coherence.name_changed(ino, None, at);

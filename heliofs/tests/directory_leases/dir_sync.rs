@@ -68,7 +68,7 @@ fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
 }
 
 #[test]
-fn a_directory_that_is_not_in_use_is_returned_unasked() {
+fn a_directory_in_which_nothing_is_made_is_returned_unasked() {
     let cluster = volume("unused", 1);
     let mount = Mount::of(&cluster, "unused", &["-o", "sync"]);
     fs::create_dir(mount.join("d")).unwrap();
