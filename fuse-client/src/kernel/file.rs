@@ -14,7 +14,7 @@ use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
-use crate::inode::{Content, Inode};
+use crate::inode::{Content, Inode, Trouble};
 use crate::names::attr::{AttrChange, SetTime};
 use crate::names::namespace::NewNode;
 
@@ -186,18 +186,17 @@ impl Kernel {
         if self.data.has_dropped(ino) {
             return Err(Errno::STALE);
         }
-        let (failed, lost) = {
-            let state = inode.lock();
-            (state.failure().is_some(), state.lost())
-        };
-        if let Some(lost) = lost.filter(|_| !how.truncate) {
+        let trouble = inode.lock().trouble.filter(|_| !how.truncate);
+        if let Some(lost) = trouble.and_then(Trouble::lost) {
             return Err(lost);
         }
-        if failed && !how.truncate {
+        if trouble.is_some() {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
         }
-        let (attr, opened) = match self.open_covered(inode, how.write) {
+        // No hold begins over uncommitted writes: it would have them refused for what others wrote beside them before.
+        let holds = how.write && inode.lock().pieces.is_empty();
+        let (attr, opened) = match self.open_covered(inode, holds) {
             Some(opened) => opened,
             None => self.open_at_server(inode, how.write, caller, again).await?,
         };

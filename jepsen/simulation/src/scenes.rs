@@ -51,6 +51,8 @@ pub(crate) enum Scene {
     ReopenedAndSilent,
     /// The same, but the bucket is down for some seconds, and the other mount waits for the file. The first one works on.
     ReopenedWithoutBucket,
+    /// Two mounts write to a file. One of them has not stored that when it comes to hold the directory, and opens the file again.
+    ReopenedUnstored,
     /// A mount makes names in its directory, and looks for one that another mount makes. It may hear of that late, or be cut off; the leader
     /// may change.
     MissingName,
@@ -91,6 +93,7 @@ impl Scene {
             Self::Reopened => covered::reopened(&cluster, &a, &b).await,
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
+            Self::ReopenedUnstored => covered::reopened_unstored(&a, &b).await,
             Self::MissingName => missing::missing_name(&cluster, &a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::ChmodBesideCommit => order::chmod_beside_commit(&a, &b).await,

@@ -157,6 +157,11 @@ fn a_file_that_waits_for_the_bucket_holds_up_no_other_directory_and_no_name_over
 }
 
 #[test]
+fn writes_beside_those_of_others_are_not_refused_when_their_directory_becomes_private() {
+    holds("reopened-unstored", 300);
+}
+
+#[test]
 fn a_truncation_follows_the_writes_before_it() {
     holds("cut-after-close", 50);
 }

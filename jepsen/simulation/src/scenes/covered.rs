@@ -119,3 +119,32 @@ pub(super) async fn reopened_without_bucket(a: &Mount, b: &Mount) -> FsResult<()
     };
     tokio::try_join!(wanted, mended, worked).map(drop)
 }
+
+pub(super) async fn reopened_unstored(a: &Mount, b: &Mount) -> FsResult<()> {
+    let (place, _) = old_file(b).await?;
+    let other = b.open(place, "file", true).await?;
+    let first = a.open(place, "file", true).await?;
+    pause(7_000..8_000).await;
+    first.write_at(0, b"first".into()).await?;
+    other.write_at(0, b"other".into()).await?;
+    other.sync().await?;
+    other.close().await?;
+    pause(0..300).await;
+    a.fs.get_attr(place).await?;
+    // No close in between: that would store it.
+    let mut opens = vec![first];
+    for _ in 0..6 {
+        opens.push(a.open(place, "file", true).await?);
+    }
+    opens[6].write_at(0, b"later".into()).await?;
+    for open in opens {
+        open.close().await?;
+    }
+    let unstored = a.fs.flush_all().await;
+    let found = content(b, place, "file").await?;
+    if found != b"later" {
+        let what = format!("the file has {found:?}; not stored: {unstored:?}");
+        broken("refusals", what);
+    }
+    Ok(())
+}
