@@ -3,6 +3,7 @@
 
 mod covered;
 mod locks;
+mod long_open;
 mod missing;
 mod order;
 mod staged;
@@ -53,6 +54,8 @@ pub(crate) enum Scene {
     ReopenedWithoutBucket,
     /// Two mounts write to a file. One of them has not stored that when it comes to hold the directory, and opens the file again.
     ReopenedUnstored,
+    /// Two mounts keep files open for long, and write to their own parts of them. The seed also chooses the calls.
+    LongOpen,
     /// A mount makes names in its directory, and looks for one that another mount makes. It may hear of that late, or be cut off; the leader
     /// may change.
     MissingName,
@@ -94,6 +97,7 @@ impl Scene {
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,
             Self::ReopenedUnstored => covered::reopened_unstored(&a, &b).await,
+            Self::LongOpen => long_open::long_open(&cluster, &a, &b).await,
             Self::MissingName => missing::missing_name(&cluster, &a, &b).await,
             Self::CutAfterClose => order::cut_after_close(&a, &b).await,
             Self::ChmodBesideCommit => order::chmod_beside_commit(&a, &b).await,

@@ -162,6 +162,11 @@ fn writes_beside_those_of_others_are_not_refused_when_their_directory_becomes_pr
 }
 
 #[test]
+fn two_mounts_that_keep_files_open_for_long_lose_none_of_each_others_writes() {
+    holds("long-open", 1000);
+}
+
+#[test]
 fn a_truncation_follows_the_writes_before_it() {
     holds("cut-after-close", 50);
 }
