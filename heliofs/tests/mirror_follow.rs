@@ -442,7 +442,7 @@ fn a_paused_mirror_waits_and_goes_on() {
     mount.unmount();
 }
 
-/// One random change below `root`; everything is synced when it returns.
+/// One random change below `root`. Data is synced when it returns; names and modes may still be deferred.
 fn change(root: &Path, rng: &mut impl Rng) {
     let name = |rng: &mut dyn rand::RngCore| {
         root.join(format!(
@@ -510,6 +510,7 @@ fn a_tree_is_equal_at_the_mirror_once_its_token_was_waited_for() {
         for _ in 0..rng.random_range(1..12) {
             change(&mount.path, &mut rng);
         }
+        File::open(&mount.path).unwrap().sync_all().unwrap();
         let token = catch_up(&source, &mirror, "token");
         assert_eq!(
             tree(&seen.path),

@@ -89,6 +89,8 @@ fn temporary_keys_are_not_stored() {
     ];
     let ran = cluster.run_with(&arguments, |command| {
         command
+            .env_remove("ACCESS_KEY")
+            .env_remove("SECRET_KEY")
             .env("AWS_ACCESS_KEY_ID", "a")
             .env("AWS_SECRET_ACCESS_KEY", "s")
             .env("AWS_SESSION_TOKEN", "t");

@@ -623,7 +623,7 @@ async fn detaching_sends_what_is_queued_and_says_goodbye() {
 }
 
 #[tokio::test]
-async fn verdicts_and_refusals_say_what_they_are() {
+async fn verdicts_say_what_they_are() {
     let mut fake = fake().await;
     let session = attach(&[&fake], options()).await;
     let mut line = fake.line().await;
@@ -646,7 +646,11 @@ async fn verdicts_and_refusals_say_what_they_are() {
     let (attr, position) = absent.unwrap();
     assert_eq!((attr, position.seq), (None, 4));
     assert_eq!(error.unwrap_err().errno(), 2);
+}
 
+#[tokio::test]
+async fn a_refused_attach_says_why_and_an_election_is_waited_for_without_a_storm() {
+    let fake = fake().await;
     *fake.refuse.lock() = Some(Status::not_found("volume `photos`"));
     let refused = Session::attach(cluster(&[&fake]), options()).await.err();
     assert!(
