@@ -24,10 +24,14 @@ pub(crate) const STORES_AND_DIRECTORIES: u32 = 5;
 /// Deployments have several meta stores, and proxies take writes before the bucket has them.
 pub(crate) const DEPLOYMENTS_AND_WRITEBACK: u32 = 6;
 
+/// Replication tokens, read-only bucket credentials, drill copies and mirrors that change their
+/// source. Earlier nodes would drop these fields or grant more than they allow.
+pub(crate) const PRODUCTION_SAFETY: u32 = 7;
+
 /// The highest level that this process applies: whoever pretends to be of an earlier release is of one that knew none.
 pub(crate) fn known() -> u32 {
     match core_level_known() == CORE_LEVEL_MAX {
-        true => DEPLOYMENTS_AND_WRITEBACK,
+        true => PRODUCTION_SAFETY,
         false => 0,
     }
 }
