@@ -7,6 +7,7 @@ pub(crate) mod dump_file;
 pub(crate) mod extents;
 pub(crate) mod fencing;
 pub(crate) mod gateway_keys;
+pub(crate) mod guard;
 pub(crate) mod holders;
 pub(crate) mod segments;
 pub(crate) mod snapshots;

@@ -24,6 +24,13 @@ pub mod v1 {
 /// Every call of every service, as HTTP/2 names it: `/heliofs.v1.Admin/Status`.
 pub const CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
+impl v1::Volume {
+    /// Whether this is a read-only copy from `load --drill`, which must never change the bucket.
+    pub fn is_drill(&self) -> bool {
+        self.mirror.as_ref().is_some_and(|mirror| mirror.drill)
+    }
+}
+
 impl v1::MirrorOf {
     /// Whether the volume was written here and handed over to [`v1::MirrorOf::source`]. Nodes of earlier releases do not note
     /// that; but what is loaded from a source always has a slot there.

@@ -203,12 +203,16 @@ impl Bucket {
     ) -> Result<Self, StoreError> {
         let counted_as = format!("{volume_name} (second bucket)");
         let metrics = Arc::new(Metrics::new(&counted_as, options.registry.as_ref()));
-        Self::over(
+        let bucket = Self::over(
             (backend::open(config, options)?, Some(config)),
             volume_name,
             options,
             metrics,
-        )
+        )?;
+        Ok(Self {
+            uuid: config.uuid.clone(),
+            ..bucket
+        })
     }
 
     /// As [`Bucket::open`], over any object store; for tests and for decorators.
@@ -737,6 +741,20 @@ impl Bucket {
                 listed => return listed,
             }
         }
+    }
+
+    /// Whether a listing shows the object `name` directly below the prefix.
+    pub(super) async fn lists_at_top(&self, name: &str) -> Result<bool, StoreError> {
+        let way = self.way();
+        let prefix = way.prefix.as_ref();
+        let listed = self.attempts("list", prefix, 0, || async {
+            let listed = way.backend.store.list_with_delimiter(Some(&way.prefix));
+            listed
+                .await
+                .map_err(|error| as_error("list", prefix, error))
+        });
+        let (objects, path) = (listed.await?.objects, way.path(name));
+        Ok(objects.iter().any(|object| object.location == path))
     }
 
     /// Lists from the beginning, however many there are, as long as more come in time. `Retry`: it broke off.

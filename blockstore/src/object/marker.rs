@@ -1,5 +1,7 @@
 //! The object that says whose prefix this is: no two volumes share one, and nobody mounts the wrong bucket.
 
+pub mod checksum;
+
 use bytes::Bytes;
 use heliofs_proto::planted::Bug;
 use object_store::PutPayload;
@@ -41,9 +43,7 @@ impl Marker {
             uuid: uuid.to_owned(),
             moved_to: moved_to.map(str::to_owned),
         };
-        serde_json::to_vec(&marker)
-            .expect("plain fields serialize")
-            .into()
+        checksum::encode(&marker)
     }
 }
 
@@ -61,20 +61,10 @@ impl Bucket {
     ///
     /// Errors: the store's; `Invalid` for an object that is not what it should be.
     pub async fn epoch(&self) -> Result<u32, StoreError> {
-        let found = match self.get_about(EPOCH_NAME, MARKER_BYTES).await {
-            Ok(found) => found,
-            Err(StoreError::NotFound { .. }) => return Ok(0),
-            // So a missing object is answered to a key that may not list. What lies beside it can be read then.
-            Err(refused @ StoreError::Denied { .. }) => {
-                if self.get_about(MARKER_NAME, MARKER_BYTES).await.is_err() {
-                    return Err(refused);
-                }
-                self.warn_of_listing();
-                return Ok(0);
-            }
-            Err(error) => return Err(error),
+        let Some(found) = self.get_optional(EPOCH_NAME, MARKER_BYTES).await? else {
+            return Ok(0);
         };
-        serde_json::from_slice::<Written>(&found)
+        checksum::decode::<Written>(&found)
             .map(|written| written.epoch)
             .map_err(|error| {
                 let key = self.key(EPOCH_NAME);
@@ -82,9 +72,61 @@ impl Bucket {
             })
     }
 
+    /// Reads an object of about `length` bytes beside the marker, or `None` if it does not exist.
+    ///
+    /// S3 denies a missing object to credentials that may not list. A denial counts as "absent"
+    /// only if the marker is readable and no listing shows the object.
+    pub async fn get_optional(&self, name: &str, length: u64) -> Result<Option<Bytes>, StoreError> {
+        let denied = match self.get_about(name, length).await {
+            Err(StoreError::NotFound { .. }) => return Ok(None),
+            Err(denied @ StoreError::Denied { .. }) => denied,
+            found => return found.map(Some),
+        };
+        if self.get_about(MARKER_NAME, MARKER_BYTES).await.is_err() {
+            return Err(denied);
+        }
+        match self.lists_at_top(name).await {
+            Ok(true) => Err(denied),
+            Ok(false) | Err(StoreError::Denied { .. }) => {
+                self.warn_of_listing();
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Verifies that the prefix still belongs to the volume that this bucket was opened for. A
+    /// bucket that was opened without a uuid has no owner to compare.
+    ///
+    /// Errors: as for [`Bucket::check_marker`].
+    pub async fn check_owner(&self) -> Result<(), StoreError> {
+        match self.uuid() {
+            "" => Ok(()),
+            uuid => self.check_marker(uuid).await,
+        }
+    }
+
+    /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker.
+    ///
+    /// Errors: `Invalid` for a damaged marker; the store's.
+    pub async fn owner(&self) -> Result<Option<String>, StoreError> {
+        match self.get_about(MARKER_NAME, MARKER_BYTES).await {
+            Ok(found) => match checksum::decode::<Marker>(&found) {
+                Ok(marker) => Ok(Some(marker.uuid)),
+                Err(error) => Err(StoreError::Invalid(format!(
+                    "the marker `{}` is damaged: {error}",
+                    self.key(MARKER_NAME)
+                ))),
+            },
+            Err(StoreError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Tells whoever still believes in an earlier epoch that what it holds for dead may live in this one: see
     /// [`Bucket::check_epoch`]. A later one that is there stays.
     pub async fn raise_epoch(&self, epoch: u32) -> Result<(), StoreError> {
+        self.check_owner().await?;
         match self.epoch().await? {
             earlier if earlier < epoch => self.write_epoch(epoch).await,
             _ => Ok(()),
@@ -95,15 +137,16 @@ impl Bucket {
     /// checks next, which is before it deletes anything.
     async fn write_epoch(&self, epoch: u32) -> Result<(), StoreError> {
         let written = Written { format: 1, epoch };
-        let bytes = serde_json::to_vec(&written).expect("two numbers serialize");
-        self.put(EPOCH_NAME, bytes.into()).await
+        self.put(EPOCH_NAME, checksum::encode(&written)).await
     }
 
     /// What a volume in `epoch` asks when it begins to work here, and before it deletes anything. Who works in a later epoch than the
     /// bucket was told of tells it: those of an earlier one learn of it here alone.
     ///
-    /// Errors: `Invalid` when a later epoch is written in another region, which may refer to what is dead here; the store's.
+    /// Errors: `Invalid` when a later epoch is written in another region, which may refer to what is dead here; those of
+    /// [`Bucket::check_owner`].
     pub async fn check_epoch(&self, epoch: u32) -> Result<(), StoreError> {
+        self.check_owner().await?;
         match self.epoch().await? {
             later if later > epoch && !Bug::IgnoredEpoch.is_planted() => {
                 Err(StoreError::Invalid(format!(
@@ -124,7 +167,7 @@ impl Bucket {
     /// Where the volume's objects are, if that is not here any more.
     pub async fn moved_to(&self) -> Result<Option<String>, StoreError> {
         let found = self.get_about(MARKER_NAME, MARKER_BYTES).await?;
-        Ok(serde_json::from_slice::<Marker>(&found)
+        Ok(checksum::decode::<Marker>(&found)
             .ok()
             .and_then(|marker| marker.moved_to))
     }
@@ -133,9 +176,9 @@ impl Bucket {
     pub async fn is_same_as(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
         let name = format!("{MARKER_NAME}-{uuid}");
         self.put(&name, Marker::encode(uuid, None)).await?;
-        let seen = other.get_about(&name, MARKER_BYTES).await;
+        let seen = other.get_optional(&name, MARKER_BYTES).await;
         self.delete(&name).await?;
-        Ok(seen.is_ok())
+        Ok(seen?.is_some())
     }
 
     /// Claims the prefix for the volume with this uuid. Claiming it again is fine, and so is coming back to one that it has left.
@@ -192,7 +235,7 @@ impl Bucket {
     pub async fn check_marker(&self, uuid: &str) -> Result<(), StoreError> {
         let found = self.get_about(MARKER_NAME, MARKER_BYTES).await?;
         let key = self.key(MARKER_NAME);
-        match serde_json::from_slice::<Marker>(&found) {
+        match checksum::decode::<Marker>(&found) {
             Ok(Marker {
                 uuid: theirs,
                 moved_to: Some(to),
@@ -211,7 +254,9 @@ impl Bucket {
             }),
             Err(error) => Err(StoreError::AlreadyExists {
                 key,
-                detail: format!("it is no marker of heliofs: {error}"),
+                detail: format!(
+                    "it is damaged or no marker of heliofs ({error}), so nothing proves that the prefix belongs to the volume with uuid {uuid}"
+                ),
             }),
         }
     }

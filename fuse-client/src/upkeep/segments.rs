@@ -46,7 +46,14 @@ impl Upkeep {
                     ids.extend(left.drain(..left.len().min(ABANDONED)));
                 }
             }
-            for (id, deleted) in self.data.store().delete(&ids).await {
+            let store = self.data.store();
+            // A volume that has taken the prefix over uses the same object names.
+            let outcomes = match self.unless_stopped(store.bucket().check_owner()).await {
+                None => return,
+                Some(Ok(())) => store.delete(&ids).await,
+                Some(Err(error)) => ids.iter().map(|id| (*id, Err(error.clone()))).collect(),
+            };
+            for (id, deleted) in outcomes {
                 match deleted {
                     Ok(()) => self.cx.metrics.deleted_segments.inc(),
                     Err(error) if error.kind() == Kind::Unavailable && left.len() < LEFT_MAX => {

@@ -3,16 +3,20 @@
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
 
-use blockstore::{Bucket, StoreError, StoreOptions};
+use blockstore::{Bucket, StoreOptions};
 use clap::Args;
 use heliofs_proto::v1;
 use meta_client::{Cluster, ClusterError, MetaUrl};
+use mirror_sync::fence;
 use serde_json::json;
 
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::{Access, Target};
 use crate::target::{deployment, lookup, nodes};
+use crate::volume::guard::{self, Ownership, Presence, takeover};
+
+const FORCE_KEEPS: &str = "nothing was changed; --force destroys the volume and keeps its objects";
 
 /// Which volume, and how sure.
 #[derive(Args)]
@@ -32,9 +36,12 @@ pub(crate) struct Options {
     #[arg(short, long)]
     yes: bool,
     /// Even while it is mounted or mirrored (those lose it), and when its bucket or another region can't be asked whether its objects
-    /// are needed there. Objects that are known to be needed stay.
+    /// are needed there. Objects that are or may be needed elsewhere stay.
     #[arg(long)]
     force: bool,
+    /// For a volume loaded from a dump: confirm that the dumped cluster will never serve it again.
+    #[arg(long)]
+    i_know_the_source_is_dead: bool,
 }
 
 /// Removes the metadata, and frees the name in the whole deployment.
@@ -56,6 +63,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
+    let authority = guard::admin(&target.cluster).await?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
     let storage = volume.storage.clone().unwrap_or_default();
     let answers = nodes::ask_all(&target.cluster).await?;
@@ -107,51 +115,63 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         if json {
             return output::print_json(&json!({ "destroyed": volume.name, "objects_deleted": 0 }));
         }
+        if volume.is_drill() {
+            return output::line(format_args!(
+                "destroyed the drill copy {}; the bucket was not touched",
+                volume.name
+            ));
+        }
         return output::line(format_args!(
             "destroyed the mirror {}; the source and its objects stay{stays_away}",
             volume.name
         ));
     }
     let bucket = Bucket::open(&storage, lookup::prefix(&volume), &StoreOptions::default());
-    let mut kept_for = match &bucket {
-        Ok(bucket) => others(bucket, &volume, &storage).await,
+    let mut ownership = match &bucket {
+        Ok(bucket) => guard::ownership(authority, &volume, bucket).await,
         Err(error) => Err(error.clone()),
     };
-    let read = read_elsewhere(&options, &volume, &storage).await;
-    if options.force {
-        if let (Ok(None), Ok(Some(why))) = (&kept_for, read) {
-            kept_for = Ok(Some(why));
+    if let Err(error) = &ownership
+        && !options.force
+    {
+        return Err(Failure::new(format!(
+            "the volume's bucket can't be asked whether its objects are needed elsewhere: {error}"
+        ))
+        .hint(FORCE_KEEPS));
+    }
+    let unneeded = async {
+        if let (Ok(bucket), Ok(Ownership::Ours(_))) = (&bucket, &ownership)
+            && !options.i_know_the_source_is_dead
+            && let Some(takeover) = takeover::unconfirmed(bucket).await?
+        {
+            return Err(takeover.rejection());
         }
-    } else {
-        if let Err(error) = &kept_for {
-            return Err(Failure::new(format!(
-                "the volume's bucket can't be asked whether its objects are needed elsewhere: {error}"
-            ))
-            .hint("nothing was changed; --force destroys the volume all the same"));
+        expect_unneeded(&options, &volume, &storage).await
+    };
+    match unneeded.await {
+        Ok(()) => {}
+        Err(doubt) if options.force => {
+            ownership = Ok(Ownership::NotOurs(doubt.message().to_owned()))
         }
-        if let Some(why) = read? {
-            return Err(Failure::new(why).hint(
-                "nothing was changed; `heliofs mirror status` there shows when all of them are copied",
-            ));
-        }
+        Err(doubt) => return Err(doubt),
     }
     // Metadata first: were it last, an interruption would leave files without data. What this order may leave behind are
     // objects that nobody refers to, and the marker that tells whose they were.
     destroy(&options, &target, &volume).await?;
-    if let Ok(Some(why)) = kept_for {
-        if json {
+    let objects = match ownership {
+        Ok(Ownership::Ours(owned)) => owned.delete_all().await,
+        Ok(Ownership::NotOurs(why)) if json => {
             return output::print_json(
                 &json!({ "destroyed": volume.name, "objects_deleted": 0, "objects_kept": why }),
             );
         }
-        return output::line(format_args!(
-            "destroyed {} here; its objects stay: {why}{stays_away}",
-            volume.name
-        ));
-    }
-    let objects = match (bucket, kept_for) {
-        (Ok(bucket), Ok(_)) => bucket.delete_all().await,
-        (Err(error), _) | (_, Err(error)) => Err(error),
+        Ok(Ownership::NotOurs(why)) => {
+            return output::line(format_args!(
+                "destroyed {} here; its objects stay: {why}{stays_away}",
+                volume.name
+            ));
+        }
+        Err(error) => Err(error),
     };
     let objects = objects.map_err(|error| {
         Failure::new(format!(
@@ -159,7 +179,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             storage.bucket
         ))
         .hint(format!(
-            "delete what lies below `{}/` in the bucket",
+            "if no other cluster uses them, delete the objects below `{}/` in the bucket",
             lookup::prefix(&volume)
         ))
     })?;
@@ -192,6 +212,35 @@ async fn expect_no_mirrors(target: &Target) -> Outcome {
     .hint("destroy them first (`heliofs mirror delete` forgets one that is gone), or use --force"))
 }
 
+/// Fails if another region needs the objects, or may. A promotion during a partition cannot mark
+/// this region's bucket, so the markers alone do not rule that out.
+async fn expect_unneeded(
+    options: &Options,
+    volume: &v1::Volume,
+    storage: &v1::StorageConfig,
+) -> Outcome {
+    if let Some(store) = volume.fence.as_ref().filter(|_| volume.mirror.is_none()) {
+        let register = fence::open(store, fence::prefix(volume))?;
+        let holder = fence::holder(&register, volume.id).await.map_err(|error| {
+            Failure::new(format!(
+                "cannot tell whether a mirror was promoted: {error}"
+            ))
+            .hint(FORCE_KEEPS)
+        })?;
+        let epoch = volume.position.unwrap_or_default().epoch;
+        if let Some(marker) = holder.filter(|marker| marker.epoch > epoch) {
+            let why = format!("the cluster at {} has taken the volume over", marker.url);
+            return Err(Failure::new(why).hint(FORCE_KEEPS));
+        }
+    }
+    match read_elsewhere(options, volume, storage).await? {
+        None => Ok(()),
+        Some(why) => Err(Failure::new(why).hint(
+            "nothing was changed; `heliofs mirror status` there shows when all of them are copied",
+        )),
+    }
+}
+
 /// What the region that this one follows still reads from this one's bucket: after a promotion there, what was written here and is not
 /// copied yet.
 async fn read_elsewhere(
@@ -202,6 +251,9 @@ async fn read_elsewhere(
     let Some(mirror) = &volume.mirror else {
         return Ok(None);
     };
+    if mirror.source.is_empty() {
+        return Err(Failure::new("an unknown cluster has taken the volume over").hint(FORCE_KEEPS));
+    }
     let url: MetaUrl = mirror.source.parse()?;
     let access = options.access.for_source(options.source_token_file.clone());
     let source = Cluster::new(url.peers, access.token()?, access.options()?);
@@ -210,17 +262,27 @@ async fn read_elsewhere(
             "{} can't be asked whether it needs objects of this region: {error}",
             mirror.source
         ))
-        .hint("nothing was changed; --source-token-file FILE if its token is another one; --force destroys the volume all the same")
+        .hint("nothing was changed; --source-token-file FILE if its token is another one; --force destroys the volume and keeps its objects")
     };
-    let second = match source.get_volume(&mirror.volume).await {
-        Ok(theirs) => theirs.second,
-        Err(ClusterError::NotFound(_)) => None,
-        Err(error) => return Err(unknown(error)),
+    let name = url.volume.as_ref().unwrap_or(&mirror.volume);
+    let theirs = match guard::presence(&source, name).await {
+        Presence::Present(theirs) => theirs,
+        Presence::Absent => return Ok(None),
+        Presence::Unreachable(error) | Presence::Rejected(error) => return Err(unknown(error)),
     };
-    if second.is_none_or(|second| second.uuid != storage.uuid) {
+    if theirs.storage.is_some_and(|own| own.uuid == storage.uuid) {
+        return Ok(Some(format!(
+            "{} stores its objects in this bucket",
+            mirror.source
+        )));
+    }
+    if theirs
+        .second
+        .is_none_or(|second| second.uuid != storage.uuid)
+    {
         return Ok(None);
     }
-    let all = source.mirror_status(Some(&mirror.volume)).await;
+    let all = source.mirror_status(Some(name)).await;
     let copies = all.map_err(unknown)?.into_iter().find_map(|it| it.copies);
     let copies = copies.unwrap_or_default();
     let missing = copies.pending_segments + copies.quarantined_segments;
@@ -233,26 +295,6 @@ async fn read_elsewhere(
         "{} still reads objects of this region's bucket: {what}",
         mirror.source
     )))
-}
-
-/// Who else may need the objects, if anybody does: the volume in another region that was promoted while this one was away, or another
-/// volume altogether.
-async fn others(
-    bucket: &Bucket,
-    volume: &v1::Volume,
-    storage: &v1::StorageConfig,
-) -> Result<Option<String>, StoreError> {
-    match bucket.check_marker(&storage.uuid).await {
-        Ok(()) | Err(StoreError::NotFound { .. }) => {}
-        Err(StoreError::AlreadyExists { detail, .. }) => return Ok(Some(detail)),
-        Err(error) => return Err(error),
-    }
-    let epoch = volume.position.map_or(0, |position| position.epoch);
-    match bucket.check_epoch(epoch).await {
-        Ok(()) => Ok(None),
-        Err(StoreError::Invalid(why)) => Ok(Some(why)),
-        Err(error) => Err(error),
-    }
 }
 
 fn confirm(name: &str, inodes: u64, bytes: u64) -> Outcome {

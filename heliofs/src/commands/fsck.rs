@@ -32,7 +32,7 @@ use crate::target::connect::{Access, Target};
 use crate::target::passphrase::PassphraseSource;
 use crate::target::paths::{self, Place, places};
 use crate::target::{lookup, saved};
-use crate::volume::{extents, segments};
+use crate::volume::{extents, guard, segments};
 
 /// Files named per damaged segment.
 const FILES_SHOWN: usize = 20;
@@ -249,7 +249,7 @@ fn second(options: &Options, storage: &v1::StorageConfig, prefix: &str) -> Outco
 }
 
 /// A bucket that was emptied has lost its marker, too. Nothing of another volume is in it then.
-async fn claim_emptied(storage: &v1::StorageConfig, prefix: &str) -> Outcome {
+async fn claim_emptied(storage: &v1::StorageConfig, prefix: &str, epoch: u32) -> Outcome {
     let options = StoreOptions {
         deadline: Duration::from_secs(30),
         memory_cache_bytes: 0,
@@ -258,7 +258,7 @@ async fn claim_emptied(storage: &v1::StorageConfig, prefix: &str) -> Outcome {
     blockstore::object::create_bucket(storage, &options).await?;
     let bucket = Bucket::open(storage, prefix, &options)?;
     match bucket.check_marker(&storage.uuid).await {
-        Err(error) if error.kind() == Kind::NotFound => {
+        Err(error) if error.kind() == Kind::NotFound && bucket.epoch().await? <= epoch => {
             tracing::warn!("the bucket has no marker: it is made anew");
             Ok(bucket.claim_marker(&storage.uuid).await?)
         }
@@ -289,12 +289,21 @@ async fn check(
     if options.repair {
         lookup::not_a_mirror(&volume)?;
     }
+    let authority = match options.repair || options.give_up_dirty {
+        true => Some(guard::writer(&target.cluster, &volume).await?),
+        false => None,
+    };
     let prefix = lookup::prefix(&volume);
     let second = second(options, &storage, prefix)?;
     if second.is_some() {
-        claim_emptied(&storage, prefix).await?;
+        claim_emptied(&storage, prefix, volume.position.unwrap_or_default().epoch).await?;
     }
     let bucket = segments::bucket(&storage, prefix).await?;
+    if let Some(authority) = authority.filter(|_| options.repair) {
+        guard::ownership(authority, &volume, &bucket)
+            .await?
+            .required()?;
+    }
     if volume.dirty_segments > 0 {
         settle_dirty(&target.region(), &bucket, options.give_up_dirty).await?;
     }

@@ -7,7 +7,7 @@
 use clap::Args;
 use futures::StreamExt;
 use heliofs_proto::ids::SegmentId;
-use heliofs_proto::v1::SegmentState;
+use heliofs_proto::v1::{SegmentState, Volume};
 use serde_json::json;
 
 use crate::show::failure::{Failure, Outcome};
@@ -15,6 +15,7 @@ use crate::show::units::show_size;
 use crate::show::{output, progress};
 use crate::target::connect::Access;
 use crate::target::lookup;
+use crate::volume::guard::{self, Authority, Owned, takeover};
 use crate::volume::segments;
 
 /// Deletions in flight.
@@ -36,6 +37,9 @@ pub(crate) struct Options {
     /// Deletes what was found; else it is only shown.
     #[arg(long)]
     delete: bool,
+    /// For a volume loaded from a dump: confirm that the dumped cluster will never serve it again.
+    #[arg(long, requires = "delete")]
+    i_know_the_source_is_dead: bool,
 }
 
 #[derive(Default)]
@@ -62,11 +66,27 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         // A mirror's own bucket is its own to clean up.
         lookup::not_a_mirror(&volume)?;
     }
+    let authority = match options.delete {
+        true => Some(guard::writer(&target.cluster, &volume).await?),
+        false => None,
+    };
     let storage = volume.storage.clone().unwrap_or_default();
     let bucket = segments::bucket(&storage, lookup::prefix(&volume)).await?;
+    if let Some(authority) = authority {
+        let owned = guard::ownership(authority, &volume, &bucket)
+            .await?
+            .required()?;
+        if options.i_know_the_source_is_dead {
+            guard::admin(&target.cluster).await?;
+            takeover::confirm(&owned).await?;
+        } else if let Some(takeover) = takeover::unconfirmed(&bucket).await?
+            && !takeover.is_still_stopped(&target.cluster).await?
+        {
+            return Err(takeover.rejection());
+        }
+    }
     let session = target.session(true).await?;
-    let epoch = volume.position.map_or(0, |position| position.epoch);
-    let outcome = collect(&bucket, &storage, epoch, &session, options.delete, json).await;
+    let outcome = collect(&bucket, &volume, &session, authority, json).await;
     session.detach().await;
     let found = outcome?;
     let bytes: u64 = found.leaks.iter().map(|(_, length)| length).sum();
@@ -130,10 +150,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
 
 async fn collect(
     bucket: &blockstore::Bucket,
-    storage: &heliofs_proto::v1::StorageConfig,
-    epoch: u32,
+    volume: &Volume,
     session: &meta_client::Session,
-    delete: bool,
+    delete: Option<Authority>,
     json: bool,
 ) -> Outcome<Found> {
     let mut found = Found::default();
@@ -152,10 +171,17 @@ async fn collect(
         }
         for page in named.chunks(segments::PAGE as usize) {
             let leaks = leaks_among(session, page, &mut found).await?;
-            if delete && !leaks.is_empty() {
-                segments::check_marker(bucket, storage).await?;
-                bucket.check_epoch(epoch).await?;
-                found.deleted += delete_all(bucket, &leaks).await?;
+            if let Some(authority) = delete
+                && !leaks.is_empty()
+            {
+                let owned = guard::ownership(authority, volume, bucket)
+                    .await?
+                    .required()?;
+                // Clusters in an earlier epoch must stop deleting before this one starts.
+                bucket
+                    .check_epoch(volume.position.unwrap_or_default().epoch)
+                    .await?;
+                found.deleted += delete_all(&owned, &leaks).await?;
             }
             found.leaks.extend(leaks);
         }
@@ -189,7 +215,7 @@ async fn leaks_among(
     Ok(leaks)
 }
 
-async fn delete_all(bucket: &blockstore::Bucket, leaks: &[(SegmentId, u64)]) -> Outcome<u64> {
+async fn delete_all(bucket: &Owned<'_>, leaks: &[(SegmentId, u64)]) -> Outcome<u64> {
     let mut deletions = futures::stream::iter(leaks)
         .map(|(id, _)| async move { (id, bucket.delete(&id.object_name()).await) })
         .buffer_unordered(DELETES);

@@ -20,6 +20,7 @@ use crate::show::{output, units};
 use crate::target::connect::{Access, Target};
 use crate::target::storage::Keys;
 use crate::volume::dump_file::{Header, Reader, Storage};
+use crate::volume::guard::{self, Presence, takeover};
 
 /// Bytes of one frame, which is an entry of the log: some milliseconds of work for the nodes.
 const FRAME_BYTES: usize = 256 << 10;
@@ -30,11 +31,14 @@ const FRAMES_MAX: usize = 4;
 /// When the leader changes, the load begins anew.
 const TRIES: u32 = 5;
 
-/// A node that does not answer within this time is taken for dead.
+/// A node that does not answer within this time is unreachable.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
 
 /// Epochs that are left out: a mirror that was promoted by force, and a cluster that was recovered, have taken the next ones.
 const EPOCHS_SKIPPED: u32 = 2;
+
+/// The log item level from which nodes know drill copies. Earlier ones would load a writable volume.
+const DRILL_LEVEL: u32 = 7;
 
 /// Which file, and what volume it becomes.
 #[derive(Args)]
@@ -51,6 +55,16 @@ pub(crate) struct Options {
     bucket: Option<String>,
     #[command(flatten)]
     keys: Keys,
+    /// Load a read-only copy for a restore drill. You can mount, check and destroy it; it never
+    /// changes the bucket or contacts the original cluster.
+    #[arg(long, conflicts_with_all = ["force", "i_know_the_source_is_dead", "source_token_file"])]
+    drill: bool,
+    /// Take the volume over although its cluster is unreachable. That cluster must never serve it again.
+    #[arg(long)]
+    i_know_the_source_is_dead: bool,
+    /// File with an admin token of the cluster that the dump came from [default: this cluster's token].
+    #[arg(long, value_name = "FILE")]
+    source_token_file: Option<PathBuf>,
     /// Also while the cluster that the volume was dumped from answers. The volume must not be used there any more: each would delete objects of the other.
     #[arg(long)]
     force: bool,
@@ -61,15 +75,25 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let shown = options.file.display().to_string();
     let reading = format!("read {shown}");
     let (reader, header) = Reader::open(&options.file).while_(&reading)?;
+    let authority = guard::admin(&target.cluster).await?;
     for (peer, status) in target.cluster.status_all().await {
-        if status.is_ok_and(|status| !status.seals) {
+        let is_too_old = match status {
+            Ok(status) => !status.seals || options.drill && status.item_level_max < DRILL_LEVEL,
+            Err(error) if options.drill => {
+                return Err(
+                    Failure::from(error).hint("every node must confirm that it supports --drill")
+                );
+            }
+            Err(_) => false,
+        };
+        if is_too_old {
             return Err(
                 Failure::new(format!("node {peer} is of an earlier release"))
                     .hint("upgrade all metadata nodes first"),
             );
         }
     }
-    if !options.force {
+    if !options.force && !options.drill {
         expect_gone(&options, &header).await?;
     }
     let storage = storage(&options, &header.storage)?;
@@ -88,6 +112,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         settings: None,
         prefix: header.prefix.clone(),
         epoch,
+        drill: options.drill,
     };
     let mut opened = Some(reader);
     let mut tries = TRIES;
@@ -113,7 +138,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             Err(ClusterError::NoNode { detail, .. } | ClusterError::Unknown { detail, .. })
                 if tries > 0 && options.file != Path::new("-") =>
             {
-                if let Some(first) = loaded_before(&target, epoch).await {
+                if let Some(first) = loaded_before(&target, &header, epoch, options.drill).await {
                     break (inodes, first);
                 }
                 tracing::warn!(detail, "the leader changed: the load begins anew");
@@ -122,8 +147,26 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             Err(error) => return Err(error.into()),
         }
     };
+    if !(options.drill || options.force || options.i_know_the_source_is_dead) {
+        eprintln!(
+            "warning: helio://{} is not serving the volume, so this cluster takes over its objects \
+             and the volume must not be used there again. For a restore drill, use --drill instead",
+            header.nodes.join(",")
+        );
+        if let Err(error) = takeover::record(authority, &bucket, &header.nodes).await {
+            // Without the record, `destroy` would delete the objects without asking.
+            target.cluster.destroy_volume(VolumeId(header.id)).await?;
+            return Err(
+                Failure::new(format!("cannot record the takeover in the bucket: {error}")).hint(
+                    "the volume was not loaded; give credentials that can write, or use --drill",
+                ),
+            );
+        }
+    }
     // Whoever goes on in an earlier epoch deletes nothing from now on.
-    if let Err(error) = bucket.raise_epoch(epoch).await {
+    if !options.drill
+        && let Err(error) = bucket.raise_epoch(epoch).await
+    {
         tracing::warn!(%error, "the bucket could not be told of the new epoch; the first mount does it");
     }
     if json {
@@ -131,7 +174,18 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             "volume": target.volume,
             "inodes": inodes,
             "first": first.to_string(),
+            "drill": options.drill,
         }));
+    }
+    if options.drill {
+        return output::line(format_args!(
+            "loaded {} as a read-only drill copy with {inodes} files and directories. Next:\n  \
+             heliofs fsck {url} --level data\n  \
+             heliofs mount {url} DIRECTORY\n  \
+             heliofs destroy {url}    # leaves the bucket as it is",
+            target.volume,
+            url = target.url
+        ));
     }
     output::line(format_args!(
         "loaded {} with {inodes} files and directories. Next:\n  \
@@ -143,8 +197,17 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
 }
 
 /// The first position of the epoch, if the load took effect and only its answer was lost.
-async fn loaded_before(target: &Target, epoch: u32) -> Option<Position> {
+async fn loaded_before(
+    target: &Target,
+    header: &Header,
+    epoch: u32,
+    drill: bool,
+) -> Option<Position> {
     let volume = target.cluster.get_volume(&target.volume).await.ok()?;
+    if drill {
+        let at = Position::from(volume.position?);
+        return (volume.is_drill() && (at.epoch.0, at.seq) == header.position).then_some(at);
+    }
     let first = Position::from(*volume.epochs.last()?);
     (volume.mirror.is_none() && first.epoch.0 == epoch).then_some(first)
 }
@@ -157,22 +220,43 @@ async fn expect_gone(options: &Options, header: &Header) -> Outcome {
         attempt_timeout: ALIVE_WITHIN,
         ..options.access.options()?
     };
+    let url = format!("helio://{}/{}", header.nodes.join(","), header.name);
+    let cannot_tell = |why: String| {
+        Failure::new(format!(
+            "cannot tell whether the volume is still in use at {url}: {why}"
+        ))
+    };
+    let needs_consent = |why| match options.i_know_the_source_is_dead {
+        true => Ok(()),
+        false => Err(cannot_tell(why).hint(
+            "nothing was changed. To test the dump, use --drill. If no other cluster will ever \
+             serve the volume again, use --i-know-the-source-is-dead",
+        )),
+    };
     if header.nodes.is_empty() {
-        return Ok(());
+        return needs_consent("the dump names no nodes".to_owned());
     }
-    let source = Cluster::new(header.nodes.clone(), options.access.token()?, patience);
+    let access = options.access.with_file(options.source_token_file.clone());
+    let source = Cluster::new(header.nodes.clone(), access.token()?, patience);
     let uuid = &header.storage.uuid;
     let same = |volume: &v1::Volume| volume.storage.as_ref().is_some_and(|it| it.uuid == *uuid);
-    match source.get_volume(&header.name).await {
-        Ok(volume) if same(&volume) && volume.mirror.is_none() => Err(Failure::new(format!(
-            "the volume is in use at helio://{}/{}",
-            header.nodes.join(","),
-            header.name
-        ))
-        .hint(
-            "two clusters would delete each other's objects. Unmount it there and stop that cluster, or `heliofs mirror` follows it; --force goes on",
+    match guard::presence(&source, &header.name).await {
+        Presence::Present(volume) if same(&volume) => match volume.mirror {
+            Some(_) => {
+                needs_consent("that is a read-only copy, and the writer is elsewhere".to_owned())
+            }
+            None => Err(Failure::new(format!("the volume is in use at {url}")).hint(
+                "two clusters would delete each other's objects. To test the dump, use --drill. \
+                 To move the volume, use `heliofs mirror`. --force takes it over anyway",
+            )),
+        },
+        Presence::Rejected(error) => Err(cannot_tell(error.to_string()).hint(
+            "a server is running there. To test the dump, use --drill. Otherwise pass that \
+             cluster's --source-token-file and --tls-ca; --force takes the volume over anyway",
         )),
-        _ => Ok(()),
+        Presence::Unreachable(_) if guard::all_refuse(&header.nodes).await => Ok(()),
+        Presence::Unreachable(error) => needs_consent(Failure::from(error).message().to_owned()),
+        Presence::Present(_) | Presence::Absent => Ok(()),
     }
 }
 

@@ -21,6 +21,7 @@ use crate::target::passphrase::{PassphraseSource, read_key, read_private};
 use crate::target::storage::{Keys, place};
 use crate::volume::create::Compress;
 use crate::volume::fencing::{self, FenceAccess};
+use crate::volume::guard;
 
 /// Which volume, and what to change; nothing: shows it.
 #[derive(Args)]
@@ -47,6 +48,9 @@ pub(crate) struct Options {
     /// The bucket's new address, or another bucket, to which the objects are copied. Mounts take it up within seconds, keys as well.
     #[arg(long)]
     bucket: Option<String>,
+    /// Switch to --bucket although the current bucket cannot be read. Nothing is copied.
+    #[arg(long, requires = "bucket")]
+    abandon_bucket: bool,
     /// The region of the bucket, when its address does not say.
     #[arg(long)]
     region: Option<String>,
@@ -106,11 +110,16 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     // Whatever can be refused now is, before anything is copied or changed.
     if let Some(mirror) = volume.mirror.as_ref().filter(|_| settings != before) {
+        guard::not_a_drill(&volume)?;
         let name = &volume.name;
         let why = format!("volume `{name}` is a mirror: its settings are changed at the source");
         return Err(Failure::new(why).hint(format!("do it at {}/{}", mirror.source, mirror.volume)));
     }
     let fence = options.fence.resolve()?;
+    if fence.is_some() || options.fence.is_none() {
+        guard::admin(&target.cluster).await?;
+        guard::not_a_drill(&volume)?;
+    }
     if let Some(store) = &fence {
         fencing::prepare(&target.cluster, &volume, store).await?;
     } else if options.fence.is_none() {
@@ -148,7 +157,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     let mut moving = None;
     if options.bucket.is_some() {
-        moving = Some(Move::begin(&unchanged, &storage, prefix(&volume), json).await?);
+        let authority = guard::admin(&target.cluster).await?;
+        moving =
+            Some(Move::begin(authority, &volume, &storage, options.abandon_bucket, json).await?);
     } else if options.keys.given() || options.region.is_some() {
         // What doesn't open the bucket would leave every mount without data.
         let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
@@ -194,6 +205,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
 /// Why nobody can change the volume here; empty: it can be changed.
 fn read_only_because(volume: &Volume) -> String {
     match &volume.mirror {
+        Some(mirror) if mirror.drill => "it is a drill copy".to_owned(),
         Some(mirror) if volume.fenced.is_empty() => {
             format!("it is written at {}/{}", mirror.source, mirror.volume)
         }

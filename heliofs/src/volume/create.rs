@@ -19,6 +19,7 @@ use crate::target::deployment;
 use crate::target::passphrase::PassphraseSource;
 use crate::target::storage::{Keys, Storage, block_store, place, store_options};
 use crate::volume::fencing::{self, FenceAccess};
+use crate::volume::guard::{self, Owned, Prefix};
 
 /// How objects are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -207,7 +208,7 @@ async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> 
     if fence.is_some() {
         fencing::known_by_all(cluster).await?;
     }
-    let mut created = create(cluster, volume, options.force).await?;
+    let mut created = create_in(first, cluster, volume, options.force).await?;
     if options.meta_store.is_some() {
         deployment::placed(first).await?;
     }
@@ -278,12 +279,23 @@ fn bucket(options: &Options) -> Outcome<String> {
     }
 }
 
-/// Creates bucket, marker and volume, in this order: a volume that exists can be mounted.
+/// Creates a volume in the first meta store of a deployment.
 pub(crate) async fn create(
+    cluster: &Cluster,
+    volume: VolumeCreate,
+    force: bool,
+) -> Outcome<Volume> {
+    create_in(cluster, cluster, volume, force).await
+}
+
+/// Creates bucket, marker and volume, in this order: a volume that exists can be mounted.
+async fn create_in(
+    first: &Cluster,
     cluster: &Cluster,
     mut volume: VolumeCreate,
     force: bool,
 ) -> Outcome<Volume> {
+    let authority = guard::admin(cluster).await?;
     match cluster.get_volume(&volume.name).await {
         // Before its objects are touched: another meta store's volume may have this prefix.
         Err(ClusterError::NotFound(_)) if cluster.locate(&volume.name).await?.is_empty() => {}
@@ -305,7 +317,15 @@ pub(crate) async fn create(
         create_bucket(&storage, &store_options()).await?;
         bucket = Bucket::open(&storage, &volume.name, &store_options())?;
     }
-    claim(&bucket, &storage.uuid, &volume.name, force).await?;
+    match guard::inspect(authority, first, &bucket).await? {
+        Prefix::Used(old) if force => return take_over(cluster, volume, &bucket, old).await,
+        Prefix::Used(_) => return Err(used_prefix(&volume.name)),
+        Prefix::Free => {}
+    }
+    match bucket.claim_marker(&storage.uuid).await {
+        Err(StoreError::AlreadyExists { .. }) => return Err(used_prefix(&volume.name)),
+        claimed => claimed?,
+    }
     match cluster.create_volume(volume).await {
         Ok(created) => Ok(created),
         // Nothing refers to the marker: give the prefix back, unless the volume may exist after all.
@@ -322,19 +342,35 @@ pub(crate) async fn create(
     }
 }
 
-async fn claim(bucket: &Bucket, uuid: &str, name: &str, force: bool) -> Outcome {
-    match bucket.claim_marker(uuid).await {
-        Err(StoreError::AlreadyExists { key, .. }) if force => {
-            tracing::warn!(key, "taking over the prefix of another volume");
-            bucket.delete_all().await?;
-            Ok(bucket.claim_marker(uuid).await?)
-        }
-        Err(StoreError::AlreadyExists { .. }) => Err(Failure::new(format!(
-            "the bucket holds data of another volume `{name}`"
-        ))
-        .hint(
-            "choose another name or bucket; if that volume's cluster is gone for good, --force deletes its data",
-        )),
-        other => Ok(other?),
+/// Creates the volume before it deletes the old data, so that a rejected `format` deletes nothing.
+async fn take_over(
+    cluster: &Cluster,
+    volume: VolumeCreate,
+    bucket: &Bucket,
+    old: Owned<'_>,
+) -> Outcome<Volume> {
+    let created = cluster.create_volume(volume).await?;
+    tracing::warn!(
+        key = bucket.key(""),
+        "taking over the prefix of another volume"
+    );
+    let claimed = async {
+        old.delete_all().await?;
+        bucket.claim_marker(bucket.uuid()).await
+    };
+    let Err(error) = claimed.await else {
+        return Ok(created);
+    };
+    if let Err(left) = cluster.destroy_volume(created.id.into()).await {
+        tracing::warn!(%left, "the new volume cannot be mounted; destroy it and format again");
     }
+    Err(error.into())
+}
+
+fn used_prefix(name: &str) -> Failure {
+    Failure::new(format!("the bucket holds data of another volume `{name}`")).hint(
+        "choose another name or bucket. If that volume's cluster is lost, recover it with \
+         `heliofs raft recover` (from a node's disk), `heliofs mirror promote` (from a mirror) or \
+         `heliofs load` (from a dump). --force permanently deletes its data",
+    )
 }

@@ -141,7 +141,7 @@ impl Leader {
                 None => volume.prefix.clone(),
             },
             second: volume.second.clone(),
-            read_only: caller.rights().read_only,
+            read_only: caller.rights().read_only || volume.is_drill(),
             flags: Some(caller.rights().flags),
             proof: caller.proof(id, session),
             directory: caller.rights().directory.map_or(0, |directory| directory.0),

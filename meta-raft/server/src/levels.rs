@@ -41,6 +41,9 @@ pub(crate) fn of(item: &Item) -> u32 {
     let needed = match item {
         Item::Replay(replay) if replay.pin => COPY_TARGETS,
         Item::Local(v1::LocalCommand { op: Some(op) }) => match op {
+            Op::MirrorLoadBegin(begin) if begin.mirror.as_ref().is_some_and(|it| it.drill) => {
+                PRODUCTION_SAFETY
+            }
             Op::MirrorLoadBegin(_) | Op::MirrorLoad(_) | Op::MirrorLoadEnd(_) => LOADS_BESIDE,
             Op::MirrorRejoin(_) => REJOINS,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use blockstore::object::marker::checksum;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -82,9 +83,7 @@ impl Marker {
 
     /// As it is stored.
     pub fn encode(&self) -> Bytes {
-        serde_json::to_vec(self)
-            .expect("plain fields serialize")
-            .into()
+        checksum::encode(self)
     }
 
     /// What is stored in its place when it is given up: the volume is not written by leave of this store any more.
@@ -99,7 +98,7 @@ impl Marker {
 
     /// What is stored; `Err`: why it is none.
     pub fn decode(bytes: &[u8]) -> Result<Stored, String> {
-        let marker: Self = serde_json::from_slice(bytes)
+        let marker: Self = checksum::decode(bytes)
             .map_err(|error| format!("the marker in the fence store can't be read: {error}"))?;
         match marker.format {
             MARKER => Ok(Stored::Marker(marker)),

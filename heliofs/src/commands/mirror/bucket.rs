@@ -7,6 +7,7 @@ use blockstore::{Bucket, Kind, StoreError, StoreOptions};
 use bytes::Bytes;
 use clap::Args;
 use heliofs_proto::v1::{SetBucketRequest, StorageConfig};
+use meta_client::Cluster;
 use serde_json::json;
 
 use super::At;
@@ -15,6 +16,7 @@ use crate::show::{output, units};
 use crate::target::buckets::region;
 use crate::target::lookup::prefix;
 use crate::target::storage::{Keys, Storage};
+use crate::volume::guard::{self, Authority, Prefix};
 
 /// Which bucket, and how it is filled.
 #[derive(Args)]
@@ -61,7 +63,9 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             "--bucket gives the mirror a bucket of its own; --copy-limit and --retry change how it is filled",
         ));
     }
+    let authority = guard::admin(&target.cluster).await?;
     let volume = target.cluster.get_volume(&target.volume).await?;
+    guard::not_a_drill(&volume)?;
     let (source, prefix) = match (&volume.second, &volume.mirror) {
         (Some(second), _) => (second.clone(), prefix(&volume).to_owned()),
         (None, Some(_)) => (
@@ -108,7 +112,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             // The one that it has, perhaps under another address or with other keys.
             let known = volume.second.as_ref().and(volume.storage.as_ref());
             let uuid = match known {
-                Some(known) if there.check_marker(&known.uuid).await.is_ok() => known.uuid.clone(),
+                Some(known) if is_marked(&there, &known.uuid).await? => known.uuid.clone(),
                 _ => {
                     // The same whenever this bucket is asked for, and never the source's or another bucket's.
                     let place =
@@ -116,7 +120,16 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
                     let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
                     // It is known, and its marker is gone: so may be the rest.
                     emptied = known.is_some_and(|known| known.uuid == uuid);
-                    claim(&there, &uuid, &source, &own.bucket, &prefix, options.force).await?;
+                    claim(
+                        authority,
+                        &target.cluster,
+                        &there,
+                        &uuid,
+                        &source,
+                        &own.bucket,
+                        options.force,
+                    )
+                    .await?;
                     uuid
                 }
             };
@@ -148,21 +161,31 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     }
 }
 
+/// Whether the marker names `uuid`. A bucket that does not respond is an error, not a "no".
+async fn is_marked(bucket: &Bucket, uuid: &str) -> Outcome<bool> {
+    match bucket.check_marker(uuid).await {
+        Err(error) if matches!(error.kind(), Kind::Unavailable | Kind::Retry) => Err(error.into()),
+        checked => Ok(checked.is_ok()),
+    }
+}
+
 /// Makes the bucket's prefix this mirror's. One that was filled in advance, by a copy of the source's objects, is fine.
 async fn claim(
+    authority: Authority,
+    cluster: &Cluster,
     bucket: &Bucket,
     uuid: &str,
     source: &StorageConfig,
     place: &str,
-    prefix: &str,
     force: bool,
 ) -> Outcome {
+    let prefix = bucket.volume_name();
     match bucket.claim_marker(uuid).await {
         Ok(()) => return Ok(()),
         Err(StoreError::AlreadyExists { .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    if bucket.check_marker(&source.uuid).await.is_ok() {
+    if is_marked(bucket, &source.uuid).await? {
         if is_same(bucket, source, prefix).await? {
             return Err(Failure::new(format!("{place} is the source's bucket"))
                 .hint("a mirror's own bucket is another one, in its own region"));
@@ -171,7 +194,9 @@ async fn claim(
         return Ok(bucket.claim_marker(uuid).await?);
     }
     if force {
-        bucket.delete_all().await?;
+        if let Prefix::Used(old) = guard::inspect(authority, cluster, bucket).await? {
+            old.delete_all().await?;
+        }
         return Ok(bucket.claim_marker(uuid).await?);
     }
     Err(Failure::new(format!(
@@ -184,6 +209,8 @@ async fn claim(
 async fn is_same(bucket: &Bucket, source: &StorageConfig, prefix: &str) -> Outcome<bool> {
     let name = format!("probe-{}", units::random_hex());
     let source = Bucket::open(source, prefix, &store_options())?;
+    // A wrong address of the source would make its own bucket look like a copy.
+    source.check_owner().await?;
     bucket.put(&name, Bytes::from_static(b"probe")).await?;
     let seen = source.get(&name).await;
     bucket.delete(&name).await?;

@@ -12,6 +12,7 @@ use mirror_sync::fence;
 use super::promote::{status_of, take_marker};
 use crate::show::failure::{Failure, Outcome};
 use crate::target::connect::Target;
+use crate::volume::guard::{self, Presence};
 use crate::volume::unstored;
 
 /// A mirror that is further behind than this would keep both regions from writing for too long while it catches up.
@@ -23,6 +24,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Where the other side of `mirror` is: a source, or the successor of one that handed over.
 pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Outcome<(MetaUrl, String)> {
+    if given.is_none() && mirror.source.is_empty() {
+        return Err(Failure::new("an unknown cluster has taken the volume over")
+            .hint("name the successor with --source"));
+    }
     let mut url: MetaUrl = given.unwrap_or(&mirror.source).parse()?;
     let volume = url.volume.take().unwrap_or_else(|| mirror.volume.clone());
     Ok((url, volume))
@@ -30,14 +35,18 @@ pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Outcome<
 
 /// Fails unless the source can be done without.
 pub(super) async fn expect_dead(source: &Cluster, volume: &str, mirror: &v1::MirrorOf) -> Outcome {
-    match source.get_volume(volume).await {
-        Ok(_) => Err(Failure::new("the source answers: it is not dead")
+    match guard::presence(source, volume).await {
+        Presence::Present(_) => Err(Failure::new("the source answers: it is not dead")
             .hint("leave --force out: then nothing is lost")),
         // Without a majority nobody there is written to, and may be again: that is what the oath or the fence store is for.
-        Err(ClusterError::NoNode { .. } | ClusterError::NoLeader { .. }) => Ok(()),
+        Presence::Unreachable(_) => Ok(()),
         // Nobody writes a volume that is not there. A successor may have it under another name.
-        Err(ClusterError::NotFound(_)) if !mirror.was_handed_over() => Ok(()),
-        Err(error) => Err(Failure::new(format!(
+        Presence::Absent if !mirror.was_handed_over() => Ok(()),
+        Presence::Absent => Err(Failure::new(format!(
+            "the successor answers, so it is not dead, but it has no volume `{volume}`"
+        ))
+        .hint("give the volume's name there with --source")),
+        Presence::Rejected(error) => Err(Failure::new(format!(
             "the source answers, though not as it should, so it is not dead: {error}"
         ))
         .hint("give --source and --source-token-file as its own mounts use them")),
@@ -250,7 +259,7 @@ pub(super) async fn expect_not_promoted(successor: &Target, at: Position) -> Out
 
 /// Fails unless the mirror would soon reach whatever position the source stops at. One that just began to follow, or lost its
 /// connection a moment ago, is given [`CLOSE_WITHIN`].
-async fn expect_close(mirror: &Target) -> Outcome {
+pub(super) async fn expect_close(mirror: &Target) -> Outcome {
     let until = Instant::now() + CLOSE_WITHIN;
     loop {
         let status = status_of(mirror).await?;

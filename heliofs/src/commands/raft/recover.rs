@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use blockstore::Bucket;
 use clap::Args;
 use futures::future::join_all;
 use heliofs_proto::ids::Position;
@@ -18,8 +19,11 @@ use crate::service::node::seal_key::{self, SealKey};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::Access;
+use crate::target::lookup;
+use crate::target::storage::store_options;
+use crate::volume::guard;
 
-/// A member that does not answer within this time is taken for lost.
+/// A member that does not answer within this time is unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Which node is left.
@@ -36,7 +40,11 @@ pub(crate) struct Options {
     /// host:port where the node will be reached, if its disk moved to another machine [default: as before].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Also while other members answer (they must never be started again), of a node that did not vote, or with damaged records.
+    /// Go on although other members or a bucket are unreachable. You confirm that those members
+    /// will never run again and that no mirror was promoted.
+    #[arg(long)]
+    i_know_the_others_are_dead: bool,
+    /// Also while other members answer (they must never be started again), of a node that did not vote, with damaged records, or after another cluster took a volume over.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -74,11 +82,24 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         show(&survivor)?;
     }
     if !options.force {
-        let answers = match &token {
+        let (answers, mut doubts) = match &token {
             Some(token) => who_answers(&others, token, &reached).await,
-            None => Vec::new(),
+            None => Default::default(),
         };
         expect_recoverable(&survivor, &answers)?;
+        doubts.extend(expect_not_superseded(&survivor).await?);
+        if !doubts.is_empty() && !options.i_know_the_others_are_dead {
+            let why = format!(
+                "cannot tell whether the volumes are in use: {}",
+                doubts.join("; ")
+            );
+            if !options.dry_run {
+                return Err(Failure::new(why).hint(
+                    "nothing was changed; if this is no network partition, use --i-know-the-others-are-dead",
+));
+            }
+            eprintln!("note: {why}");
+        }
     }
     if options.dry_run {
         told["recovered"] = json!(false);
@@ -151,26 +172,62 @@ fn refusal(error: RecoveryError, directory: &Path) -> Failure {
 }
 
 /// The members that live, with what they say. One with another disk is none: somebody has begun to replace it.
+/// Also returns a line for each member that may be running behind a partition.
 async fn who_answers(
     others: &[Member],
     token: &Token,
     options: &ClusterOptions,
-) -> Vec<(Member, String)> {
+) -> (Vec<(Member, String)>, Vec<String>) {
     let each = others.iter().map(|member| async move {
         let options = ClusterOptions {
             attempt_timeout: ANSWER_WITHIN,
             ..options.clone()
         };
         let cluster = Cluster::new(vec![member.address.clone()], token.clone(), options);
-        let says = match cluster.status_of(&member.address).await {
-            Ok(status) if status.store_uuid[..] != member.store => return None,
-            Ok(status) => status.role,
-            Err(ClusterError::NoNode { .. }) => return None,
-            Err(error) => error.to_string(),
-        };
-        Some((member.clone(), says))
+        (member, cluster.status_of(&member.address).await)
     });
-    join_all(each).await.into_iter().flatten().collect()
+    let (mut answers, mut silent) = (Vec::new(), Vec::new());
+    for (member, status) in join_all(each).await {
+        match status {
+            Ok(status) if status.store_uuid[..] != member.store => {}
+            Ok(status) => answers.push((member.clone(), status.role)),
+            Err(ClusterError::NoNode { detail, .. }) => {
+                if !guard::all_refuse(std::slice::from_ref(&member.address)).await {
+                    silent.push(format!("node {} is unreachable ({detail})", member.node));
+                }
+            }
+            Err(error) => answers.push((member.clone(), error.to_string())),
+        }
+    }
+    (answers, silent)
+}
+
+/// Fails if a volume was promoted or loaded elsewhere: the recovered epoch could outrank that
+/// cluster's and delete its objects. Returns why some buckets could not be checked.
+async fn expect_not_superseded(survivor: &Survivor) -> Outcome<Vec<String>> {
+    let written = survivor.volumes().iter().filter(|it| it.epoch.is_some());
+    let each = written.map(|volume| async move {
+        let storage = volume.record.storage.clone().unwrap_or_default();
+        let epoch = async {
+            let bucket = Bucket::open(&storage, lookup::prefix(&volume.record), &store_options())?;
+            bucket.check_owner().await?;
+            bucket.epoch().await
+        };
+        (volume, epoch.await)
+    });
+    let mut doubts = Vec::new();
+    for (volume, epoch) in join_all(each).await {
+        let name = &volume.record.name;
+        match epoch {
+            Ok(epoch) if epoch > volume.position.epoch.0 => {
+                return Err(Failure::new(format!("another cluster has continued {name} in epoch {epoch}"))
+.hint("use the volume there; after --force, mounting or destroying it here can delete that cluster's data"));
+            }
+            Ok(_) => {}
+            Err(error) => doubts.push(format!("the bucket of {name} cannot be read ({error})")),
+        }
+    }
+    Ok(doubts)
 }
 
 fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outcome {

@@ -8,12 +8,13 @@ use blockstore::object::create_bucket;
 use blockstore::object::marker::is_about_the_bucket;
 use blockstore::{Bucket, Kind, StoreError, StoreOptions};
 use futures::{StreamExt, TryStreamExt};
-use heliofs_proto::v1::StorageConfig;
+use heliofs_proto::v1::{StorageConfig, Volume};
 use object_store::PutPayload;
 
 use crate::show::failure::{Failure, Outcome};
 use crate::show::progress;
-use crate::target::readdress;
+use crate::target::{lookup, readdress};
+use crate::volume::guard::{self, Authority};
 
 /// Objects under way at once.
 const PARALLEL: usize = 16;
@@ -34,19 +35,55 @@ impl Move {
     ///
     /// Errors: it is another volume's; the buckets'.
     pub(super) async fn begin(
-        old: &StorageConfig,
+        authority: Authority,
+        volume: &Volume,
         new: &StorageConfig,
-        prefix: &str,
+        abandon: bool,
         json: bool,
     ) -> Outcome<Self> {
-        let options = StoreOptions::default();
-        create_bucket(new, &options).await?;
-        let from = Bucket::open(old, prefix, &options)?;
+        let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
+        let from = Bucket::open(
+            &volume.storage.clone().unwrap_or_default(),
+            prefix,
+            &options,
+        )?;
         let mut buckets = Self {
             old: None,
             new: Bucket::open(new, prefix, &options)?,
             storage: new.clone(),
         };
+        if volume.mirror.is_some() && volume.second.is_none() {
+            // The objects are the source's, so only the address by which they are read may change.
+            buckets.new.check_owner().await.map_err(|error| {
+                Failure::new(format!(
+                    "{} does not own its objects and cannot move them: {error}",
+                    volume.name
+                ))
+                .hint("give another address of the same bucket, or use `heliofs mirror bucket`")
+            })?;
+            return Ok(buckets);
+        }
+        let is_marked = buckets.new.check_owner().await.is_ok();
+        if is_marked {
+            guard::ownership(authority, volume, &buckets.new)
+                .await?
+                .required()?;
+        }
+        let readable = from.check_owner().await;
+        match &readable {
+            Ok(()) => {
+                guard::ownership(authority, volume, &from)
+                    .await?
+                    .required()?;
+            }
+            // The same bucket has a new address, or the operator has given up the old one.
+            Err(_) if is_marked || abandon => {}
+            Err(error) => {
+                return Err(Failure::new(format!("cannot copy from the current bucket: {error}"))
+.hint("nothing was changed; if it is lost, --abandon-bucket switches without copying"));
+            }
+        }
+        create_bucket(new, &options).await?;
         match buckets.new.claim_marker(&new.uuid).await {
             Err(StoreError::AlreadyExists { .. }) => {
                 return Err(Failure::new(format!(
@@ -57,7 +94,7 @@ impl Move {
             }
             claimed => claimed?,
         }
-        if let Err(error) = from.check_marker(&old.uuid).await {
+        if let Err(error) = readable {
             // Gone, perhaps: what was copied before is all that there is.
             eprintln!("note: nothing is copied, since the bucket until now can't be read: {error}");
             return Ok(buckets);
@@ -65,6 +102,7 @@ impl Move {
         if buckets.new.is_same_as(&from, &new.uuid).await? {
             return Ok(buckets);
         }
+        buckets.new.raise_epoch(from.epoch().await?).await?;
         copy(&from, &buckets.new, json).await?;
         buckets.old = Some(from);
         Ok(buckets)
@@ -77,6 +115,8 @@ impl Move {
         let Some(old) = &self.old else {
             return Ok(());
         };
+        // The copy may have taken hours.
+        old.check_owner().await?;
         match old.leave(&self.storage.uuid, &self.storage.bucket).await {
             // Where nobody may write, nothing more is stored.
             Err(StoreError::Denied { .. }) => {}

@@ -124,6 +124,7 @@ impl AdminService {
     }
 
     pub(super) async fn propose_local(&self, op: Op) -> Result<LocalReply, Status> {
+        self.check_drill(&op)?;
         let proposed = self.ctx.proposer.propose_local(op).await;
         match proposed.map_err(status::propose)? {
             Proposed::Local(LocalReply::Invalid(why)) => Err(Status::invalid_argument(why)),

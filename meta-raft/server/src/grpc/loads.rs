@@ -1,5 +1,7 @@
 //! A volume that is made of kept records: as a mirror is loaded, and promoted when it is whole.
 
+mod drill;
+
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, MirrorState, local_command::Op};
 use meta_core::keys::Tag;
@@ -52,6 +54,11 @@ impl AdminService {
             }
             return Err(failed);
         }
+        if begin.drill {
+            tracing::info!(volume = begin.name, "a drill copy was loaded");
+            let position = self.ctx.state.position(id).map(Into::into);
+            return Ok(Response::new(v1::LoadVolumeResponse { position }));
+        }
         let promoted = self.promoted(v1::PromoteMirrorRequest {
             volume: begin.name.clone(),
             epoch: begin.epoch,
@@ -90,6 +97,7 @@ impl AdminService {
                 source: KEPT.to_owned(),
                 volume: begin.name.clone(),
                 prefix: begin.prefix.clone(),
+                drill: begin.drill,
                 ..v1::MirrorOf::default()
             }),
             fence: None,

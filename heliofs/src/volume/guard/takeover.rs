@@ -1,0 +1,77 @@
+//! Remembers that `load` took a prefix from a cluster that only looked stopped.
+//!
+//! A firewall or a maintenance window looks the same, so the takeover stays unconfirmed until the
+//! operator says that the former cluster is dead.
+
+use blockstore::object::marker::checksum;
+use blockstore::{Bucket, StoreError};
+use meta_client::Cluster;
+use serde::{Deserialize, Serialize};
+
+use super::{Authority, Owned, all_refuse};
+use crate::show::failure::{Failure, Outcome, While};
+
+/// The object's name below the volume's prefix.
+const NAME: &str = ".heliofs-takeover";
+
+/// Its approximate length.
+const BYTES: u64 = 256;
+
+/// An unconfirmed takeover.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Takeover {
+    format: u32,
+    /// The former cluster's nodes, as `host:port`.
+    nodes: Vec<String>,
+}
+
+/// Records that the prefix was taken from the cluster of `nodes`.
+pub(crate) async fn record(
+    _: Authority,
+    bucket: &Bucket,
+    nodes: &[String],
+) -> Result<(), StoreError> {
+    let takeover = Takeover {
+        format: 1,
+        nodes: nodes.to_vec(),
+    };
+    bucket.put(NAME, checksum::encode(&takeover)).await
+}
+
+/// Removes the record, because the operator has confirmed the takeover.
+pub(crate) async fn confirm(owned: &Owned<'_>) -> Result<(), StoreError> {
+    owned.delete(NAME).await
+}
+
+/// The prefix's unconfirmed takeover, if there is one.
+pub(crate) async fn unconfirmed(bucket: &Bucket) -> Outcome<Option<Takeover>> {
+    match bucket.get_optional(NAME, BYTES).await? {
+        Some(bytes) => checksum::decode(&bytes)
+            .map(Some)
+            .while_(format!("read `{}`", bucket.key(NAME))),
+        None => Ok(None),
+    }
+}
+
+impl Takeover {
+    /// Whether nothing but `successor` listens at the former cluster's addresses. They come from
+    /// the bucket, which any mount can write, so they are never sent a token.
+    pub(crate) async fn is_still_stopped(&self, successor: &Cluster) -> Outcome<bool> {
+        let own = successor.status().await?.nodes;
+        let mut former = self.nodes.clone();
+        former.retain(|address| own.iter().all(|node| node.address != *address));
+        Ok(all_refuse(&former).await)
+    }
+
+    /// The error for a command that would delete objects.
+    pub(crate) fn rejection(&self) -> Failure {
+        Failure::new(format!(
+            "the volume was loaded from a dump of helio://{}, which may still need its objects",
+            self.nodes.join(",")
+        ))
+        .hint(
+            "nothing was changed. If that cluster will never serve the volume again, use \
+             --i-know-the-source-is-dead. `heliofs destroy --force` removes this copy and keeps the objects",
+        )
+    }
+}
