@@ -12,3 +12,4 @@ pub(crate) mod serve_metrics;
 pub(crate) mod service_manager;
 pub(crate) mod signals;
 pub(crate) mod tls;
+pub(crate) mod tls_metrics;

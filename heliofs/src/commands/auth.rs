@@ -160,7 +160,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         PRIVATE,
     )?;
     if let Some(ca) = &access.tls_ca {
-        let ca = fs::read(ca).while_(format_args!("read {}", ca.display()))?;
+        let ca =
+            meta_transport::tls::read_file(ca).while_(format_args!("read {}", ca.display()))?;
         write(&directory.join(format!("{name}.ca")), &ca, PRIVATE)?;
     }
     let text = serde_json::to_vec_pretty(&saved).map_err(Failure::new)?;

@@ -176,7 +176,9 @@ impl Ca {
 }
 
 fn read_key(path: &Path) -> Outcome<KeyPair> {
-    let text = fs::read_to_string(path).while_(format_args!("read {}", path.display()))?;
+    let bytes =
+        meta_transport::tls::read_file(path).while_(format_args!("read {}", path.display()))?;
+    let text = String::from_utf8_lossy(&bytes);
     KeyPair::from_pem(&text).while_(format_args!("use the key {}", path.display()))
 }
 

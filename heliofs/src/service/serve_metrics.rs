@@ -113,10 +113,16 @@ pub(crate) async fn start(
     let address = door.address;
     let exposed = Arc::new(exposed);
     let for_metrics = Arc::clone(&exposed);
+    let certificates = super::tls_metrics::registry();
+    let scrape = move || (for_metrics.metrics)() + &encode(&certificates);
     let router = Router::new()
         .route(
             "/metrics",
-            get(move || async move { (for_metrics.metrics)() }),
+            get(move || async move {
+                // A scrape reads from disk: certificate files, and on a node every quota.
+                let text = tokio::task::spawn_blocking(scrape).await;
+                text.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+            }),
         )
         .route(
             "/ready",

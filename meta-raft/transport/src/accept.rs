@@ -55,6 +55,7 @@ pub fn accept(listener: TcpListener, tls: Option<Arc<Tls>>, protocol: Protocol) 
         let clear = |stream: TcpStream| Accepted::new(Either::Left(stream), Known::default());
         return incoming.map(move |stream| stream.map(clear)).boxed();
     };
+    tokio::spawn(Tls::watch(Arc::downgrade(&tls)));
     let door = Arc::new(Door {
         tls,
         protocol,

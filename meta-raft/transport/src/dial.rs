@@ -16,18 +16,20 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::either::Either;
 use tonic::codegen::http::Uri;
 use tonic::codegen::{Service, StdError};
 use tonic::transport::{Channel, Endpoint};
 
+use crate::names::Resolver;
 use crate::refusal::Refusal;
-use crate::tls::Tls;
+use crate::tls::{Tls, https};
 
 /// How connections are made: in clear text, or with TLS.
 #[derive(Clone, Default)]
-pub struct Dial(Option<Shared>);
+pub struct Dial(Option<Shared>, Resolver);
 
 #[derive(Clone)]
 struct Shared {
@@ -39,10 +41,33 @@ struct Shared {
 impl Dial {
     /// `None`: in clear text.
     pub fn new(tls: Option<Arc<Tls>>) -> Self {
-        Self(tls.map(|tls| Shared {
-            tls,
-            told: Arc::default(),
-        }))
+        Self(
+            tls.map(|tls| Shared {
+                tls,
+                told: Arc::default(),
+            }),
+            Resolver::System,
+        )
+    }
+
+    /// Uses the last known addresses of a name while DNS is slow or down. See [`crate::names`].
+    #[must_use]
+    pub fn with_cached_names(self) -> Self {
+        Self(self.0, Resolver::Cached)
+    }
+
+    /// A configuration for an HTTP/1.1 client that trusts whatever the CA file holds at each
+    /// handshake. `None` without TLS.
+    pub fn https_config(&self) -> Option<ClientConfig> {
+        let shared = self.0.as_ref()?;
+        Some(https::client_config(&shared.tls))
+    }
+
+    fn tcp(&self, within: Duration) -> Tcp {
+        let mut tcp = HttpConnector::new_with_resolver(self.1);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(within));
+        tcp
     }
 
     /// The file with the CAs that are trusted; `None`: in clear text.
@@ -50,16 +75,17 @@ impl Dial {
         self.0.as_ref().map(|shared| shared.tls.ca())
     }
 
-    /// Connects now, handshake included, `within` so long.
+    /// Connects now. The TCP and TLS handshakes may each take `within`; name resolution does not
+    /// count, or a slow DNS server would make every attempt fail.
     pub async fn connect(
         &self,
         endpoint: Endpoint,
         within: Duration,
     ) -> Result<Channel, tonic::transport::Error> {
         match &self.0 {
-            None => endpoint.connect_timeout(within).connect().await,
+            None => endpoint.connect_with_connector(self.tcp(within)).await,
             Some(shared) => {
-                let connector = shared.connector(within);
+                let connector = shared.connector(self.tcp(within), within);
                 endpoint.connect_with_connector(connector).await
             }
         }
@@ -68,8 +94,10 @@ impl Dial {
     /// Connects at the first call, and again whenever the connection is lost.
     pub fn connect_lazy(&self, endpoint: Endpoint, within: Duration) -> Channel {
         match &self.0 {
-            None => endpoint.connect_timeout(within).connect_lazy(),
-            Some(shared) => endpoint.connect_with_connector_lazy(shared.connector(within)),
+            None => endpoint.connect_with_connector_lazy(self.tcp(within)),
+            Some(shared) => {
+                endpoint.connect_with_connector_lazy(shared.connector(self.tcp(within), within))
+            }
         }
     }
 }
@@ -82,20 +110,19 @@ impl fmt::Debug for Dial {
     }
 }
 
+type Tcp = HttpConnector<Resolver>;
 type Io = Either<TcpStream, TlsStream<TcpStream>>;
 
 /// tonic asks it for connections.
 struct Connector {
-    tcp: HttpConnector,
+    tcp: Tcp,
     // Not the endpoint's: that one's end would not count as that of a connection that was never made.
     within: Duration,
     shared: Shared,
 }
 
 impl Shared {
-    fn connector(&self, within: Duration) -> Connector {
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
+    fn connector(&self, tcp: Tcp, within: Duration) -> Connector {
         Connector {
             tcp,
             within,
@@ -103,13 +130,13 @@ impl Shared {
         }
     }
 
-    async fn connect(self, mut tcp: HttpConnector, uri: Uri) -> Result<Io, StdError> {
+    async fn connect(self, mut tcp: Tcp, uri: Uri, within: Duration) -> Result<Io, StdError> {
         let host = uri.host().unwrap_or_default();
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned())?;
         let stream = tcp.call(uri.clone()).await?.into_inner();
         let connector = TlsConnector::from(self.tls.current().client.clone());
-        let error = match connector.connect(name, stream).await {
+        let error = match timeout(within, connector.connect(name, stream)).await? {
             Ok(stream) => {
                 self.told.lock().remove(host);
                 return Ok(Either::Right(stream));
@@ -154,8 +181,10 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.shared.clone().connect(self.tcp.clone(), uri);
-        let within = self.within;
-        Box::pin(async move { timeout(within, connecting).await?.map(TokioIo::new) })
+        let connecting = self
+            .shared
+            .clone()
+            .connect(self.tcp.clone(), uri, self.within);
+        Box::pin(async move { connecting.await.map(TokioIo::new) })
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! - [`tls`]: [`Tls`], certificates and keys from files, read again when they change
 //! - [`dial`]: [`Dial`] makes connections; [`accept`]: takes them, TLS and clear text on one port
+//! - [`names`]: resolves the names of nodes, with a cache
 //! - [`certificate`]: what a certificate says; [`refusal`]: why a connection is not trusted, in words for people
 
 pub mod accept;
 pub mod certificate;
 pub mod dial;
+pub mod names;
 pub mod refusal;
 pub mod tls;
 

@@ -1,24 +1,37 @@
 //! Certificates and keys: from files, and again when the files change.
 
+pub(crate) mod https;
+mod renewal;
+mod status;
+
 use std::fmt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{
     self, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
     SignatureScheme,
 };
 
+pub use self::status::Status;
 use crate::certificate::Certificate;
+
+/// The largest CA, certificate or key file. A bundle of all public CAs is a quarter of this.
+pub const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// How often an idle server checks its files, so that it logs a bad renewal when it happens.
+const WATCH_EVERY: Duration = Duration::from_secs(5);
 
 /// Files are looked at when a connection is made, but not more often than this.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -34,6 +47,24 @@ pub struct Files {
     pub ca: PathBuf,
     /// This node's certificate, those between it and the CA behind it, and its key. Clients have none.
     pub own: Option<(PathBuf, PathBuf)>,
+}
+
+impl Files {
+    /// A daemon changes its working directory after it has loaded the files for the first time.
+    fn absolute(self) -> Self {
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path);
+        Self {
+            ca: absolute(self.ca),
+            own: self
+                .own
+                .map(|(chain, key)| (absolute(chain), absolute(key))),
+        }
+    }
+
+    /// A gateway does not know its clients' CAs, and names its own certificate instead.
+    fn has_separate_ca(&self) -> bool {
+        self.own.as_ref().is_none_or(|(chain, _)| *chain != self.ca)
+    }
 }
 
 /// Files that can't be used.
@@ -80,10 +111,17 @@ struct State {
     stamps: Vec<Stamp>,
     looked: Instant,
     warned: Option<Instant>,
+    /// Why the files are not in use. They are retried even if they do not change: a certificate
+    /// may become valid, or a key may get the right permissions.
+    rejected: Option<String>,
+    /// See [`Tls::serve_as_node`].
+    node_host: Option<String>,
 }
 
 /// Tells a file from the one that was at its path before.
 type Stamp = Option<(u64, u64, i64, i64)>;
+
+type Certificates = Vec<CertificateDer<'static>>;
 
 /// As of one reading of the files.
 pub(crate) struct Loaded {
@@ -94,7 +132,17 @@ pub(crate) struct Loaded {
     pub(crate) web: Option<Arc<ServerConfig>>,
     /// Judges certificates that callers show.
     pub(crate) callers: Arc<dyn ClientCertVerifier>,
-    own: Option<Certificate>,
+    servers: Arc<WebPkiServerVerifier>,
+    roots: Arc<RootCertStore>,
+    cas: Certificates,
+    identity: Option<Arc<Identity>>,
+}
+
+/// A server's certificate chain, which is never empty, and its key.
+struct Identity {
+    chain: Certificates,
+    key: PrivateKeyDer<'static>,
+    leaf: Certificate,
 }
 
 impl Tls {
@@ -102,15 +150,44 @@ impl Tls {
     pub fn load(files: Files, clear_too: bool) -> Result<Arc<Self>, TlsError> {
         let state = State {
             stamps: stamps(&files),
-            loaded: Arc::new(Loaded::read(&files)?),
+            loaded: Arc::new(Loaded::new(
+                &files,
+                read_pem(&files.ca)?,
+                Identity::read(&files)?,
+            )?),
             looked: Instant::now(),
             warned: None,
+            rejected: None,
+            node_host: None,
         };
-        Ok(Arc::new(Self {
-            files,
+        let tls = Arc::new(Self {
+            files: files.absolute(),
             clear_too,
             state: Mutex::new(state),
-        }))
+        });
+        status::register(&tls);
+        Ok(tls)
+    }
+
+    /// Declares that this is the certificate of a metadata node that its peers call as `host`.
+    /// From now on a renewal must be valid for that host and for client authentication.
+    pub fn serve_as_node(&self, host: &str) {
+        let mut state = self.state.lock();
+        if state.node_host.as_deref() == Some(host) {
+            return;
+        }
+        state.node_host = Some(host.to_owned());
+        let mut checks = renewal::checks(&self.files, Some(host)).into_iter();
+        if let Err(why) = checks.try_for_each(|check| check.run(&state.loaded)) {
+            tracing::error!(why, "other nodes will reject this node's certificate");
+        }
+    }
+
+    /// Checks the files periodically for as long as `tls` is in use.
+    pub(crate) async fn watch(tls: Weak<Self>) {
+        while tls.upgrade().map(|tls| tls.current()).is_some() {
+            tokio::time::sleep(WATCH_EVERY).await;
+        }
     }
 
     /// The file with the CAs that are trusted.
@@ -131,14 +208,51 @@ impl Tls {
     /// What was read before stays in use if the files can't be used.
     fn read_again(&self, state: &mut State) {
         state.stamps = stamps(&self.files);
-        match Loaded::read(&self.files) {
-            Ok(loaded) => {
-                let until = loaded.own.as_ref().map(|own| day(own.until));
-                tracing::info!(until, "read certificates again");
-                state.loaded = Arc::new(loaded);
-                state.warned = None;
+        let (next, rejected) = self.read_next(state);
+        if let Some(next) = next
+            && (next.cas != state.loaded.cas || next.chain() != state.loaded.chain())
+        {
+            let until = next.own().map(|own| day(own.until));
+            tracing::info!(until, "read certificates again");
+            state.loaded = Arc::new(next);
+            state.warned = None;
+        }
+        if rejected.is_some() && rejected != state.rejected {
+            tracing::error!(
+                error = rejected,
+                "changed certificates are not used; correct the files before the next restart"
+            );
+        }
+        state.rejected = rejected;
+    }
+
+    /// Returns what can be used of the files, and why the rest cannot.
+    fn read_next(&self, state: &State) -> (Option<Loaded>, Option<String>) {
+        let (files, current) = (&self.files, &state.loaded);
+        let cas = match is_pipe(&files.ca) {
+            true => Ok(current.cas.clone()),
+            false => read_pem(&files.ca).map_err(|error| error.to_string()),
+        };
+        let identity = match &files.own {
+            Some((chain, key)) if is_pipe(chain) || is_pipe(key) => Ok(current.identity.clone()),
+            _ => Identity::read(files).map_err(|error| error.to_string()),
+        };
+        let checks = renewal::checks(files, state.node_host.as_deref());
+        let combine = |cas: Result<_, String>, identity: Result<_, String>| {
+            let next = Loaded::new(files, cas?, identity?).map_err(|error| error.to_string())?;
+            match renewal::regression(&checks, current, &next) {
+                Some(why) => Err(format!("peers would reject this server: {why}")),
+                None => Ok(next),
             }
-            Err(error) => tracing::error!(%error, "changed certificates are not used"),
+        };
+        match combine(cas.clone(), identity.clone()) {
+            Ok(next) => (Some(next), None),
+            // A bad certificate must not hold back a new CA, nor a bad CA file a renewal.
+            Err(why) => {
+                let partial = combine(cas, Ok(current.identity.clone()))
+                    .or_else(|_| combine(Ok(current.cas.clone()), identity));
+                (partial.ok(), Some(why))
+            }
         }
     }
 
@@ -147,7 +261,7 @@ impl Tls {
         let mut state = self.state.lock();
         if state.looked.elapsed() >= LOOK_EVERY {
             state.looked = Instant::now();
-            if state.stamps != stamps(&self.files) {
+            if state.rejected.is_some() || state.stamps != stamps(&self.files) {
                 self.read_again(&mut state);
             }
             self.warn(&mut state);
@@ -156,7 +270,9 @@ impl Tls {
     }
 
     fn warn(&self, state: &mut State) {
-        let Some(own) = &state.loaded.own else { return };
+        let Some(own) = state.loaded.own() else {
+            return;
+        };
         let rested = state.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY);
         if rested && own.until < SystemTime::now() + WARN_BEFORE {
             let until = day(own.until);
@@ -186,9 +302,33 @@ fn stamps(files: &Files) -> Vec<Stamp> {
     let own = files.own.iter().flat_map(|(chain, key)| [chain, key]);
     let stamp = |path: &PathBuf| {
         let file = std::fs::metadata(path).ok()?;
-        Some((file.ino(), file.len(), file.mtime(), file.mtime_nsec()))
+        // The change time, because tools that copy files can preserve the modification time.
+        let stamp = (file.ino(), file.len(), file.ctime(), file.ctime_nsec());
+        file.is_file().then_some(stamp)
     };
     std::iter::once(&files.ca).chain(own).map(stamp).collect()
+}
+
+/// Reads a CA, certificate or key file.
+///
+/// Errors: it cannot be read, or it is larger than [`FILE_BYTES_MAX`].
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    // Pipes and devices do not report a size.
+    let mut file = std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1);
+    if file.read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
+        let why = format!(
+            "the file is larger than the limit of {} MiB",
+            FILE_BYTES_MAX >> 20
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(bytes)
+}
+
+/// Whether `path` can be read only once. Opening it again could block every new connection.
+fn is_pipe(path: &Path) -> bool {
+    std::fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo())
 }
 
 /// At least one certificate.
@@ -198,7 +338,7 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsE
         path: path.to_owned(),
         why,
     };
-    let text = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
+    let text = read_file(path).map_err(|error| wrong(error.to_string()))?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match read {
         Ok(found) if found.is_empty() => Err(wrong("there is none in PEM".to_owned())),
@@ -221,12 +361,39 @@ fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
             mode,
         });
     }
-    let text = std::fs::read(path).map_err(|error| wrong(error.to_string()))?;
+    let text = read_file(path).map_err(|error| wrong(error.to_string()))?;
     PrivateKeyDer::from_pem_slice(&text).map_err(|error| wrong(error.to_string()))
 }
 
+impl Identity {
+    /// `None` for a client.
+    fn read(files: &Files) -> Result<Option<Arc<Self>>, TlsError> {
+        let Some((path, key_path)) = &files.own else {
+            return Ok(None);
+        };
+        let (chain, key) = (read_pem(path)?, key(key_path)?);
+        let leaf = Certificate::read(&chain[0]).map_err(|error| TlsError::Unfit {
+            path: path.clone(),
+            why: error.to_string(),
+        })?;
+        Ok(Some(Arc::new(Self { chain, key, leaf })))
+    }
+}
+
 impl Loaded {
-    fn read(files: &Files) -> Result<Self, TlsError> {
+    fn own(&self) -> Option<&Certificate> {
+        self.identity.as_ref().map(|identity| &identity.leaf)
+    }
+
+    fn chain(&self) -> Option<&Certificates> {
+        self.identity.as_ref().map(|identity| &identity.chain)
+    }
+
+    fn new(
+        files: &Files,
+        cas: Certificates,
+        identity: Option<Arc<Identity>>,
+    ) -> Result<Self, TlsError> {
         let unfit = |path: &Path| {
             let path = path.to_owned();
             move |why: rustls::Error| TlsError::Unfit {
@@ -235,34 +402,36 @@ impl Loaded {
             }
         };
         let mut roots = RootCertStore::empty();
-        for certificate in read_pem(&files.ca)? {
-            roots.add(certificate).map_err(unfit(&files.ca))?;
+        for certificate in &cas {
+            roots.add(certificate.clone()).map_err(unfit(&files.ca))?;
         }
         let (roots, provider) = (Arc::new(roots), Arc::new(aws_lc_rs::default_provider()));
         let callers =
             WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let callers = callers.map_err(|error| TlsError::Unfit {
+        let servers =
+            WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
+        let bad_ca = |error: VerifierBuilderError| TlsError::Unfit {
             path: files.ca.clone(),
             why: error.to_string(),
-        })?;
+        };
+        let (callers, servers) = (callers.map_err(bad_ca)?, servers.map_err(bad_ca)?);
         let client = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(unfit(&files.ca))?
-            .with_root_certificates(roots);
-        let Some((path, key_path)) = &files.own else {
+            .with_webpki_verifier(servers.clone());
+        let (Some((path, _)), Some(own)) = (&files.own, &identity) else {
             return Ok(Self {
                 client: Arc::new(with_http2(client.with_no_client_auth())),
                 server: None,
                 web: None,
                 callers,
-                own: None,
+                servers,
+                roots,
+                cas,
+                identity: None,
             });
         };
-        let (chain, key) = (read_pem(path)?, key(key_path)?);
-        let own = Certificate::read(&chain[0]).map_err(|error| TlsError::Unfit {
-            path: path.clone(),
-            why: error.to_string(),
-        })?;
+        let (chain, key) = (&own.chain, &own.key);
         let client = client
             .with_client_auth_cert(chain.clone(), key.clone_key())
             .map_err(unfit(path))?;
@@ -285,7 +454,10 @@ impl Loaded {
             server: Some(server(provider.clone(), b"h2", true).map_err(unfit(path))?),
             web: Some(server(provider, b"http/1.1", false).map_err(unfit(path))?),
             callers,
-            own: Some(own),
+            servers,
+            roots,
+            cas,
+            identity,
         })
     }
 }
