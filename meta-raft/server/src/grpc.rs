@@ -45,6 +45,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     node.observers.register(applies.observer());
     node.observers.register(metrics.observer());
     node.reads.count(metrics.rounds());
+    metrics.watch_quorum(node);
     let ctx = Context {
         node: node.node_id,
         state: node.state.clone(),

@@ -1,5 +1,8 @@
 //! Prometheus metrics of a node, and whether it can serve. The command shows both over HTTP.
 
+mod cluster;
+mod quorum;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +16,8 @@ use prometheus::{
     TextEncoder, exponential_buckets,
 };
 
+use self::quorum::QuorumProbe;
+use crate::context::NodeContext;
 use crate::mirrors::MirrorBoard;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::raft::admin::RaftAdmin;
@@ -42,6 +47,9 @@ pub struct Metrics {
     flushed: IntGauge,
     term: IntGauge,
     leads: IntGauge,
+    has_quorum: IntGauge,
+    ready: IntGauge,
+    probe: QuorumProbe,
     disk_free: IntGauge,
     mirror_lag_seconds: GaugeVec,
     mirror_lag_entries: GaugeVec,
@@ -112,7 +120,19 @@ impl Metrics {
                 "Last log entry durable in the state",
             ),
             term: gauge("heliofs_meta_term_number", "Raft term"),
-            leads: gauge("heliofs_meta_leader_bool", "1 while this node leads"),
+            leads: gauge(
+                "heliofs_meta_leader_bool",
+                "1 while this node leads a quorum",
+            ),
+            has_quorum: gauge(
+                "heliofs_meta_quorum_bool",
+                "1 while this node leads a quorum or keeps up with a leader that does",
+            ),
+            ready: gauge(
+                "heliofs_meta_ready_bool",
+                "1 while /ready responds with 200",
+            ),
+            probe: QuorumProbe::default(),
             disk_free: gauge(
                 "heliofs_meta_disk_free_bytes",
                 "Free space of the disk with the data directory",
@@ -129,6 +149,16 @@ impl Metrics {
             looking: Mutex::default(),
             registry,
         })
+    }
+
+    /// Starts the probe that readiness depends on, and exports the node's failed votes.
+    pub(crate) fn watch_quorum(&self, node: &NodeContext) {
+        let failed_votes = node.raft.dialer.failed_votes.total.clone();
+        register(&self.registry, Ok(failed_votes));
+        let (reads, leadership) = (node.reads.clone(), node.leadership.clone());
+        let probe = self.probe.clone();
+        node.tasks
+            .spawn(probe.run(reads, leadership, node.cancel.clone()));
     }
 
     /// What the read gate counts in.
@@ -194,7 +224,11 @@ impl Shown {
         set(&metrics.last_log, status.last_log_index);
         set(&metrics.flushed, status.flushed_index);
         set(&metrics.term, status.term);
-        set(&metrics.leads, u64::from(status.role == "leader"));
+        let leads = status.role == "leader";
+        let has_quorum = metrics.probe.problem(&self.raft, leads).is_none();
+        set(&metrics.leads, u64::from(leads && has_quorum));
+        set(&metrics.has_quorum, u64::from(has_quorum));
+        set(&metrics.ready, u64::from(self.not_ready().is_none()));
         set(&metrics.log_bytes, self.log.bytes());
         let (mut sessions, mut connected, mut opens, mut told) = (0, 0, 0, 0);
         for volume in self.hub.volumes() {
@@ -237,7 +271,11 @@ impl Shown {
     pub fn text(&self) -> Result<String, prometheus::Error> {
         let _looking = self.metrics.looking.lock();
         self.look();
-        TextEncoder::new().encode_to_string(&self.metrics.registry.gather())
+        let mut families = self.metrics.registry.gather();
+        if self.metrics.leads.get() == 1 {
+            families.extend(cluster::gather(&self.state, &self.mirrors));
+        }
+        TextEncoder::new().encode_to_string(&families)
     }
 
     /// Why clients should not be sent here; `None`: they may.
@@ -251,6 +289,10 @@ impl Shown {
         }
         if status.leader == 0 {
             return Some("no leader is known".to_owned());
+        }
+        let leads = status.role == "leader";
+        if let Some(problem) = self.metrics.probe.problem(&self.raft, leads) {
+            return Some(problem.to_owned());
         }
         let behind = status.committed_index.saturating_sub(status.applied_index);
         (behind > APPLY_LAG_MAX).then(|| format!("{behind} committed entries wait to be applied"))

@@ -200,6 +200,12 @@ impl Node {
         });
         let publish = publish_metrics(raft.clone(), sender, members_sender, cancel.clone());
         tasks.spawn(publish);
+        tasks.spawn(crate::raft::addresses::run(
+            identity.node,
+            members.clone(),
+            config.tls.clone(),
+            cancel.clone(),
+        ));
         let purge = PurgeDriver {
             raft: raft.clone(),
             log: log.clone(),

@@ -8,11 +8,14 @@
 //!   in transit
 //! - [`admin`]: forming, growing, shrinking the cluster, moving its leader; [`members`]: who they are, and where; [`failures`]: what a
 //!   person reads when openraft fails
+//! - `addresses`: resolves the members' names ahead of elections; `failed_votes`: logs and counts those
 //! - [`purge`]: trims the log; [`departure`]: elections without waiting when the leader's process is gone
 
+pub(crate) mod addresses;
 pub mod admin;
 mod append_stream;
 pub mod departure;
+mod failed_votes;
 pub mod failures;
 pub mod log;
 pub mod machine;

@@ -136,6 +136,11 @@ impl ReadGate {
             .unwrap_or_else(|_| Err(ReadError::Fatal("the runtime is shutting down".to_owned())))
     }
 
+    /// Runs one round for a health check. No client waits for it, and the metrics do not count it.
+    pub(crate) async fn probe(&self) -> Result<(), ReadError> {
+        self.shared.round().await
+    }
+
     /// The log index up to which a read that arrived before this call must wait; only the leader knows.
     pub(crate) async fn read_index(&self) -> Result<LogId, ReadError> {
         self.shared.confirm(ReadPolicy::ReadIndex).await

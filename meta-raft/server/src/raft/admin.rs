@@ -489,6 +489,16 @@ impl RaftAdmin {
         }
     }
 
+    /// Whether a quorum has acknowledged this node as its leader within the last `period`.
+    pub(crate) fn is_acknowledged_within(&self, period: Duration) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let acknowledged = metrics.last_quorum_acked.as_ref();
+        // The only voter is its own quorum and sends no heartbeats.
+        metrics.membership_config.voter_ids().eq([metrics.id])
+            || acknowledged.is_some_and(|at| at.elapsed() <= period)
+    }
+
     /// Who votes, and where it is reached.
     pub(crate) fn voters(&self) -> BTreeMap<u64, String> {
         let metrics = self.raft.server_metrics();

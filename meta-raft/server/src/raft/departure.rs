@@ -150,7 +150,11 @@ impl DepartureWatch {
 /// Whether nothing listens at the leader's address any more, as its machine itself says.
 async fn is_gone(leader: &Peer) -> bool {
     for _ in 0..PROBES {
-        match timeout(PROBE_WAIT, TcpStream::connect(&leader.address)).await {
+        let connect = async {
+            let addresses = meta_transport::names::resolve(&leader.address).await?;
+            TcpStream::connect(addresses.as_slice()).await
+        };
+        match timeout(PROBE_WAIT, connect).await {
             Ok(Err(error)) => return error.kind() == std::io::ErrorKind::ConnectionRefused,
             // It listens still, or nobody answers.
             Ok(Ok(_)) | Err(_) => sleep(PROBE_EVERY).await,

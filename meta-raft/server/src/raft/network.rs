@@ -33,6 +33,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
 use super::append_stream::{Answer, AppendLink};
+use super::failed_votes::FailedVotes;
 use super::members::MembersWatch;
 use super::purge::LogHolds;
 use super::snapshot::{self, SnapshotData};
@@ -103,6 +104,7 @@ pub struct Dialer {
     idle_max: Duration,
     holds: LogHolds,
     members: MembersWatch,
+    pub(crate) failed_votes: Arc<FailedVotes>,
 }
 
 impl Dialer {
@@ -120,10 +122,16 @@ impl Dialer {
             members,
             identity,
             token,
-            dial,
+            dial: dial.with_cached_names(),
+            failed_votes: Arc::new(FailedVotes::new()),
             connect_timeout: patience / 2,
             idle_max: patience,
         }
+    }
+
+    /// How long a peer may take to respond.
+    pub(crate) fn patience(&self) -> Duration {
+        self.idle_max
     }
 
     /// The endpoint at `address` (`host:port`), with settings for many small frames.
@@ -323,6 +331,12 @@ impl PeerNetwork {
         let mut client = self.client()?;
         let request = wire::vote_request_to_wire(&rpc, kind);
         let response = timeout(option.soft_ttl(), client.vote(request)).await;
+        let (failed, address) = (&self.dialer.failed_votes, &self.peer.address);
+        match &response {
+            Ok(Ok(_)) => {}
+            Ok(Err(status)) => failed.rejected(self.target, address, status),
+            Err(_) => failed.timed_out(self.target, address, option.soft_ttl()),
+        }
         let response = in_time(response, "no answer to a vote in time")?;
         wire::vote_response_from_wire(response.into_inner()).map_err(bad)
     }
