@@ -3,6 +3,7 @@
 mod beside_programs;
 pub(crate) mod served;
 mod transfers;
+mod unsupported;
 
 use crate::support;
 

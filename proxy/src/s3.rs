@@ -1,6 +1,6 @@
 //! S3 over [`crate::objects`].
 //!
-//! - `keys`: who may ask
+//! - `keys`: who may ask; `signed_headers`, `operations`: requests that are rejected before they run
 //! - `buckets`, `content`, `listing`, `uploads`: what is answered; what the volume has no such thing of is refused, never ignored
 //! - `body`, `conditions`, `headers`, `sums`: what requests say besides; `errors`: refusals by their S3 names
 
@@ -12,6 +12,8 @@ mod errors;
 mod headers;
 mod keys;
 mod listing;
+mod operations;
+mod signed_headers;
 mod sums;
 mod uploads;
 
@@ -147,6 +149,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<GetObjectAclInput>,
     ) -> Answer<GetObjectAclOutput> {
+        content::check_version(request.input.version_id.as_deref())?;
         self.find(&request.input.bucket, &request.input.key).await?;
         Ok(S3Response::new(GetObjectAclOutput {
             grants: Some(buckets::grants()),
@@ -217,6 +220,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<GetObjectTaggingInput>,
     ) -> Answer<GetObjectTaggingOutput> {
+        content::check_version(request.input.version_id.as_deref())?;
         let found = self.find(&request.input.bucket, &request.input.key).await?;
         Ok(S3Response::new(GetObjectTaggingOutput {
             tag_set: headers::tags(&found),
@@ -228,6 +232,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<PutObjectTaggingInput>,
     ) -> Answer<PutObjectTaggingOutput> {
+        content::check_version(request.input.version_id.as_deref())?;
         let PutObjectTaggingInput {
             bucket,
             key,
@@ -242,6 +247,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<DeleteObjectTaggingInput>,
     ) -> Answer<DeleteObjectTaggingOutput> {
+        content::check_version(request.input.version_id.as_deref())?;
         let DeleteObjectTaggingInput { bucket, key, .. } = request.input;
         self.tag(&bucket, &key, Vec::new()).await?;
         Ok(S3Response::with_status(

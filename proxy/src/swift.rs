@@ -3,6 +3,7 @@
 //!
 //! - `login`: users are keys' names, passwords their secrets; a token says whom it is of and until when, and nobody keeps it
 //! - `accounts`, `containers`, `content`, `manifests`: what is answered; `formats`: lists as text, JSON and XML
+//! - `operations`: requests that are rejected before they run
 //!
 //! A directory is an object of the type `application/directory`, named without a slash.
 
@@ -12,6 +13,7 @@ mod content;
 mod formats;
 mod login;
 mod manifests;
+mod operations;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,7 +25,7 @@ use serde_json::json;
 
 use crate::door::Asked;
 use crate::keys::Keys;
-use crate::objects::name::unescape;
+use crate::objects::name::{parameters, unescape};
 use crate::objects::{Error, Objects, body, parts};
 
 /// Longest names, values and lists of metadata, as `/info` says them.
@@ -185,15 +187,7 @@ impl Swift {
 
     async fn route(&self, request: Request, asked: &Asked) -> Answer {
         let (parts, body) = request.into_parts();
-        let query = parts
-            .uri
-            .query()
-            .unwrap_or_default()
-            .split('&')
-            .filter_map(|pair| {
-                let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                Some((unescape(name)?, unescape(&value.replace('+', " "))?))
-            });
+        let query = parameters(parts.uri.query().unwrap_or_default());
         let asking = Asking {
             method: parts.method,
             query: query.collect(),
@@ -242,6 +236,7 @@ impl Swift {
             (Some(_), Some(_)) => "Object",
         };
         asked.set(format!("{}{what}", asking.method), key);
+        operations::check(&asking, &self.account)?;
         match names {
             (None, _) => self.account(&asking).await,
             (Some(container), None) => self.container(&asking, container).await,

@@ -35,7 +35,7 @@ fn failed(_: &Object) -> S3Error {
 }
 
 /// The only version that an object has.
-fn check_version(version: Option<&str>) -> S3Result<()> {
+pub(super) fn check_version(version: Option<&str>) -> S3Result<()> {
     match version {
         None | Some("" | "null") => Ok(()),
         Some(_) => Err(s3_error!(

@@ -6,8 +6,10 @@ use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 
+use super::{operations, signed_headers};
 use crate::door::Asked;
 use crate::keys::Keys;
+use crate::objects::name::parameters;
 
 /// What the service asks for keys.
 pub(super) struct Guard(pub(super) Arc<Keys>);
@@ -48,10 +50,10 @@ impl S3Access for Guard {
         let Some(holder) = self.0.find(&credentials.access_key) else {
             return Err(s3_error!(InvalidAccessKeyId, "the token was just deleted"));
         };
-        let reads = ["Get", "Head", "List"]
-            .iter()
-            .any(|verb| operation.starts_with(verb));
-        match holder.read_only && !reads {
+        let query: Vec<_> = parameters(context.uri().query().unwrap_or_default()).collect();
+        signed_headers::check(&operation, &query, context.headers())?;
+        operations::check(&operation, &query, context.headers())?;
+        match holder.read_only && !operations::is_read(&operation) {
             true => Err(s3_error!(AccessDenied, "this key changes nothing")),
             false => Ok(()),
         }

@@ -1,0 +1,135 @@
+//! Rejects requests for operations that the gateway does not implement.
+//!
+//! S3 selects most operations by a query parameter. The router of s3s ignores parameters that it
+//! does not know, so it takes `PUT /key?renameObject` for a PutObject with an empty body. This
+//! module checks that the operation which the router chose accounts for the whole request.
+
+use axum::http::HeaderMap;
+use s3s::{S3Error, S3Result, s3_error};
+
+/// Arguments of read operations. Clients often send them with an empty value.
+const READ_ARGUMENTS: [&str; 18] = [
+    "bucket-region",
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+    "marker",
+    "max-buckets",
+    "max-keys",
+    "max-parts",
+    "max-uploads",
+    "part-number-marker",
+    "partNumber",
+    "prefix",
+    "start-after",
+    "upload-id-marker",
+    "version-id-marker",
+    "versionId",
+];
+
+/// Prefixes of the `x-amz-` parameters of presigned URLs: the signature, and headers that SDKs
+/// move into the query and that do not change which bytes an object gets.
+const PRESIGNED: [&str; 17] = [
+    "acl",
+    "algorithm",
+    "checksum-",
+    "content-sha256",
+    "credential",
+    "date",
+    "expected-bucket-owner",
+    "expires",
+    "meta-",
+    "request-payer",
+    "sdk-",
+    "security-token",
+    "signature",
+    "signedheaders",
+    "storage-class",
+    "tagging",
+    "user-agent",
+];
+
+/// Prefixes of headers that turn a write into something else, and that s3s would drop.
+const UNSUPPORTED_HEADERS: [&str; 3] = ["content-range", "x-amz-object-lock-", "x-amz-rename-"];
+
+/// Whether the operation changes nothing.
+pub(super) fn is_read(operation: &str) -> bool {
+    ["Get", "Head", "List"]
+        .iter()
+        .any(|verb| operation.starts_with(verb))
+}
+
+/// The parameters that belong to an operation, apart from [`READ_ARGUMENTS`].
+fn parameters_of(operation: &str) -> &'static [&'static str] {
+    match operation {
+        "AbortMultipartUpload" | "CompleteMultipartUpload" | "ListParts" => &["uploadId"],
+        "CreateMultipartUpload" | "ListMultipartUploads" => &["uploads"],
+        "DeleteObject" => &["versionId"],
+        "DeleteObjects" => &["delete"],
+        "DeleteObjectTagging" | "PutObjectTagging" => &["tagging", "versionId"],
+        "GetBucketAcl" | "GetObjectAcl" => &["acl"],
+        "GetBucketCors" => &["cors"],
+        "GetBucketEncryption" => &["encryption"],
+        "GetBucketLifecycleConfiguration" => &["lifecycle"],
+        "GetBucketLocation" => &["location"],
+        "GetBucketPolicy" => &["policy"],
+        "GetBucketTagging" | "GetObjectTagging" => &["tagging"],
+        "GetBucketVersioning" => &["versioning"],
+        "GetBucketWebsite" => &["website"],
+        "GetObjectAttributes" => &["attributes"],
+        "GetObjectLockConfiguration" => &["object-lock"],
+        "ListObjectVersions" => &["versions"],
+        "UploadPart" | "UploadPartCopy" => &["partNumber", "uploadId"],
+        _ => &[],
+    }
+}
+
+fn accepts(operation: &str, name: &str, value: &str) -> bool {
+    // The AWS SDKs name the operation that they mean.
+    if name == "x-id" {
+        return value == operation;
+    }
+    if let Some(rest) = name.to_ascii_lowercase().strip_prefix("x-amz-") {
+        return is_read(operation) || PRESIGNED.iter().any(|known| rest.starts_with(known));
+    }
+    // S3 leaves the other `x-` parameters to applications, which mark their requests with them.
+    if name.starts_with("x-") || name.starts_with("response-") {
+        return true;
+    }
+    // A parameter that selects an operation has no value. Reads tolerate all others, such as cache
+    // busters and other vendors' listing hints. Writes cannot afford to.
+    parameters_of(operation).contains(&name)
+        || is_read(operation) && (!value.is_empty() || READ_ARGUMENTS.contains(&name))
+}
+
+fn not_implemented(kind: &str, name: &str) -> S3Error {
+    s3_error!(
+        NotImplemented,
+        "The {kind} {name:?} asks for an operation that this gateway does not implement."
+    )
+}
+
+/// Errors: `NotImplemented`, if the request asks for something other than `operation`.
+pub(super) fn check(
+    operation: &str,
+    query: &[(String, String)],
+    headers: &HeaderMap,
+) -> S3Result<()> {
+    if let Some((name, _)) = query
+        .iter()
+        .find(|(name, value)| !accepts(operation, name, value))
+    {
+        return Err(not_implemented("query parameter", name));
+    }
+    let is_unsupported = |name: &&str| UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it));
+    match headers
+        .keys()
+        .map(|name| name.as_str())
+        .find(is_unsupported)
+    {
+        Some(name) if !is_read(operation) => Err(not_implemented("header", name)),
+        _ => Ok(()),
+    }
+}
