@@ -1,14 +1,29 @@
 //! Writes a file whole or not at all.
 
 use std::fs;
-use std::io::Write;
-use std::os::unix::fs::{PermissionsExt, fchown};
+use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use crate::show::failure::{Outcome, While};
 
 /// Permission bits of files that only their owner may read.
 pub(crate) const PRIVATE: u32 = 0o600;
+
+/// Creates a file that only its owner may read. An existing file is replaced rather than
+/// truncated, because it would keep its mode and somebody may have it open.
+pub(crate) fn create_private(path: &Path) -> io::Result<fs::File> {
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+    fs::File::options()
+        .write(true)
+        .create_new(true)
+        .mode(PRIVATE)
+        .open(path)
+}
 
 /// With the permission bits `mode`, and whole or not at all.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Outcome {

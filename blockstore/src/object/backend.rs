@@ -1,5 +1,7 @@
 //! Opens the object store that a volume's settings name.
 
+mod directories;
+
 use std::collections::HashMap;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -7,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use heliofs_proto::v1::StorageConfig;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
-use object_store::{ObjectStore, path::Path};
+use object_store::{ObjectStore, PutMode, PutPayload, PutResult, path::Path};
 use parking_lot::Mutex;
 
 use super::s3;
@@ -22,6 +24,31 @@ pub(crate) struct Backend {
     pub(crate) prefix: Path,
     /// Where the `file` backend keeps its objects.
     pub(crate) directory: Option<PathBuf>,
+}
+
+impl Backend {
+    /// Stores an object of a volume. The `file` backend creates the volume's directory first,
+    /// because object_store would make it readable by everybody.
+    pub(crate) async fn put(
+        &self,
+        path: &Path,
+        payload: PutPayload,
+        mode: PutMode,
+    ) -> object_store::Result<PutResult> {
+        if let (Some(bucket), Some((volume, _))) = (&self.directory, path.as_ref().split_once('/'))
+        {
+            let (bucket, volume) = (bucket.clone(), volume.to_owned());
+            tokio::task::spawn_blocking(move || directories::create_volume(&bucket, &volume))
+                .await
+                .map_err(std::io::Error::other)
+                .flatten()
+                .map_err(|error| object_store::Error::Generic {
+                    store: "LocalFileSystem",
+                    source: error.into(),
+                })?;
+        }
+        self.store.put_opts(path, payload, mode.into()).await
+    }
 }
 
 /// Buckets of the `memory` backend, by name: all stores of one process that name the same bucket share it, as processes share
@@ -82,7 +109,7 @@ pub async fn create_bucket(
     match config.storage.as_str() {
         "file" => {
             let directory = file_directory(config)?;
-            create_directories(directory).map_err(|error| {
+            directories::create_bucket(directory).map_err(|error| {
                 StoreError::Invalid(format!(
                     "cannot create the bucket directory `{}`: {error}",
                     directory.display()
@@ -92,19 +119,6 @@ pub async fn create_bucket(
         "s3" => s3::create_bucket(config, options).await,
         _ => open(config, options).map(drop),
     }
-}
-
-/// Creates a directory and those above it, and makes the new names durable.
-fn create_directories(directory: &FsPath) -> std::io::Result<()> {
-    let missing = directory
-        .ancestors()
-        .take_while(|path| !path.exists())
-        .count();
-    std::fs::create_dir_all(directory)?;
-    for parent in directory.ancestors().skip(1).take(missing) {
-        std::fs::File::open(parent)?.sync_all()?;
-    }
-    Ok(())
 }
 
 fn file_directory(config: &StorageConfig) -> Result<&FsPath, StoreError> {

@@ -355,7 +355,7 @@ impl Bucket {
             true => PutMode::Create,
             false => PutMode::Overwrite,
         };
-        let put = way.backend.store.put_opts(&path, payload, mode.into());
+        let put = way.backend.put(&path, payload, mode);
         let Err(error) = put.await else {
             return way.changes("put", &path);
         };

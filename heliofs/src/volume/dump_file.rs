@@ -127,7 +127,8 @@ impl Writer {
                 let mut name = path.as_os_str().to_owned();
                 name.push(".part");
                 let part = PathBuf::from(name);
-                let file = File::create(&part)?;
+                // A dump holds all names and inline data, and may hold bucket credentials.
+                let file = crate::whole_file::create_private(&part)?;
                 let out = Box::new(file.try_clone()?);
                 (out, Some((file, part, path.to_owned())))
             }

@@ -5,7 +5,7 @@
 
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -162,6 +162,8 @@ impl Cache {
     fn scan(&self) -> io::Result<()> {
         let mut found: Vec<(SystemTime, Key, Entry)> = Vec::new();
         for (bucket, path) in folders(&self.directory, 32)? {
+            // Earlier releases left these readable by everybody.
+            std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700))?;
             for (_, path) in folders(&path, 2)? {
                 for file in std::fs::read_dir(path)? {
                     let file = file?;
@@ -251,7 +253,11 @@ impl Cache {
         let path = key.path(&self.directory, object_bytes);
         let beside = path.with_extension("tmp");
         if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent)?;
+            // The operator may have created the cache directory readable by everybody.
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(parent)?;
         }
         let written = File::create(&beside)
             .and_then(|mut file| file.write_all(bytes))

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,8 @@ impl Spool {
     pub(super) fn open(folder: &Path) -> io::Result<Self> {
         let directory = folder.join("dirty");
         fs::create_dir_all(&directory)?;
+        // It holds file data, and `folder` may be readable by everybody.
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o700))?;
         // The folders on the way may be new, too.
         nix::unistd::syncfs(File::open(&directory)?)?;
         let mut found = Vec::new();
