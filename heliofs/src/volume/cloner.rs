@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
-use heliofs_proto::v1::{self, Attr, FileKind, FsError, set_time};
+use heliofs_proto::v1::{self, Attr, AttrFlag, FileKind, FsError, set_time};
 use indicatif::ProgressBar;
 use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{progress, units};
 use crate::target::paths;
+use crate::volume::snapshots::access::{self, ACCESS_ACL, Top, Xattrs};
 use crate::volume::{snapshots, unstored};
 
 /// Entries of a directory per question.
@@ -26,6 +27,11 @@ const REPLACED_MAX: usize = 100;
 
 /// Entries copied at once.
 const AT_ONCE: usize = 32;
+
+/// A copy is closed to others until it is complete. It gets its own mode at the end.
+const UNFINISHED_MODE: u32 = 0o700;
+
+const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// What a copy is for.
 pub(crate) enum Kind {
@@ -123,9 +129,18 @@ impl<'a> Cloner<'a> {
         // What was closed anywhere is whole in the copy.
         unstored::store_all(self.session, |what| self.bar.println(what)).await?;
         let missing = |path: &Path| Failure::no_file(format_args!("/{}", path.display()));
-        let source = paths::walk(self.session, from)
-            .await?
-            .ok_or_else(|| missing(from))?;
+        let path = Bytes::copy_from_slice(from.as_os_str().as_encoded_bytes());
+        let (walked, _) = self.session.walk(path).await?;
+        let depth = from.components().count();
+        let source = walked.get(depth).ok_or_else(|| missing(from))?;
+        let top = match self.kind {
+            Kind::Clone => access::original(self.session, source).await?,
+            Kind::Snapshot { .. } => {
+                // The root protects the snapshot as it protects the source.
+                let ancestors = walked.get(1..depth).unwrap_or_default();
+                access::restricted(self.session, source, ancestors).await?
+            }
+        };
         let (Some(parent), Some(name)) = (to.parent(), to.file_name()) else {
             return Err(Failure::usage("the root of the volume can't be a target"));
         };
@@ -140,7 +155,7 @@ impl<'a> Cloner<'a> {
         if paths::walk(self.session, to).await?.is_some() {
             return Err(exists());
         }
-        match self.copy_as(&source, parent.ino, name).await? {
+        match self.publish(&top, parent.ino, name).await? {
             true => Ok(()),
             false => Err(exists()),
         }
@@ -149,6 +164,11 @@ impl<'a> Cloner<'a> {
     /// Copies an inode and all below it as `name` of directory `parent`, where it appears when it is whole. False: there is something
     /// of that name, and nothing was copied.
     pub(crate) async fn copy_as(&self, source: &Attr, parent: u64, name: Bytes) -> Outcome<bool> {
+        let top = access::original(self.session, source).await?;
+        self.publish(&top, parent, name).await
+    }
+
+    async fn publish(&self, source: &Top, parent: u64, name: Bytes) -> Outcome<bool> {
         let hidden = Bytes::from(format!(".heliofs-clone-{}", units::random_hex()));
         let outcome = async {
             let top = self.one(source, parent, &hidden).await?;
@@ -206,8 +226,8 @@ impl<'a> Cloner<'a> {
     }
 
     /// Copies one inode, and all below it, as `name` of `parent`; the copy, if it is a directory.
-    async fn one(&self, source: &Attr, parent: u64, name: &Bytes) -> Outcome<Option<u64>> {
-        let top = match self.entry(source, parent, name).await? {
+    async fn one(&self, source: &Top, parent: u64, name: &Bytes) -> Outcome<Option<u64>> {
+        let top = match self.entry(&source.attr, parent, name).await? {
             Copied::Directory(top) => top,
             Copied::Whole => return Ok(None),
             Copied::Gone => return Err(Failure::new("what was to be copied is gone")),
@@ -255,7 +275,10 @@ impl<'a> Cloner<'a> {
             }
         }
         for pair in directories.iter().rev() {
-            self.dress(&pair.source, pair.target).await?;
+            let instead_of_acl = source.instead_of_acl.as_ref();
+            let instead_of_acl = instead_of_acl.filter(|_| pair.target == top.target);
+            self.dress(&pair.source, pair.target, instead_of_acl)
+                .await?;
         }
         Ok(Some(top.target))
     }
@@ -344,8 +367,7 @@ impl<'a> Cloner<'a> {
             parent,
             name: name.clone(),
             kind: source.kind() as i32,
-            // Closed to others until it is whole; its own mode comes at the end.
-            mode: 0o700,
+            mode: UNFINISHED_MODE,
             umask: 0,
             rdev: source.rdev,
             symlink_target,
@@ -353,11 +375,42 @@ impl<'a> Cloner<'a> {
             ..v1::Create::default()
         });
         let made = self.change(self.caller(source), create).await?.attr;
-        Ok(made.map(|attr| attr.ino).unwrap_or_default())
+        let made = made.unwrap_or_default();
+        self.disinherit(source, &made).await?;
+        Ok(made.ino)
+    }
+
+    /// Removes the ACLs, group and setgid bit that a new inode inherited from its directory. They
+    /// would give the source's group permissions to other people. Only the top of a copy inherits
+    /// anything, because copied directories get their attributes after their entries.
+    async fn disinherit(&self, source: &Attr, made: &Attr) -> Outcome {
+        if made.flags & AttrFlag::Acl as u32 != 0 {
+            for name in [ACCESS_ACL, DEFAULT_ACL] {
+                let remove = Op::RemoveXattr(v1::RemoveXattr {
+                    ino: made.ino,
+                    name: Bytes::from_static(name),
+                });
+                match self.change(self.root(), remove).await {
+                    Ok(_) | Err(ClientError::Verdict(FsError::NoAttribute)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        let is_setgid = made.mode & libc::S_ISGID != 0;
+        if is_setgid || made.gid != source.gid {
+            let set = Op::SetAttr(v1::SetAttr {
+                ino: made.ino,
+                gid: Some(source.gid),
+                mode: is_setgid.then_some(UNFINISHED_MODE),
+                ..v1::SetAttr::default()
+            });
+            self.change(self.root(), set).await?;
+        }
+        Ok(())
     }
 
     async fn finish(&self, source: &Attr, target: u64, size: u64) -> Outcome<Copied> {
-        self.dress(source, target).await?;
+        self.dress(source, target, None).await?;
         if source.nlink > 1 {
             self.linked.lock().insert(source.ino, target);
         }
@@ -409,23 +462,29 @@ impl<'a> Cloner<'a> {
     }
 
     /// Extended attributes, ACLs, mode and times. The owner is whom it was created for: to set it again would clear setuid.
-    async fn dress(&self, source: &Attr, target: u64) -> Outcome {
+    async fn dress(&self, source: &Attr, target: u64, instead_of_acl: Option<&Xattrs>) -> Outcome {
+        let mut xattrs = instead_of_acl.cloned().unwrap_or_default();
         if source.flags != 0 {
             let (names, _) = self.session.list_xattr(Ino(source.ino)).await?;
             for name in names {
-                let value = match self.session.get_xattr(Ino(source.ino), name.clone()).await {
-                    Ok((value, _)) => value,
-                    Err(ClientError::Verdict(FsError::NoAttribute)) => continue,
-                    Err(error) => return Err(error.into()),
-                };
-                let set = Op::SetXattr(v1::SetXattr {
-                    ino: target,
-                    name,
-                    value,
-                    ..v1::SetXattr::default()
-                });
-                self.change(self.root(), set).await?;
+                if access::is_saved(&name) || (instead_of_acl.is_some() && name == ACCESS_ACL) {
+                    continue;
+                }
+                let (value, _) = self
+                    .session
+                    .try_get_xattr(Ino(source.ino), name.clone())
+                    .await?;
+                xattrs.extend(value.map(|value| (name, value)));
             }
+        }
+        for (name, value) in xattrs {
+            let set = Op::SetXattr(v1::SetXattr {
+                ino: target,
+                name,
+                value,
+                ..v1::SetXattr::default()
+            });
+            self.change(self.root(), set).await?;
         }
         let at = |nanos| {
             Some(v1::SetTime {

@@ -1,5 +1,7 @@
 //! Where snapshots lie in a volume, and how one names its source.
 
+pub(crate) mod access;
+
 use bytes::Bytes;
 use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
