@@ -9,7 +9,7 @@ pub mod write;
 use std::collections::{BTreeMap, HashMap, VecDeque, btree_map};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -44,6 +44,10 @@ pub(crate) struct Data {
     upload_turns: tokio::sync::Semaphore,
     /// Bytes that the volume's limit leaves, when last asked; 0 before.
     pub(crate) room: AtomicU64,
+    /// Whether the volume is encrypted, which never changes.
+    is_encrypted: bool,
+    /// The highest feature version that the volume is known to have.
+    feature_version: AtomicU32,
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
     /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
@@ -74,6 +78,8 @@ impl Data {
             packer: Packer::default(),
             upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
             room: AtomicU64::new(0),
+            is_encrypted: outbox.cx.session().storage().encryption.is_some(),
+            feature_version: AtomicU32::new(outbox.cx.session().settings().core_level),
             dirty: Mutex::default(),
             dropped: Mutex::default(),
             has_lost: AtomicBool::new(false),

@@ -272,7 +272,13 @@ impl Fs {
 
     /// The names of an inode's extended attributes, each ended by a zero byte.
     pub async fn list_xattr(&self, ino: u64) -> FsResult<Bytes> {
-        self.names.list_xattr(ino).await
+        self.names.list_xattr(ino, true).await
+    }
+
+    /// Like [`Self::list_xattr`], but only root sees `trusted.*` names. The kernel protects their
+    /// values and leaves the names to the file system.
+    pub async fn list_xattr_as(&self, ino: u64, caller: Caller) -> FsResult<Bytes> {
+        self.names.list_xattr(ino, caller.uid == 0).await
     }
 
     /// Sets an extended attribute.
@@ -458,6 +464,12 @@ impl Fs {
     /// Flushes everything; for unmount. Returns the inodes whose data is not stored.
     pub async fn flush_all(&self) -> Vec<u64> {
         self.data.flush_all().await
+    }
+
+    /// The size of the largest file that may be stored inline, in bytes. It is 0 on encrypted
+    /// volumes from feature version 12 on.
+    pub fn inline_bytes_max(&self) -> u64 {
+        self.data.inline_bytes_max()
     }
 
     /// Stores a file's bytes from `offset` on, at most a frame of them. What fills no segment shares one with what comes at the same

@@ -707,9 +707,10 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO {
             return reply::xattr(reply, size)(&self.fs, Ok(Bytes::new()));
         }
+        let caller = caller(request);
         let asked = self.asked(request, Op::ListXattr, format_args!("{ino},{size}"));
         self.answer(asked, reply::xattr(reply, size), |fs| async move {
-            fs.list_xattr(ino.0).await
+            fs.list_xattr_as(ino.0, caller).await
         });
     }
 

@@ -3,9 +3,11 @@
 //! - this file: follows the session, and the volume's room; `adopt`: goes on in a new session
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
 //! - `segments`: deletes dead segments, compacts sparse ones
+//! - `feature_version`: notices when small files must be encrypted
 
 mod adopt;
 mod calls;
+mod feature_version;
 mod recalls;
 mod segments;
 
@@ -65,6 +67,7 @@ impl Upkeep {
         runtime.spawn(data.clone().run_flusher());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_returns());
+        cx.spawn_until_stop(upkeep.clone().run_feature_version());
         runtime.spawn(upkeep.clone().run_room());
         if let Some(options) = options.compaction.clone() {
             runtime.spawn(upkeep.run_compaction(options));

@@ -26,6 +26,10 @@ pub const LINKS_MAX: u32 = 65000;
 /// A file this small may live in the metadata itself.
 pub const INLINE_BYTES_MAX: usize = 4096;
 
+/// From this feature version on, clients of encrypted volumes store no inline data, and root may
+/// change the mode of `/.snapshots`.
+pub const CORE_LEVEL_PRIVACY: u32 = 12;
+
 /// Longest file: what loff_t can address.
 pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 

@@ -6,6 +6,7 @@
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
 //! - [`stored`]: segments that no commit has named yet
+//! - [`inline`]: which files are stored in the metadata
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
@@ -16,6 +17,7 @@ pub mod budget;
 pub mod conflict;
 pub mod flush;
 pub mod flusher;
+pub mod inline;
 pub mod pack;
 pub mod pieces;
 pub mod resume;

@@ -86,13 +86,14 @@ impl Names {
         value.ok_or(Errno::NODATA)
     }
 
-    pub(crate) async fn list_xattr(&self, ino: u64) -> FsResult<Bytes> {
+    pub(crate) async fn list_xattr(&self, ino: u64, with_trusted: bool) -> FsResult<Bytes> {
         let attr = self.get_attr(ino).await?.attr;
         if attr.flags == 0 {
             return Ok(Bytes::new());
         }
         self.outbox.settled(&[ino]).await?;
-        let (names, _) = self.cx.session().list_xattr(Ino(ino)).await?;
+        let (mut names, _) = self.cx.session().list_xattr(Ino(ino)).await?;
+        names.retain(|name| with_trusted || !name.starts_with(b"trusted."));
         let terminated = |name: Bytes| name.into_iter().chain([0]);
         Ok(names.into_iter().flat_map(terminated).collect())
     }

@@ -10,7 +10,7 @@ use meta_client::Recalled;
 use tokio::task::JoinHandle;
 
 use super::Upkeep;
-use crate::data::write::flusher::{RECALL_WAIT, RETRY_MIN, groups};
+use crate::data::write::flusher::{RECALL_WAIT, RETRY_MIN};
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState, Trouble};
 
@@ -130,7 +130,7 @@ impl Upkeep {
             }))
             .await;
         };
-        let groups = groups(dirty, self.cx.options.segment_bytes);
+        let groups = self.data.groups(dirty);
         join_all(groups.into_iter().map(store)).await;
     }
 

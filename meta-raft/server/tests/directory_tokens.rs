@@ -393,7 +393,11 @@ async fn the_directory_is_the_root() {
         assert!(inos.iter().all(|ino| *ino != place.outside.0), "{path}");
     }
     // Nothing is said of the volume's own usage.
-    let usage = client.read(Body::StatFs(v1::StatFs { ino: 0 })).await;
+    let mut usage = client.read(Body::StatFs(v1::StatFs { ino: 0 })).await;
+    // The feature version is no secret: the welcome has it, too.
+    if let Some(response::Body::StatFs(usage)) = &mut usage.body {
+        assert!(std::mem::take(&mut usage.core_level) >= CORE_LEVEL_ENCLOSURES);
+    }
     assert_eq!(
         usage.body,
         Some(response::Body::StatFs(v1::StatFsReply::default()))

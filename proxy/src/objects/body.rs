@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fuse_client::Placed;
 use futures::{Stream, StreamExt};
-use heliofs_proto::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
+use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1;
 use md5::{Digest, Md5};
 use tokio::task::JoinHandle;
@@ -127,7 +127,7 @@ impl Objects {
             }
         }
         written.md5 = md5.finalize().into();
-        if written.length <= INLINE_BYTES_MAX as u64 {
+        if written.length <= self.fs.inline_bytes_max() {
             written.inline = frame.pieces.concat().into();
         } else if frame.length > 0 {
             storing.push_back(self.store(&mut frame));

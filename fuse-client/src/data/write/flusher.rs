@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use heliofs_proto::limits::INLINE_BYTES_MAX;
 use tokio::sync::Semaphore;
 
 use super::stage::Stage;
@@ -35,8 +34,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 impl InodeState {
     /// Whether the file is too large to lie in the metadata: storing it takes a bucket that answers.
-    pub(crate) fn needs_the_bucket(&self) -> bool {
-        self.size() > INLINE_BYTES_MAX as u64
+    pub(crate) fn needs_the_bucket(&self, inline_bytes_max: u64) -> bool {
+        self.size() > inline_bytes_max
     }
 }
 
@@ -65,7 +64,7 @@ impl Data {
                     _ = tick.tick() => {}
                 }
             };
-            for inodes in groups(self.due(), self.cx.options.segment_bytes) {
+            for inodes in self.groups(self.due()) {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
                 let another = || Arc::clone(&turns).try_acquire_owned().ok();
                 let Some(turn) = turn.take().or_else(another) else {
@@ -79,6 +78,15 @@ impl Data {
                 });
             }
         }
+    }
+
+    /// Calls [`groups`] with this volume's limits.
+    pub(crate) fn groups(&self, files: Vec<(Arc<Inode>, u64)>) -> Vec<Vec<Arc<Inode>>> {
+        groups(
+            files,
+            self.cx.options.segment_bytes,
+            self.inline_bytes_max(),
+        )
     }
 
     pub(crate) fn show_unsaved(&self) {
@@ -296,7 +304,7 @@ impl Data {
         });
         let mut sized: Vec<_> = sized.collect();
         sized.sort_unstable_by_key(|(inode, _)| inode.ino);
-        let failed = futures::stream::iter(groups(sized, self.cx.options.segment_bytes))
+        let failed = futures::stream::iter(self.groups(sized))
             .map(|inodes| async move {
                 let flushed = self.flush_many(&inodes).await;
                 let outcomes = inodes.iter().zip(flushed);
@@ -330,8 +338,13 @@ impl Drop for Flushing {
 
 /// Cuts a list of files with their bytes into parts that are flushed together. Files that lie in the metadata come first, and wait for
 /// no others, since they need no bucket.
-pub(crate) fn groups(files: Vec<(Arc<Inode>, u64)>, segment_bytes: u64) -> Vec<Vec<Arc<Inode>>> {
-    let is_small = |(inode, _): &(Arc<Inode>, u64)| !inode.lock().needs_the_bucket();
+fn groups(
+    files: Vec<(Arc<Inode>, u64)>,
+    segment_bytes: u64,
+    inline_bytes_max: u64,
+) -> Vec<Vec<Arc<Inode>>> {
+    let is_small =
+        |(inode, _): &(Arc<Inode>, u64)| !inode.lock().needs_the_bucket(inline_bytes_max);
     let (small, others): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
     let mut groups: Vec<Vec<Arc<Inode>>> = Vec::new();
     for files in [small, others] {
@@ -364,7 +377,7 @@ mod tests {
             (inode, bytes)
         };
         let files = vec![file(1, 8), file(2, 100), file(3, 100_000), file(4, 5_000)];
-        let groups = groups(files, 1 << 20);
+        let groups = groups(files, 1 << 20, 4096);
         let inos = groups
             .iter()
             .map(|group| group.iter().map(|inode| inode.ino).collect());

@@ -212,7 +212,7 @@ impl Data {
         }
         let private = !state.committed_beside
             && state.failure().is_none()
-            && state.needs_the_bucket()
+            && state.needs_the_bucket(self.inline_bytes_max())
             && self.cx.holds_write_lease(inode.ino);
         let base = match (whose, &state.content) {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.

@@ -50,7 +50,7 @@ impl Data {
         if full_only && self.stages() {
             return;
         }
-        let inline = !full_only && !state.needs_the_bucket();
+        let inline = !full_only && !state.needs_the_bucket(self.inline_bytes_max());
         let (segment_bytes, pieces) = (self.cx.options.segment_bytes, &mut state.pieces);
         let next_batch = || state.batches.next_number();
         let frozen = pieces.freeze(segment_bytes, COMMIT_EXTENTS_MAX, full_only, next_batch);

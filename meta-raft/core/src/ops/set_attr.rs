@@ -8,7 +8,7 @@ use heliofs_proto::v1::{self, AttrFlag, FileKind, set_time};
 use super::create::stored_acl;
 use super::{extents, posix_acl, privileges};
 use crate::keys;
-use crate::limits::CORE_LEVEL_READS;
+use crate::limits::{CORE_LEVEL_PRIVACY, CORE_LEVEL_READS};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -17,7 +17,9 @@ use crate::view::View;
 pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult {
     let ino = Ino(op.ino);
     let mut inode = txn.inode(ino)?;
-    txn.changeable(&inode)?;
+    if !is_chmod_of_snapshots(txn, &inode, op) {
+        txn.changeable(&inode)?;
+    }
     if let Some(size) = op.size {
         match inode.kind {
             FileKind::File if size > FILE_BYTES_MAX => return Err(FsError::FileTooLarge.into()),
@@ -67,6 +69,22 @@ pub(crate) fn set_attr<V: View>(txn: &mut Txn<V>, op: &v1::SetAttr) -> OpResult 
         attr: Some(inode.attr(ino)),
         ..v1::Reply::default()
     })
+}
+
+/// Root may change the mode of `/.snapshots` itself, to decide who can reach the snapshots.
+fn is_chmod_of_snapshots<V: View>(txn: &Txn<V>, inode: &InodeRecord, op: &v1::SetAttr) -> bool {
+    let chmod = v1::SetAttr {
+        ino: op.ino,
+        mode: op.mode,
+        ..v1::SetAttr::default()
+    };
+    txn.core_level >= CORE_LEVEL_PRIVACY
+        && txn.caller.uid == 0
+        && inode.is_snapshot()
+        && inode.is_directory()
+        && inode.parent == Ino::ROOT
+        && op.mode.is_some()
+        && *op == chmod
 }
 
 /// Whether it changes what [`InodeRecord::version`] is of.

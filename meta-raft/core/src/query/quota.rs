@@ -88,6 +88,7 @@ pub(super) fn enclosing(
                 used_inodes: record.used_inodes,
                 capacity_bytes_max: record.bytes_max,
                 inodes_max: record.inodes_max,
+                ..v1::StatFsReply::default()
             }));
         }
         at = record.parent;

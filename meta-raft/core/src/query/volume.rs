@@ -42,13 +42,17 @@ pub fn stat_fs(
     if ino != Ino(0)
         && let Some(quota) = quota::enclosing(view, volume, &counters.quotas, ino, Ino(0))?
     {
-        return Ok(quota);
+        return Ok(v1::StatFsReply {
+            core_level: settings.core_level,
+            ..quota
+        });
     }
     Ok(v1::StatFsReply {
         used_bytes: counters.used_bytes,
         used_inodes: counters.used_inodes,
         capacity_bytes_max: settings.capacity_bytes_max,
         inodes_max: settings.inodes_max,
+        core_level: settings.core_level,
     })
 }
 
@@ -61,7 +65,10 @@ pub fn stat_enclosure(
 ) -> Result<v1::StatFsReply, Corruption> {
     let counters = counters(view, volume)?;
     let found = quota::enclosing(view, volume, &counters.quotas, ino, enclosure)?;
-    Ok(found.unwrap_or_default())
+    Ok(v1::StatFsReply {
+        core_level: settings(view, volume)?.unwrap_or_default().core_level,
+        ..found.unwrap_or_default()
+    })
 }
 
 /// Sessions with ids above `after`, ascending, at most `max` of them (and at most [`PAGE_MAX`]).

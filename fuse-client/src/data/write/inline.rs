@@ -1,0 +1,32 @@
+//! Decides which files are stored inline, in the metadata.
+//!
+//! The metadata nodes have no key, so inline data is clear text to them. Encrypted volumes store
+//! small files in segments instead. Ciphertext in inline extents would save the upload, but the
+//! core splits extents at any byte, which breaks authenticated encryption, and older clients would
+//! return the ciphertext as the file's content. Every release can read encrypted segments.
+
+use std::sync::atomic::Ordering;
+
+use heliofs_proto::limits::{CORE_LEVEL_PRIVACY, INLINE_BYTES_MAX};
+
+use crate::data::Data;
+
+impl Data {
+    /// The size of the largest file that is stored inline, in bytes.
+    pub(crate) fn inline_bytes_max(&self) -> u64 {
+        match self.is_encrypted && !self.awaits_inline_encryption() {
+            true => 0,
+            false => INLINE_BYTES_MAX as u64,
+        }
+    }
+
+    /// Whether the volume is encrypted, but its feature version still keeps small files inline.
+    pub(crate) fn awaits_inline_encryption(&self) -> bool {
+        self.is_encrypted && self.feature_version.load(Ordering::Relaxed) < CORE_LEVEL_PRIVACY
+    }
+
+    /// Records the volume's feature version. Older nodes report 0, and the version never falls.
+    pub(crate) fn saw_feature_version(&self, version: u32) {
+        self.feature_version.fetch_max(version, Ordering::Relaxed);
+    }
+}
