@@ -66,6 +66,7 @@ mod mirror_views;
 mod mount_life;
 mod mount_posix;
 mod packaging;
+mod privacy;
 mod proxy_group;
 mod proxy_writeback;
 mod released;

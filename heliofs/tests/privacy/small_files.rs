@@ -1,0 +1,129 @@
+//! Small files of encrypted volumes never reach the metadata nodes in clear text.
+
+use std::fs;
+
+use object_store::ObjectStoreExt;
+
+use super::{ROOT, VOLUME, chmod, cluster, finds, shell};
+use crate::gateway::served::Gateway;
+use crate::support::{Cluster, Mount};
+
+/// Formats an encrypted volume and returns its passphrase file.
+fn format(cluster: &Cluster) -> String {
+    let path = cluster.directory.join("passphrase");
+    fs::write(&path, "open sesame").unwrap();
+    chmod(&path, 0o600);
+    let path = path.to_str().unwrap();
+    cluster.format_file(
+        VOLUME,
+        &["--encrypt", "--compress", "zstd", "--passphrase-file", path],
+    );
+    path.to_owned()
+}
+
+fn inline_extents(cluster: &Cluster) -> usize {
+    let dump = cluster
+        .run(&["dump", &cluster.volume_url(VOLUME)])
+        .success();
+    dump.out.matches("\"inline\"").count()
+}
+
+#[test]
+fn no_writer_stores_a_small_file_in_clear_text() {
+    let cluster = cluster(&[]);
+    let (url, passphrase) = (cluster.volume_url(VOLUME), format(&cluster));
+    let key = ["--passphrase-file", &passphrase];
+    let cache = cluster.directory.join("cache");
+    let writeback = [&key[..], &["--writeback"]].concat();
+    for (name, flags) in [("direct", &key[..]), ("staged", &writeback)] {
+        let mount = Mount::with_cache(&cluster, VOLUME, Some(&cache), flags);
+        let script = format!(
+            "mkdir {name}; cd {name}; printf classified >closed
+            printf classified-cut >edited; sync edited; truncate -s 11 edited; printf more >>edited; sync edited"
+        );
+        shell(ROOT, &mount.path, &script).success();
+        mount.unmount();
+    }
+    let gateway = Gateway::of(
+        &cluster,
+        VOLUME,
+        &["-o", &format!("passphrase-file={passphrase}")],
+    );
+    let bucket = gateway.bucket("direct");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        bucket
+            .put(&"put".into(), "classified".into())
+            .await
+            .unwrap();
+        bucket.put(&"empty".into(), "".into()).await.unwrap();
+        let mut upload = bucket.put_multipart(&"parts".into()).await.unwrap();
+        upload.put_part("classified".into()).await.unwrap();
+        upload.complete().await.unwrap();
+    });
+    assert!(
+        gateway
+            .ask("GET", "staged/edited", &[])
+            .1
+            .ends_with("classified-more")
+    );
+    cluster
+        .run(&["snapshot", "create", &url, "/", "--name", "all"])
+        .success();
+    cluster
+        .run(&["clone", &url, ".snapshots/all", "clone"])
+        .success();
+
+    assert_eq!(inline_extents(&cluster), 0);
+    assert!(!finds(ROOT, &cluster.directory, "classified"));
+    let mount = Mount::of(&cluster, VOLUME, &key);
+    let read = |name| fs::read_to_string(mount.join("clone").join(name)).unwrap();
+    for name in [
+        "direct/closed",
+        "staged/closed",
+        "direct/put",
+        "direct/parts",
+    ] {
+        assert_eq!(read(name), "classified", "{name}");
+    }
+    assert_eq!(read("direct/edited"), "classified-more");
+    assert_eq!(read("direct/empty"), "");
+    cluster.run(&["fsck", &url]).success();
+}
+
+#[test]
+fn a_running_mount_encrypts_once_the_version_is_raised_and_keeps_old_inline_data() {
+    let cluster = cluster(&["--keep-core-level"]);
+    let (url, passphrase) = (cluster.volume_url(VOLUME), format(&cluster));
+    let key = ["--passphrase-file", &passphrase];
+    let mount = Mount::of(&cluster, VOLUME, &key);
+    shell(ROOT, &mount.path, "printf clear-before- >file; sync file").success();
+    assert!(finds(ROOT, &cluster.directory, "clear-before-"));
+
+    cluster
+        .run(&["config", &url, "--core-level", "12"])
+        .success();
+    mount
+        .process
+        .wait_for_line("small files are encrypted from now on");
+    shell(ROOT, &mount.path, "printf classified >>file; sync file").success();
+    assert!(!finds(ROOT, &cluster.directory, "classified"));
+    assert_eq!(inline_extents(&cluster), 1);
+    let other = Mount::of(&cluster, VOLUME, &key);
+    assert_eq!(
+        fs::read(other.join("file")).unwrap(),
+        b"clear-before-classified"
+    );
+
+    // The manual's way to encrypt an old file.
+    shell(
+        ROOT,
+        &mount.path,
+        "dd if=file of=file bs=4k count=1 conv=notrunc,fsync",
+    )
+    .success();
+    assert_eq!(inline_extents(&cluster), 0);
+    assert_eq!(
+        fs::read(other.join("file")).unwrap(),
+        b"clear-before-classified"
+    );
+}
