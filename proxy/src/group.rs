@@ -86,7 +86,8 @@ impl Credentials {
         })
     }
 
-    pub(crate) fn client(&self) -> Result<Client, GroupError> {
+    /// If `dial` uses TLS, the client follows its CA file instead of the copy in `self`.
+    pub(crate) fn client(&self, dial: &meta_client::Dial) -> Result<Client, GroupError> {
         let mut client = Client::builder()
             .http1_only()
             // Members are near: what leads out of the region is for others.
@@ -94,7 +95,9 @@ impl Credentials {
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_WITHIN)
             .pool_max_idle_per_host(IDLE_MAX);
-        if let Some(ca) = &self.ca {
+        if let Some(config) = dial.https_config() {
+            client = client.tls_backend_preconfigured(config);
+        } else if let Some(ca) = &self.ca {
             let trusted = Certificate::from_pem_bundle(ca).map_err(GroupError::Client)?;
             client = client.tls_certs_only(trusted);
         }
@@ -156,7 +159,19 @@ impl Group {
         volume: &str,
         registry: &prometheus::Registry,
     ) -> Result<Arc<Self>, GroupError> {
-        let client = credentials.client()?;
+        let dial = meta_client::Dial::default();
+        Self::with_dial(members, credentials, &dial, volume, registry)
+    }
+
+    /// Like [`Group::new`], but trusts the CA file of `dial`, also after that file has changed.
+    pub fn with_dial(
+        members: Vec<MemberName>,
+        credentials: Credentials,
+        dial: &meta_client::Dial,
+        volume: &str,
+        registry: &prometheus::Registry,
+    ) -> Result<Arc<Self>, GroupError> {
+        let client = credentials.client(dial)?;
         let group = Self {
             serves: watch::Sender::default(),
             members: ArcSwap::default(),

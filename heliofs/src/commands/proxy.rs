@@ -108,7 +108,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         .tls
         .clone()
         .of_proxy(options.access.tls_ca.clone())?;
-    let registry = Registry::new();
+    let registry = crate::service::tls_metrics::registry();
     let mut served = Vec::new();
     for url in &options.volumes {
         served.push(Served::open(&options, url, &registry).await?);

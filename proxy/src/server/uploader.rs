@@ -108,7 +108,9 @@ impl Uploader {
     ) -> io::Result<Self> {
         let credentials = Credentials::of(&region.cluster)?;
         Ok(Self {
-            client: credentials.client().map_err(io::Error::other)?,
+            client: credentials
+                .client(&region.cluster.options().dial)
+                .map_err(io::Error::other)?,
             credentials,
             server,
             volume,

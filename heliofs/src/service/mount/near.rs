@@ -27,7 +27,8 @@ impl Serving {
         registry: &Registry,
     ) -> Outcome<Arc<Group>> {
         let credentials = Credentials::of(&region.cluster).while_("read the CA of --tls-ca")?;
-        let group = Group::new(Vec::new(), credentials, &region.volume, registry);
+        let dial = &region.cluster.options().dial;
+        let group = Group::with_dial(Vec::new(), credentials, dial, &region.volume, registry);
         let (group, first) = (group.map_err(Failure::new)?, region.clone());
         group.ask_at(move || Some(first.clone()));
         if self.no_proxy_group {
