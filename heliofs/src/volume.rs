@@ -1,6 +1,7 @@
 //! What several commands do with a volume once they have reached it.
 
 pub(crate) mod cloner;
+pub(crate) mod comparison;
 pub(crate) mod configure;
 pub(crate) mod create;
 pub(crate) mod dump_file;
