@@ -133,20 +133,24 @@ fn what_is_wrong_with_a_certificate_is_said_and_a_new_one_is_taken_without_a_res
     let refused = get(format!("http://{metrics}/metrics")).success();
     assert!(refused.out.contains("ask with https://"), "{}", refused.out);
 
-    // The node's files are replaced, as by a program that renews certificates.
+    // A running node would keep its good certificate, so it is started with the bad ones.
     let says = |what: &str| {
         wait_for(what, WITHIN, || {
             status(&ca).err.contains(what).then_some(())
         });
     };
+    cluster.stop_node(0);
     certify(&directory, "elsewhere.example", &[]);
     for ending in ["key", "pem"] {
         let [from, to] =
             ["elsewhere.example", HOST].map(|name| directory.join(format!("{name}.{ending}")));
         fs::rename(from, to).unwrap();
     }
+    cluster.spawn_node(0);
     says("its certificate is for elsewhere.example, not for 127.0.0.1");
+    cluster.stop_node(0);
     certify(&directory, HOST, &["--force", "--valid", "1s"]);
+    cluster.spawn_node(0);
     says("its certificate expired on");
     let own = directory.join(format!("{HOST}.pem"));
     cluster

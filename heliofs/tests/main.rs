@@ -8,6 +8,7 @@ pub const HELIOFS: &str = env!("CARGO_BIN_EXE_heliofs");
 
 mod admin_apply;
 mod block_stores;
+mod certificate_renewal;
 mod churn;
 mod cli_auth;
 mod cli_bad_input;
@@ -23,6 +24,7 @@ mod cli_who;
 mod client_session;
 mod cluster_coherence;
 mod cluster_crash;
+mod cluster_elections;
 mod cluster_failover;
 mod cluster_move;
 mod cluster_partition;

@@ -3,6 +3,7 @@
 //!
 //! - [`process`]: a process and its log; [`spawner`]: who starts it; [`cluster`]: metadata nodes; [`mount`]: a mounted volume
 //! - [`s3`]: SeaweedFS; [`odd_s3`]: a server with the habits of others; [`outage`]: a bucket that takes nothing; [`disk`]: ext4 on a loop device; [`net`]: replies that get lost; [`lan`]: links that are cut
+//! - [`health`]: metrics and readiness of a process
 //! - [`mirror`]: a second region; [`relay`]: the link between
 //! - [`edge`]: a region with proxies, far from its bucket; [`capture`]: what can be read on the way
 //! - [`load`]: writers that know what was acknowledged, and check it later; [`clocked`]: one that knows when
@@ -22,6 +23,7 @@ pub mod cluster;
 pub mod disk;
 pub mod edge;
 pub mod faults;
+pub mod health;
 pub mod lan;
 pub mod load;
 pub mod mirror;
