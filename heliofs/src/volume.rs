@@ -10,6 +10,7 @@ pub(crate) mod fencing;
 pub(crate) mod gateway_keys;
 pub(crate) mod guard;
 pub(crate) mod holders;
+pub(crate) mod read_only_credentials;
 pub(crate) mod segments;
 pub(crate) mod snapshots;
 pub(crate) mod unstored;

@@ -8,6 +8,7 @@
 //! - [`planted`]: bugs on purpose
 //! - [`v1`]: messages and services, generated from `proto/heliofs/v1/*.proto`
 
+mod access;
 pub mod clock;
 pub mod error;
 pub mod ids;

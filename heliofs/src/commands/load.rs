@@ -273,6 +273,8 @@ fn storage(options: &Options, dumped: &Storage) -> Outcome<v1::StorageConfig> {
         }
     };
     Ok(v1::StorageConfig {
+        read_only_credentials: None,
+        write_withheld: false,
         storage: dumped.kind.clone(),
         bucket: options.bucket.clone().unwrap_or(dumped.bucket.clone()),
         access_key,

@@ -218,10 +218,16 @@ async fn named(session: &Session, payer: &Payer, inside: &str) -> Outcome<Named>
     })
 }
 
+fn needs_admin_token() -> Failure {
+    Failure::new("changing a quota requires an admin token, and this is a volume token")
+        .hint("pass an admin token with --token-file or HELIOFS_TOKEN_FILE")
+}
+
 /// As in rmr: the server trusts whoever has the token.
 async fn change(session: &Session, op: Op, shown: &str) -> Outcome<v1::Reply> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(Failure::new("quotas are root's to change").hint("try again as root"));
+        return Err(Failure::new("quotas are root's to change")
+            .hint("try again as root, with an admin token"));
     }
     match session.mutate(v1::Caller::default(), op).await {
         Ok(reply) => Ok(reply),
@@ -233,6 +239,8 @@ async fn change(session: &Session, op: Op, shown: &str) -> Outcome<v1::Reply> {
             ))
             .hint("try again when `heliofs quota list` says so no more"),
             FsError::NotFound => Failure::new(format!("{shown} has no quota")),
+            FsError::NotPermitted => needs_admin_token(),
+ FsError::ReadOnly if session.welcome().read_only && !session.welcome().mirror => needs_admin_token(),
             FsError::TooBig => Failure::new(format!(
                 "{shown}: too many quotas would lie in each other (at most {QUOTA_DEPTH_MAX})"
             ))

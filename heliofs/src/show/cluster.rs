@@ -137,6 +137,7 @@ pub(crate) fn volume_json(volume: &Volume) -> serde_json::Value {
         "storage": storage.storage,
         "bucket": storage.bucket,
         "region": storage.region,
+        "read_only_credentials": storage.read_only_credentials.is_some() || storage.write_withheld,
         "block_store": (!volume.block_store.is_empty()).then_some(&volume.block_store),
         "segment_bytes": storage.segment_bytes,
         "compress": if storage.compress.is_empty() { "none" } else { storage.compress.as_str() },

@@ -22,6 +22,7 @@ use crate::target::storage::{Keys, place};
 use crate::volume::create::Compress;
 use crate::volume::fencing::{self, FenceAccess};
 use crate::volume::guard;
+use crate::volume::read_only_credentials::{self, ReadOnlyKeys};
 
 /// Which volume, and what to change; nothing: shows it.
 #[derive(Args)]
@@ -77,6 +78,8 @@ pub(crate) struct Options {
     passphrase: PassphraseSource,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    read_only_keys: ReadOnlyKeys,
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
@@ -155,6 +158,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     if let Some(region) = &options.region {
         storage.region.clone_from(region);
     }
+    let reader = options.read_only_keys.find(&storage)?;
+    let affects_readers = reader.is_some() || options.bucket.is_some();
+    storage.read_only_credentials = reader.or(storage.read_only_credentials);
     let mut moving = None;
     if options.bucket.is_some() {
         let authority = guard::admin(&target.cluster).await?;
@@ -165,6 +171,9 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
         bucket.check_marker(&storage.uuid).await?;
     }
+    if affects_readers {
+        read_only_credentials::check(&volume, &storage).await?;
+    }
     let storage = (storage != unchanged).then_some(storage);
     let volume = if settings != before || storage.is_some() {
         let update = UpdateVolumeRequest {
@@ -173,7 +182,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             storage,
             ..UpdateVolumeRequest::default()
         };
-        target.cluster.update_volume(update).await?
+        read_only_credentials::update(&target.cluster, update).await?
     } else {
         volume
     };
@@ -226,6 +235,10 @@ fn print(volume: &Volume) -> Outcome {
         ("bucket", storage.bucket),
         ("block store", volume.block_store.clone()),
         ("access key", storage.access_key),
+        (
+            "read-only access key",
+            storage.read_only_credentials.unwrap_or_default().access_key,
+        ),
         ("block size", show_size(storage.segment_bytes)),
         ("compress", storage.compress),
         (

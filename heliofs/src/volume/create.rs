@@ -20,6 +20,7 @@ use crate::target::passphrase::PassphraseSource;
 use crate::target::storage::{Keys, Storage, block_store, place, store_options};
 use crate::volume::fencing::{self, FenceAccess};
 use crate::volume::guard::{self, Owned, Prefix};
+use crate::volume::read_only_credentials::{self, ReadOnlyKeys};
 
 /// How objects are compressed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -71,6 +72,8 @@ pub(crate) struct Options {
     bucket: Option<String>,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    read_only_keys: ReadOnlyKeys,
     /// The bucket's region, when its URL does not say.
     #[arg(long, default_value = "")]
     region: String,
@@ -177,6 +180,7 @@ async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> 
         Some(name) => block_store(cluster, name).await?.1,
         None => own_place(&options)?,
     };
+    let reader = options.read_only_keys.find(&place)?;
     let encryption = match options.encrypt {
         true => Some(VolumeKey::create(&options.passphrase.required()?)?.1),
         false if options.passphrase.is_given() => {
@@ -218,6 +222,9 @@ async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> 
             .map_err(|failure| {
                 failure.hint("the volume exists, without a fence store: `heliofs config --fence-store` gives it one")
             })?;
+    }
+    if let Some(reader) = reader {
+        created = read_only_credentials::add(cluster, &created, reader).await?;
     }
     let storage = created.storage.clone().unwrap_or_default();
     if storage.storage == Storage::S3.name() {

@@ -119,6 +119,7 @@ impl Leader {
     ) -> Result<v1::Welcome, Status> {
         let id = VolumeId(volume.id);
         let settings = self.read("a volume's settings", |view| query::settings(view, id))?;
+        let volume = caller.rights().disclose(volume.clone());
         let timings = self.hub.timings();
         Ok(v1::Welcome {
             session,

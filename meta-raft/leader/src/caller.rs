@@ -33,7 +33,7 @@ pub trait Caller: Send + Sync {
 pub struct Rights {
     /// Which calls it is for.
     pub kind: TokenKind,
-    /// With kind `Volume`.
+    /// With kind `Volume` or `Replication`. For the latter, 0 means all volumes.
     pub volume: VolumeId,
     /// All that there is of the volume for its holder; `None`: everything.
     pub directory: Option<Ino>,
@@ -57,13 +57,13 @@ impl Rights {
 
     /// Those of a token that an operator has made.
     pub fn of(token: &v1::AccessToken) -> Self {
-        match token.kind() {
+        match token.purpose() {
             TokenKind::Admin => Self::all(),
             kind => Self {
                 kind,
                 volume: VolumeId(token.volume),
                 directory: (token.directory != 0).then_some(Ino(token.directory)),
-                read_only: token.read_only,
+                read_only: token.read_only || kind == TokenKind::Replication,
                 flags: token.mount.unwrap_or_default(),
             },
         }
@@ -76,7 +76,33 @@ impl Rights {
 
     /// Whether the holder may know that this volume exists.
     pub fn sees(&self, volume: VolumeId) -> bool {
-        self.kind != TokenKind::Volume || self.volume == volume
+        self.sees_all() || self.volume == volume
+    }
+
+    /// Whether the token is not limited to one volume.
+    pub fn sees_all(&self) -> bool {
+        self.kind != TokenKind::Volume && self.volume == VolumeId(0)
+    }
+
+    /// The volume's record with only the credentials that the holder may have. Every response
+    /// that carries a record's secrets must pass through here.
+    pub fn disclose(&self, mut volume: v1::Volume) -> v1::Volume {
+        if self.read_only {
+            volume.restrict_to_reading();
+        }
+        volume.fence = self.disclose_fence(volume.fence);
+        volume
+    }
+
+    /// Whoever can write to the fence store decides which region writes the volume. A mirror
+    /// only learns where it is, so that a promotion cannot overlook it.
+    pub fn disclose_fence(&self, mut fence: Option<v1::FenceStore>) -> Option<v1::FenceStore> {
+        match self.kind {
+            TokenKind::Admin => {}
+            TokenKind::Replication => fence.as_mut()?.withhold_secret(),
+            TokenKind::Volume | TokenKind::Metrics | TokenKind::Proxy => return None,
+        }
+        fence
     }
 
     /// Why this is not done for the holder; `None`: it may be.

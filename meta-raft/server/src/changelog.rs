@@ -292,7 +292,7 @@ impl Changelog for ChangelogService {
         let packer = packer(&ask.packing)?;
         // Not older than what anybody was told, so that a slot made before is not older either.
         self.ctx.catch_up().await?;
-        let record = self.served(&ask.volume, &grant).await?;
+        let record = grant.disclose(self.served(&ask.volume, &grant).await?);
         let (frames, receiver) = mpsc::channel(FRAMES_MAX);
         let (state, damage) = (self.ctx.state.clone(), self.ctx.damage.clone());
         if hold == 0 {

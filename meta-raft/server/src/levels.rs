@@ -48,6 +48,17 @@ pub(crate) fn of(item: &Item) -> u32 {
             Op::MirrorRejoin(_) => REJOINS,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),
             Op::ObjectDelete(_) => TOKENS,
+            Op::Inheritance(all) if all.objects.iter().any(is_replication_token) => {
+                PRODUCTION_SAFETY
+            }
+            Op::VolumeCreate(v1::VolumeCreate {
+                storage: Some(storage),
+                ..
+            })
+            | Op::VolumeUpdate(v1::VolumeUpdate {
+                storage: Some(storage),
+                ..
+            }) if storage.read_only_credentials.is_some() => PRODUCTION_SAFETY,
             Op::Inheritance(_) | Op::DirtySettled(_) => DEPLOYMENTS_AND_WRITEBACK,
             Op::VolumeCreate(create) if !create.block_store.is_empty() => STORES_AND_DIRECTORIES,
             _ => 0,
@@ -57,11 +68,16 @@ pub(crate) fn of(item: &Item) -> u32 {
     needed.min(known())
 }
 
+pub(crate) fn is_replication_token(object: &v1::AdminObject) -> bool {
+    matches!(&object.is, Some(Is::Token(token)) if token.replication)
+}
+
 /// What a node must know to keep and heed this.
 pub(crate) fn of_object(object: &v1::AdminObject) -> u32 {
     match &object.is {
         Some(Is::MetaStore(_) | Is::Volume(_) | Is::Deployment(_)) => DEPLOYMENTS_AND_WRITEBACK,
         Some(Is::VolumeProxyGroup(of)) if of.writeback => DEPLOYMENTS_AND_WRITEBACK,
+        _ if is_replication_token(object) => PRODUCTION_SAFETY,
         Some(Is::BlockStore(_)) => STORES_AND_DIRECTORIES,
         Some(Is::Token(token)) if token.directory != 0 => STORES_AND_DIRECTORIES,
         _ => TOKENS,

@@ -49,6 +49,14 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
         // Whether it is an enclosure is checked with the token.
         return Ok(found.ino);
     }
+    if session.welcome().mirror {
+        let path = above.join(name);
+        return Err(
+            Failure::new(format!("the mirror has no directory /{}", path.display())).hint(
+                "create the token at the source first, and wait until the mirror has caught up",
+            ),
+        );
+    }
     let shown = format!("/{}", above.display());
     let parent = paths::walk(session, above)
         .await?

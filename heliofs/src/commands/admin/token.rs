@@ -7,7 +7,8 @@ use clap::{Args, ValueEnum};
 use heliofs_proto::v1::{
     AccessToken, AdminObject, MountFlags, SessionStatus, TokenKind, Volume, admin_object::Is,
 };
-use meta_client::Cluster;
+use meta_client::{Cluster, Token};
+use meta_server::auth::authority::hash;
 use serde_json::{Value, json};
 
 use super::{Kind, Place, enclosure, find, store};
@@ -18,7 +19,7 @@ use crate::target::connect::{Access, meta_store_at};
 use crate::target::{deployment, nodes};
 use crate::volume::gateway_keys;
 
-/// What a token is for that is for no single volume.
+/// What a token is for, other than access to the files of one volume.
 #[derive(Clone, Copy, ValueEnum)]
 pub(super) enum Purpose {
     /// Everything, as the secret that the nodes share.
@@ -27,6 +28,8 @@ pub(super) enum Purpose {
     Metrics,
     /// Where all volumes' data is, with the keys of the buckets.
     Proxy,
+    /// What a mirror needs at its source, for VOLUME or for all volumes.
+    Replication,
 }
 
 /// A token to make.
@@ -39,12 +42,16 @@ pub(crate) struct Create {
     url: String,
     /// As above.
     volume: Option<String>,
-    /// What the token is for, if not for one volume.
+    /// What the token is for, if not for the files of one volume.
     #[arg(long = "for", value_name = "PURPOSE")]
     purpose: Option<Purpose>,
     /// What the token is called [default: made of what it is for].
     #[arg(long)]
     name: Option<String>,
+    /// Register the token in this file instead of generating one, to make it valid in a second
+    /// region. Repeat the options that it was created with.
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
     /// Its mounts see this directory of the volume as their root, and nothing else. It is made, unless it was for an earlier token.
     #[arg(long, value_name = "DIR", conflicts_with = "purpose")]
     directory: Option<PathBuf>,
@@ -133,7 +140,8 @@ fn volume_name(token: &AccessToken, volumes: &[Volume]) -> String {
 
 /// What a token is for, in one word.
 fn kind(token: &AccessToken) -> &'static str {
-    match token.kind() {
+    match token.purpose() {
+        TokenKind::Replication => "replication",
         TokenKind::Admin => "admin",
         TokenKind::Volume => "volume",
         TokenKind::Metrics => "metrics",
@@ -144,7 +152,7 @@ fn kind(token: &AccessToken) -> &'static str {
 fn as_json(object: &AdminObject, volumes: &[Volume]) -> Value {
     let token = token_of(object);
     let flags = token.mount.unwrap_or_default();
-    let of_volume = token.kind() == TokenKind::Volume;
+    let of_volume = token.is_for_one_volume();
     json!({
         "name": object.name,
         "for": kind(&token),
@@ -164,7 +172,10 @@ fn as_json(object: &AdminObject, volumes: &[Volume]) -> Value {
 /// One line about what it allows.
 fn describe(token: &AccessToken, volumes: &[Volume]) -> String {
     let flags = token.mount.unwrap_or_default();
-    let what = match token.kind() {
+    let what = match token.purpose() {
+        TokenKind::Replication if token.is_for_one_volume() => {
+            format!("replication of {}", volume_name(token, volumes))
+        }
         TokenKind::Volume if token.directory != 0 => {
             format!("{} of {}", token.path, volume_name(token, volumes))
         }
@@ -185,29 +196,39 @@ fn describe(token: &AccessToken, volumes: &[Volume]) -> String {
 }
 
 pub(super) async fn create(options: Create, json: bool) -> Outcome {
+    let given = options
+        .secret_file
+        .as_deref()
+        .map(Token::from_file)
+        .transpose()?;
+    let replication = matches!(options.purpose, Some(Purpose::Replication));
     let connected = options.access.connect(&options.url)?;
     let (cluster, volume) = (
         connected.cluster,
         options.volume.clone().or(connected.url.volume),
     );
     let volumes = deployment::volumes(&cluster).await?;
+    let id_of = |name: &str| {
+        let found = volumes.iter().find(|volume| volume.name == name);
+        found
+            .map(|it| it.id)
+            .ok_or_else(|| Failure::no_volume(name))
+    };
     let (kind, volume) = match (options.purpose, volume) {
-        (None, Some(name)) => {
-            let found = volumes.iter().find(|volume| volume.name == name);
-            let found = found.ok_or_else(|| Failure::no_volume(&name))?;
-            (TokenKind::Volume, found.id)
-        }
+        (None, Some(name)) => (TokenKind::Volume, id_of(&name)?),
+        // `AccessToken::replication` explains the kind.
+        (Some(Purpose::Replication), Some(name)) => (TokenKind::Metrics, id_of(&name)?),
         (Some(Purpose::Admin), None) => (TokenKind::Admin, 0),
-        (Some(Purpose::Metrics), None) => (TokenKind::Metrics, 0),
+        (Some(Purpose::Metrics | Purpose::Replication), None) => (TokenKind::Metrics, 0),
         (Some(Purpose::Proxy), None) => (TokenKind::Proxy, 0),
         (None, None) => {
             return Err(Failure::usage("no volume is named").hint(
-                "write META-URL VOLUME, or say what else it is for: --for admin, metrics or proxy",
+                "write META-URL VOLUME, or say what else it is for: --for admin, metrics, proxy or replication",
             ));
         }
         (Some(_), Some(_)) => {
             return Err(Failure::usage(
-                "--for is for tokens that are for no single volume",
+                "admin, metrics and proxy tokens are for no single volume: omit the volume",
             ));
         }
     };
@@ -232,6 +253,11 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         read_only: options.read_only,
         mount: (flags != MountFlags::default()).then_some(flags),
         networks: options.from,
+        replication,
+        given_hash: given
+            .as_ref()
+            .map(|it| hash(it.secret()))
+            .unwrap_or_default(),
         expires: options.expires.map_or(0, time_after),
         ..AccessToken::default()
     };
@@ -243,11 +269,29 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
     };
     let made = store(&cluster, object, 0).await?;
     let object = made.object.unwrap_or_default();
+    let ignored_text = given.is_some() && !made.secret.is_empty();
+    if ignored_text || token_of(&object).replication != replication {
+        cluster
+            .delete_object(Kind::Token.name(), &object.name)
+            .await?;
+        return Err(Failure::new(
+            "the cluster's release supports neither --secret-file nor --for replication",
+        )
+        .hint("upgrade all metadata nodes first"));
+    }
+    if replication {
+        warn_of_writing_credentials(volume, &volumes);
+    }
     if json {
+        let text = given.as_ref().map_or(made.secret.as_str(), Token::secret);
         let mut value = as_json(&object, &volumes);
-        value["token"] = json!(made.secret);
-        value["secret_key"] = json!(gateway_keys::secret(&made.secret));
+        value["token"] = json!(text);
+        value["secret_key"] = json!(gateway_keys::secret(text));
         return output::print_json(&value);
+    }
+    if given.is_some() {
+        let rights = describe(&token_of(&object), &volumes);
+        return output::line(format_args!("registered token {} ({rights})", object.name));
     }
     // Apart from the text, so that this can be written to a file.
     eprintln!(
@@ -263,6 +307,21 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         );
     }
     output::line(made.secret)
+}
+
+/// `only` is the volume of a replication token, or 0 for all volumes.
+fn warn_of_writing_credentials(only: u32, volumes: &[Volume]) {
+    for volume in volumes.iter().filter(|it| only == 0 || it.id == only) {
+        let mut storage = volume.storage.clone().unwrap_or_default();
+        storage.restrict_to_reading();
+        if !storage.access_key.is_empty() && !storage.write_withheld {
+            eprintln!(
+                "warning: this token gets credentials that can write to the bucket of `{}`; \
+                 set read-only ones with `heliofs config --read-only-access-key`",
+                volume.name
+            );
+        }
+    }
 }
 
 pub(super) async fn update(options: Update, json: bool) -> Outcome {

@@ -84,6 +84,11 @@ impl Grant {
         self.rights.sees(volume)
     }
 
+    /// See [`Rights::disclose`].
+    pub fn disclose(&self, volume: v1::Volume) -> v1::Volume {
+        self.rights.disclose(volume)
+    }
+
     /// Whether the token is one of these, or an admin's.
     pub(super) fn is_one_of(&self, kinds: &[TokenKind]) -> bool {
         self.is_admin() || kinds.contains(&self.rights.kind)

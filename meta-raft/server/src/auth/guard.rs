@@ -71,6 +71,9 @@ impl Caller {
             true => format!(
                 "the token `{name}` opens one directory: this takes a token of the whole volume"
             ),
+            false if self.takers.contains(&TokenKind::Replication) => format!(
+                "the token `{name}` is not good for this: it takes an admin token or a replication token"
+            ),
             false => format!("the token `{name}` is not good for this: it takes an admin token"),
         };
         Err(refused(Code::PermissionDenied, why, KNOWN))

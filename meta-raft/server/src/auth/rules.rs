@@ -2,7 +2,7 @@
 //!
 //! What a call tells depends on who asks: services show of volumes only what [`super::Grant::sees`].
 
-use heliofs_proto::v1::TokenKind::{self, Metrics, Proxy, Volume};
+use heliofs_proto::v1::TokenKind::{self, Metrics, Proxy, Replication, Volume};
 
 const ADMINS: &[TokenKind] = &[];
 
@@ -13,7 +13,10 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.RaftTransport/InstallSnapshot", ADMINS),
     ("/heliofs.v1.RaftTransport/TransferLeader", ADMINS),
     ("/heliofs.v1.RaftTransport/ReadIndex", ADMINS),
-    ("/heliofs.v1.Admin/Status", &[Volume, Metrics, Proxy]),
+    (
+        "/heliofs.v1.Admin/Status",
+        &[Volume, Metrics, Proxy, Replication],
+    ),
     ("/heliofs.v1.Admin/InitCluster", ADMINS),
     ("/heliofs.v1.Admin/AddNode", ADMINS),
     ("/heliofs.v1.Admin/RemoveNode", ADMINS),
@@ -24,16 +27,19 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/UpdateVolume", ADMINS),
     ("/heliofs.v1.Admin/DestroyVolume", ADMINS),
     ("/heliofs.v1.Admin/LoadVolume", ADMINS),
-    ("/heliofs.v1.Admin/ListVolumes", &[Volume, Metrics, Proxy]),
-    ("/heliofs.v1.Admin/GetVolume", &[Volume, Proxy]),
-    ("/heliofs.v1.Admin/Digest", &[Volume, Metrics]),
+    (
+        "/heliofs.v1.Admin/ListVolumes",
+        &[Volume, Metrics, Proxy, Replication],
+    ),
+    ("/heliofs.v1.Admin/GetVolume", &[Volume, Proxy, Replication]),
+    ("/heliofs.v1.Admin/Digest", &[Volume, Metrics, Replication]),
     ("/heliofs.v1.Admin/ListOpens", &[Volume]),
-    ("/heliofs.v1.Admin/CreateSlot", ADMINS),
+    ("/heliofs.v1.Admin/CreateSlot", &[Replication]),
     ("/heliofs.v1.Admin/ListSlots", &[Metrics]),
     ("/heliofs.v1.Admin/ChangeSlot", ADMINS),
-    ("/heliofs.v1.Admin/ReportSlot", ADMINS),
-    ("/heliofs.v1.Admin/MirrorStatus", &[Metrics]),
-    ("/heliofs.v1.Admin/MirrorWait", ADMINS),
+    ("/heliofs.v1.Admin/ReportSlot", &[Replication]),
+    ("/heliofs.v1.Admin/MirrorStatus", &[Metrics, Replication]),
+    ("/heliofs.v1.Admin/MirrorWait", &[Volume, Replication]),
     ("/heliofs.v1.Admin/MirrorReload", ADMINS),
     ("/heliofs.v1.Admin/DemoteVolume", ADMINS),
     ("/heliofs.v1.Admin/PromoteMirror", ADMINS),
@@ -42,14 +48,20 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/PutObject", ADMINS),
     ("/heliofs.v1.Admin/ListObjects", ADMINS),
     ("/heliofs.v1.Admin/DeleteObject", ADMINS),
-    ("/heliofs.v1.Admin/ListProxyGroups", &[Volume, Proxy]),
+    (
+        "/heliofs.v1.Admin/ListProxyGroups",
+        &[Volume, Proxy, Replication],
+    ),
     ("/heliofs.v1.Admin/SettleDirty", &[Volume, Proxy]),
-    ("/heliofs.v1.Admin/LocateVolume", &[Volume, Metrics, Proxy]),
+    (
+        "/heliofs.v1.Admin/LocateVolume",
+        &[Volume, Metrics, Proxy, Replication],
+    ),
     ("/heliofs.v1.Admin/Inherit", ADMINS),
     // Mounts look there what became of a commit without an answer.
-    ("/heliofs.v1.Changelog/Follow", &[Volume]),
-    ("/heliofs.v1.Changelog/Copy", ADMINS),
-    ("/heliofs.v1.Changelog/Hold", ADMINS),
+    ("/heliofs.v1.Changelog/Follow", &[Volume, Replication]),
+    ("/heliofs.v1.Changelog/Copy", &[Replication]),
+    ("/heliofs.v1.Changelog/Hold", &[Replication]),
     ("/heliofs.v1.Sessions/Attach", &[Volume]),
 ];
 
@@ -59,6 +71,7 @@ const OF_DIRECTORIES: &[&str] = &[
     "/heliofs.v1.Admin/GetVolume",
     "/heliofs.v1.Admin/ListProxyGroups",
     "/heliofs.v1.Admin/SettleDirty",
+    "/heliofs.v1.Admin/MirrorWait",
     "/heliofs.v1.Admin/LocateVolume",
     "/heliofs.v1.Changelog/Follow",
     "/heliofs.v1.Sessions/Attach",

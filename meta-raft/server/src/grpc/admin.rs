@@ -1,5 +1,8 @@
 //! The Admin service: the cluster's nodes, its volumes, their digests.
 
+mod credentials;
+mod slot_access;
+
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,6 +11,8 @@ use heliofs_proto::ids::{NodeId, Position, VolumeId};
 use heliofs_proto::v1::admin_server::Admin;
 use heliofs_proto::v1::{self, FsError, command, local_command::Op, log_item::Item};
 use meta_core::{limits::core_level_known, query};
+use meta_leader::Caller as _;
+use tokio::sync::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::checks::{Answer, no_volume};
@@ -31,6 +36,8 @@ pub struct AdminService {
     pub(super) raft: RaftAdmin,
     pub(super) authority: Authority,
     pub(super) applies: Applies,
+    /// Held while a given token text is registered, so that no text gets two names.
+    pub(super) registering: Arc<Mutex<()>>,
 }
 
 fn admin_status(error: AdminError) -> Status {
@@ -120,6 +127,7 @@ impl AdminService {
             raft,
             authority,
             applies,
+            registering: Arc::default(),
         }
     }
 
@@ -149,6 +157,15 @@ impl AdminService {
     pub(super) fn named(&self, name: &str) -> Result<v1::Volume, Status> {
         let volume = self.ctx.state.volume_named(name);
         volume.ok_or_else(|| no_volume(name))
+    }
+
+    /// Rejects a token that is limited to another volume, as if `name` did not exist.
+    async fn check_visible(&self, name: &str, grant: &Grant) -> Result<(), Status> {
+        if !grant.rights().sees_all() {
+            self.ctx.catch_up().await?;
+            self.ctx.seen(name, grant)?;
+        }
+        Ok(())
     }
 
     /// This node, with everything that it knows of others; `brief`: without sessions.
@@ -289,6 +306,8 @@ impl Admin for AdminService {
         let Some(storage) = &mut create.storage else {
             return Err(Status::invalid_argument("a volume needs a storage"));
         };
+        self.settle_credentials(storage, &v1::StorageConfig::default())
+            .await?;
         let store = &create.block_store;
         // Also because nodes that know no block stores would stop at this volume. They are gone once there is one.
         if !store.is_empty() && self.objects().block_store(store).is_none() {
@@ -337,7 +356,9 @@ impl Admin for AdminService {
             )));
         }
         if let Some(mut storage) = storage {
-            check_storage(&mut storage, record.storage.unwrap_or_default())?;
+            let before = record.storage.unwrap_or_default();
+            self.settle_credentials(&mut storage, &before).await?;
+            check_storage(&mut storage, before)?;
             let update = v1::VolumeUpdate {
                 volume: record.id,
                 storage: Some(storage),
@@ -428,22 +449,7 @@ impl Admin for AdminService {
         let volumes = volumes.filter(|record| grant.sees(VolumeId(record.id)));
         let volumes = volumes.map(|record| {
             let mut volume = self.describe(record)?;
-            // A list is printed; whoever needs the keys asks for the volume.
-            let fence = volume.fence.as_mut().and_then(|fence| fence.store.as_mut());
-            if let Some(store) = fence {
-                store.secret_key.clear();
-            }
-            if let Some(storage) = &mut volume.storage {
-                storage.secret_key.clear();
-                if let Some(encryption) = &mut storage.encryption {
-                    encryption.keys.clear();
-                }
-            }
-            if let Some(second) = &mut volume.second
-                && !grant.is_admin()
-            {
-                second.secret_key.clear();
-            }
+            credentials::remove_secrets(&mut volume);
             Ok(volume)
         });
         let volumes = volumes.collect::<Result<_, Status>>()?;
@@ -454,12 +460,8 @@ impl Admin for AdminService {
         let grant = Grant::of(&request)?;
         self.ctx.catch_up().await?;
         let record = self.ctx.seen(&request.into_inner().name, &grant)?;
-        let mut volume = self.describe(record)?;
+        let mut volume = grant.disclose(self.describe(record)?);
         volume.read_only = !grant.writes();
-        if !grant.is_admin() {
-            // Who can write there decides which region writes the volume.
-            volume.fence = None;
-        }
         if grant.directory().is_some() {
             volume.used_bytes = 0;
             volume.used_inodes = 0;
@@ -509,7 +511,15 @@ impl Admin for AdminService {
     }
 
     async fn create_slot(&self, ask: Request<v1::CreateSlotRequest>) -> Answer<v1::MirrorSlot> {
-        self.slot_created(ask.into_inner()).await
+        let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
+        if !grant.is_admin() {
+            self.ctx.catch_up().await?;
+            let volume = VolumeId(self.ctx.seen(&ask.volume, &grant)?.id);
+            self.check_slot_access(&grant, volume, &ask.mirror, ask.cluster_id)
+                .await?;
+            self.check_log_cap(volume, &ask)?;
+        }
+        self.slot_created(ask).await
     }
 
     async fn list_slots(
@@ -527,21 +537,37 @@ impl Admin for AdminService {
     }
 
     async fn report_slot(&self, ask: Request<v1::SlotReport>) -> Answer<v1::MirrorSlot> {
-        self.slot_reported(ask.into_inner()).await
+        let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
+        self.check_slot_access(&grant, VolumeId(ask.volume), &ask.name, ask.cluster_id)
+            .await?;
+        let mut slot = self.slot_reported(ask).await?;
+        if let Some(fence) = &mut slot.get_mut().fence {
+            fence.store = grant.rights().disclose_fence(fence.store.take());
+        }
+        Ok(slot)
     }
 
     async fn mirror_status(
         &self,
         ask: Request<v1::MirrorStatusRequest>,
     ) -> Answer<v1::MirrorStatusResponse> {
-        self.mirrors_shown(ask.into_inner()).await
+        let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
+        if !ask.volume.is_empty() {
+            self.check_visible(&ask.volume, &grant).await?;
+        }
+        let mut status = self.mirrors_shown(ask).await?;
+        let mirrors = &mut status.get_mut().mirrors;
+        mirrors.retain(|mirror| grant.sees(VolumeId(mirror.volume)));
+        Ok(status)
     }
 
     async fn mirror_wait(
         &self,
         ask: Request<v1::MirrorWaitRequest>,
     ) -> Answer<v1::MirrorWaitResponse> {
-        self.position_awaited(ask.into_inner()).await
+        let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
+        self.check_visible(&ask.volume, &grant).await?;
+        self.position_awaited(ask).await
     }
 
     async fn demote_volume(
@@ -562,7 +588,12 @@ impl Admin for AdminService {
         &self,
         ask: Request<v1::SetBucketRequest>,
     ) -> Answer<v1::SetBucketResponse> {
-        self.bucket_set(ask.into_inner()).await
+        let mut ask = ask.into_inner();
+        if let Some(replica) = &mut ask.own {
+            self.ctx.catch_up().await?;
+            credentials::settle_replica(replica, self.named(&ask.volume)?.storage);
+        }
+        self.bucket_set(ask).await
     }
 
     async fn list_missing(

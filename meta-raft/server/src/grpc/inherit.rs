@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 
 use super::admin::AdminService;
 use super::checks::Answer;
-use crate::levels::DEPLOYMENTS_AND_WRITEBACK;
+use crate::levels::{DEPLOYMENTS_AND_WRITEBACK, PRODUCTION_SAFETY, is_replication_token};
 use crate::store::objects::{DEPLOYMENT, Objects};
 
 fn placed(volume: v1::Volume) -> v1::AdminObject {
@@ -42,6 +42,15 @@ impl AdminService {
             }
             _ => true,
         });
+        if inheritance.objects.iter().any(is_replication_token)
+            && let Err(why) = self.all_know(PRODUCTION_SAFETY, "replication tokens").await
+        {
+            // The other changes, revocations among them, must not wait for the upgrade.
+            let tokens = inheritance
+                .objects
+                .extract_if(.., |it| is_replication_token(it));
+            refused.extend(tokens.map(|token| (token.name, why.message().to_owned())));
+        }
         let wanted = Objects::of(&inheritance.objects);
         self.check_claim(claim, &own, &wanted)
             .map_err(Status::invalid_argument)?;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use futures::future::join_all;
 use heliofs_proto::ids::{Ino, VolumeId};
 use heliofs_proto::v1::{
@@ -36,6 +37,15 @@ fn no_object(kind: &str, name: &str) -> Status {
 fn random_text() -> String {
     let (high, low): (u128, u128) = (rand::random(), rand::random());
     format!("{high:032x}{low:032x}")
+}
+
+/// A token's name is its access key at gateways, so the same text gets the same name in every
+/// region. The hash is the gateway's secret key and is hashed again to reveal nothing of it.
+fn default_name(purpose: &str, token_hash: &[u8]) -> String {
+    let again = digest(&SHA256, token_hash);
+    let bytes = again.as_ref().iter().take(3);
+    let suffix = bytes.fold(0, |sum, byte| sum << 8 | u32::from(*byte));
+    format!("{purpose:.56}-{suffix:06x}")
 }
 
 /// The storage of a block store: what each volume decides by itself is not kept, and keys that are not said anew stay.
@@ -117,6 +127,7 @@ impl AdminService {
         };
         let kinds = match &object.is {
             Some(Is::Token(token)) if token.directory != 0 => "tokens for directories".to_owned(),
+            Some(Is::Token(token)) if token.replication => "replication tokens".to_owned(),
             Some(Is::VolumeProxyGroup(of)) if of.writeback => "writeback".to_owned(),
             Some(Is::Volume(_) | Is::Deployment(_)) => {
                 return Err(Status::invalid_argument(
@@ -130,6 +141,8 @@ impl AdminService {
         let was = before.as_ref().and_then(|it| it.is.as_ref());
         object.created = before.as_ref().map_or_else(now, |before| before.created);
         let mut secret = String::new();
+        let mut registering = None;
+        let is_new_token = kind == objects::TOKEN && ask.replaces == 0;
         match (&mut object.is, was) {
             (Some(Is::Token(token)), Some(Is::Token(before))) if ask.replaces != 0 => {
                 let purpose = |token: &v1::AccessToken| {
@@ -141,12 +154,20 @@ impl AdminService {
                     ));
                 }
                 token.path.clone_from(&before.path);
+                token.replication = before.replication;
+                token.given_hash.clear();
                 token.hash.clone_from(&before.hash);
                 token.seal.clone_from(&before.seal);
             }
             (Some(Is::Token(token)), _) => {
-                secret = format!("hfs_{}", random_text());
-                token.hash = hash(&secret);
+                token.hash = std::mem::take(&mut token.given_hash);
+                if token.hash.is_empty() {
+                    secret = format!("hfs_{}", random_text());
+                    token.hash = hash(&secret);
+                } else {
+                    registering = Some(self.registering.lock().await);
+                    self.check_unregistered(&token.hash)?;
+                }
                 token.seal = self.objects().seal();
                 if token.seal.is_empty() {
                     token.seal = hash(&random_text());
@@ -158,7 +179,7 @@ impl AdminService {
             Some(Is::Token(token)) => {
                 let of = self.check_token(token)?;
                 if object.name.is_empty() {
-                    object.name = format!("{of}-{:06x}", rand::random::<u32>() >> 8);
+                    object.name = default_name(&of, &token.hash);
                 }
             }
             Some(Is::VolumeProxyGroup(of)) => {
@@ -192,11 +213,13 @@ impl AdminService {
             object: Some(object),
             replaces: ask.replaces,
         };
-        match self.propose_local(Op::ObjectPut(put)).await? {
+        let reply = self.propose_local(Op::ObjectPut(put)).await?;
+        drop(registering);
+        match reply {
             LocalReply::Object(object) => {
                 tracing::info!(kind, name, "an operator has made or changed something");
                 let round = self.round(WHILE_ASKED).await;
-                if let Some(why) = round.refused.get(&name).filter(|_| !secret.is_empty()) {
+                if let Some(why) = round.refused.get(&name).filter(|_| is_new_token) {
                     let kind = kind.to_owned();
                     self.propose_local(Op::ObjectDelete(v1::ObjectDelete { kind, name }))
                         .await?;
@@ -216,6 +239,22 @@ impl AdminService {
         }
     }
 
+    /// A text with two records would have ambiguous rights and survive its revocation.
+    fn check_unregistered(&self, hash: &[u8]) -> Result<(), Status> {
+        let why = match self.objects().token(hash) {
+            Some(known) => format!(
+                "this text is already registered as the token `{}`",
+                known.name
+            ),
+            None if self.authority.own() == hash => "this text is the nodes' own secret".to_owned(),
+            None if hash.len() != SHA256_OUTPUT_LEN => {
+                "a token's hash must be a SHA-256".to_owned()
+            }
+            None => return Ok(()),
+        };
+        Err(Status::invalid_argument(why))
+    }
+
     /// What a name for it begins with. Networks are written as they are kept.
     fn check_token(&self, token: &mut v1::AccessToken) -> Result<String, Status> {
         for each in &mut token.networks {
@@ -226,6 +265,19 @@ impl AdminService {
                 "a token can't expire in the past: delete it instead",
             ));
         }
+        // A kind that a node does not know would count as an admin token there.
+        let is_storable = match TokenKind::try_from(token.kind) {
+            Err(_) | Ok(TokenKind::Replication) => false,
+            Ok(kind) => kind == TokenKind::Metrics || !token.replication,
+        };
+        if !is_storable {
+            return Err(Status::invalid_argument(
+                "this node cannot store this kind of token",
+            ));
+        }
+        if token.replication && token.volume != 0 {
+            self.name_of(token.volume)?;
+        }
         if token.kind() == TokenKind::Volume {
             let name = self.name_of(token.volume)?;
             // A further meta store looks at its own directories.
@@ -234,13 +286,13 @@ impl AdminService {
             }
             return Ok(name);
         }
-        let of_volume = token.volume != 0 || token.directory != 0;
+        let of_volume = (token.volume != 0 && !token.replication) || token.directory != 0;
         if of_volume || token.read_only || token.mount.is_some() {
             return Err(Status::invalid_argument(
                 "only a token of a volume can be read-only, open a directory or ask something of mounts",
             ));
         }
-        let kind = token.kind().as_str_name();
+        let kind = token.purpose().as_str_name();
         Ok(kind.trim_start_matches("TOKEN_KIND_").to_lowercase())
     }
 

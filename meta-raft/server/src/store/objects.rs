@@ -163,7 +163,7 @@ impl Objects {
 
     /// What deletes the tokens of a volume.
     pub(crate) fn tokens_of(&self, volume: VolumeId) -> Vec<v1::ObjectDelete> {
-        let own = self.of_kind(TOKEN).filter(|it| matches!(&it.is, Some(Is::Token(token)) if token.kind() == v1::TokenKind::Volume && token.volume == volume.0));
+        let own = self.of_kind(TOKEN).filter(|it| matches!(&it.is, Some(Is::Token(token)) if token.is_for_one_volume() && token.volume == volume.0));
         own.map(|it| v1::ObjectDelete {
             kind: TOKEN.to_owned(),
             name: it.name.clone(),

@@ -1,6 +1,6 @@
 //! Objects of a deployment with several meta stores: where volumes are, and what each store inherits of the first one.
 
-use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
+use heliofs_proto::v1::{self, admin_object::Is};
 
 use super::{DEPLOYMENT, META_STORE, Objects, VOLUME, kind};
 
@@ -71,7 +71,7 @@ impl Objects {
             let mut object = v1::AdminObject::clone(object);
             match object.is.as_mut()? {
                 Is::MetaStore(_) | Is::Volume(_) | Is::Deployment(_) => return None,
-                Is::Token(token) if token.kind() == TokenKind::Volume => {
+                Is::Token(token) if token.is_for_one_volume() => {
                     token.volume = *ids.get(&token.volume)?;
                 }
                 Is::VolumeProxyGroup(of) => of.volume = *ids.get(&of.volume)?,
