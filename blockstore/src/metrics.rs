@@ -49,7 +49,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Counters with the label `volume`, registered with `registry` if there is one. A second store of the same volume in one
-    /// registry counts for itself, unregistered, with a warning.
+    /// registry replaces the first there, as when a proxy follows the volume to another bucket.
     pub fn new(volume_name: &str, registry: Option<&Registry>) -> Self {
         let opts = |name: &str, help: &str| {
             Opts::new(format!("heliofs_blockstore_{name}"), help).const_label("volume", volume_name)
@@ -57,13 +57,13 @@ impl Metrics {
         let counter = |name: &str, help: &str| {
             let counter = IntCounter::with_opts(opts(name, help))
                 .expect("names are literals that prometheus accepts");
-            register(registry, Box::new(counter.clone()), name);
+            register(registry, &counter, name);
             counter
         };
         let gauge = |name: &str, help: &str| {
             let gauge = IntGauge::with_opts(opts(name, help))
                 .expect("names are literals that prometheus accepts");
-            register(registry, Box::new(gauge.clone()), name);
+            register(registry, &gauge, name);
             gauge
         };
         Self {
@@ -106,10 +106,19 @@ impl Metrics {
     }
 }
 
-fn register(registry: Option<&Registry>, metric: Box<dyn prometheus::core::Collector>, name: &str) {
-    if let Some(registry) = registry
-        && let Err(error) = registry.register(metric)
-    {
+fn register<M>(registry: Option<&Registry>, metric: &M, name: &str)
+where
+    M: prometheus::core::Collector + Clone + 'static,
+{
+    let Some(registry) = registry else { return };
+    let boxed = || Box::new(metric.clone());
+    let registered = match registry.register(boxed()) {
+        Err(prometheus::Error::AlreadyReg) => registry
+            .unregister(boxed())
+            .and_then(|()| registry.register(boxed())),
+        other => other,
+    };
+    if let Err(error) = registered {
         tracing::warn!(name, %error, "metric is not registered");
     }
 }

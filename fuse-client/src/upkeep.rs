@@ -55,8 +55,9 @@ impl Upkeep {
         runtime.spawn(upkeep.clone().run_abandoned(unnamed));
         runtime.spawn(upkeep.clone().run_calls());
         // A mirror's mounts clean up its own bucket, from which nobody else deletes.
-        if options.delete_segments && (!options.read_only || data.store().second_bucket().is_some())
-        {
+        // It may get that bucket later.
+        let has_replica = data.store().second_bucket().is_some() || cx.session().welcome().mirror;
+        if options.delete_segments && (!options.read_only || has_replica) {
             runtime.spawn(upkeep.clone().run_deletions());
         }
         if options.read_only {

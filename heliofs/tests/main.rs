@@ -21,6 +21,7 @@ mod cli_sync;
 mod cli_warmup;
 mod cli_watch;
 mod cli_who;
+mod client_failover;
 mod client_session;
 mod cluster_coherence;
 mod cluster_crash;

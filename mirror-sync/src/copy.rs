@@ -171,6 +171,12 @@ impl Copier {
         }
     }
 
+    /// Continues the totals of an earlier copier of this process.
+    #[must_use]
+    pub fn counting_from(self, progress: CopyProgress) -> Self {
+        Self { progress, ..self }
+    }
+
     /// Copies until cancelled; what is under way then is left to others. `news`: what reads of this process find out.
     pub fn run(
         self,

@@ -7,8 +7,9 @@ use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::HeaderValue;
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::serve::{Listener, ListenerExt};
 use prometheus::{HistogramOpts, HistogramVec, Registry};
@@ -16,6 +17,7 @@ use s3s::service::S3Service;
 use tokio_util::sync::CancellationToken;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
+use crate::readiness::{self, Readiness};
 use crate::swift::Swift;
 
 /// Which operation a request turned out to be, and whose key it has.
@@ -127,13 +129,27 @@ fn browsers(origins: Vec<HeaderValue>) -> CorsLayer {
 }
 
 /// Answers balancers. A signed request for this path means a bucket or a key of that name.
-async fn health(request: Request, next: Next) -> Response {
+async fn health(
+    State(state): State<Option<Arc<dyn Readiness>>>,
+    request: Request,
+    next: Next,
+) -> Response {
     let is_signed =
         request.headers().contains_key("authorization") || request.uri().query().is_some();
-    match request.uri().path() == "/healthz" && request.method().is_safe() && !is_signed {
-        true => "ok\n".into_response(),
+    let is_probe = matches!(request.uri().path(), "/healthz" | "/ready");
+    match is_probe && request.method().is_safe() && !is_signed {
+        true => readiness::respond(state.and_then(|state| state.unready())),
         false => next.run(request).await,
     }
+}
+
+/// Tells a client to retry, which a load balancer may route to another gateway.
+fn superseded() -> Response {
+    let body = "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>ServiceUnavailable</Code>\
+                <Message>The volume has moved to a cluster that this gateway does not use.\
+                </Message></Error>";
+    let headers = [(CONTENT_TYPE, "application/xml"), (RETRY_AFTER, "1")];
+    (StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response()
 }
 
 /// All that a gateway answers. `origins`: of web pages whose scripts may ask.
@@ -143,10 +159,32 @@ pub fn routes(
     observer: Observer,
     origins: Vec<HeaderValue>,
 ) -> Router {
+    routes_with_readiness(s3, swift, observer, origins, None)
+}
+
+/// Like [`routes`]. Probes report `readiness`, and requests get 503 while it is superseded.
+pub fn routes_with_readiness(
+    s3: S3Service,
+    swift: Arc<Swift>,
+    observer: Observer,
+    origins: Vec<HeaderValue>,
+    readiness: Option<Arc<dyn Readiness>>,
+) -> Router {
+    let state = readiness.clone();
     let answer = move |request: Request| async move {
-        match Swift::is_asked(&request) {
+        let is_superseded = || state.as_ref().is_some_and(|state| state.is_superseded());
+        if is_superseded() {
+            return superseded();
+        }
+        let is_read = request.method().is_safe();
+        let response = match Swift::is_asked(&request) {
             true => swift.answer(request).await,
             false => crate::s3::answer(&s3, request).await,
+        };
+        // The request may have waited through a handover. A write that succeeded stays valid.
+        match (is_read || !response.status().is_success()) && is_superseded() {
+            true => superseded(),
+            false => response,
         }
     };
     let mut router = Router::new().fallback(answer);
@@ -155,7 +193,7 @@ pub fn routes(
     }
     router
         .layer(from_fn_with_state(observer, observe))
-        .layer(from_fn(health))
+        .layer(from_fn_with_state(readiness, health))
 }
 
 /// Serves until `stop`.

@@ -4,6 +4,7 @@
 //! - [`ranges`]: what members hold and fetch at once
 //! - [`group`]: the mounts' side: which member is asked, when the bucket is asked instead
 //! - [`server`]: a member
+//! - [`readiness`]: whether a member or a gateway can serve
 //! - [`dirty`]: segments that members took instead of the bucket
 //! - [`objects`]: files of a volume as objects; [`s3`] and [`swift`]: those over a protocol; [`keys`]: for whom; [`door`]: the way in
 //!
@@ -17,6 +18,7 @@ pub mod group;
 pub mod keys;
 pub mod objects;
 pub mod ranges;
+pub mod readiness;
 pub mod s3;
 pub mod server;
 pub mod swift;

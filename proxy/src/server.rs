@@ -45,6 +45,7 @@ pub use self::uploader::Uploader;
 pub use self::volume::Volume;
 use self::writeback::Uploads;
 use crate::ranges::{length_of, start_of};
+use crate::readiness::Readiness;
 
 /// Ranges on their way at once: so much memory they may take, and a link that is full is no faster with more.
 const FLIGHTS_MAX: usize = 64;
@@ -69,6 +70,7 @@ pub struct Server {
     flights: Mutex<HashMap<Key, Arc<Flight>>>,
     metrics: Metrics,
     registry: Registry,
+    readiness: Mutex<Option<Arc<dyn Readiness>>>,
 }
 
 /// What became of a range that is wanted.
@@ -110,21 +112,38 @@ impl Server {
             flights: Mutex::default(),
             metrics,
             registry,
+            readiness: Mutex::default(),
         }))
     }
 
     /// From now on it serves these volumes.
     pub fn set_volumes(&self, volumes: impl IntoIterator<Item = Arc<Volume>>) {
-        let mut by_name: HashMap<String, Vec<_>> = HashMap::new();
-        for volume in volumes {
-            for name in volume.names() {
-                let known = by_name.entry(name.to_owned()).or_default();
-                if !known.iter().any(|known| Arc::ptr_eq(known, &volume)) {
-                    known.push(Arc::clone(&volume));
+        self.volumes.store(Arc::new(by_name(volumes)));
+    }
+
+    /// Serves `new` in place of `old`, and leaves the other volumes as they are.
+    pub fn replace_volume(&self, old: &Arc<Volume>, new: &Arc<Volume>) {
+        self.volumes.rcu(|volumes| {
+            let mut next = by_name([Arc::clone(new)]);
+            for (name, known) in volumes.iter() {
+                for kept in known.iter().filter(|known| !Arc::ptr_eq(known, old)) {
+                    next.entry(name.clone()).or_default().push(Arc::clone(kept));
                 }
             }
+            next
+        });
+    }
+
+    /// Sets what `/ready` reports. Until then the server is always ready.
+    pub fn set_readiness(&self, readiness: Arc<dyn Readiness>) {
+        *self.readiness.lock() = Some(readiness);
+    }
+
+    fn unready(&self) -> Option<&'static str> {
+        match self.draining.is_cancelled() {
+            true => Some("the proxy is stopping"),
+            false => self.readiness.lock().as_ref()?.unready(),
         }
-        self.volumes.store(Arc::new(by_name));
     }
 
     /// Bytes that are on disk.
@@ -294,6 +313,19 @@ impl Server {
             tracing::error!(%error, "it was not dropped");
         }
     }
+}
+
+fn by_name(volumes: impl IntoIterator<Item = Arc<Volume>>) -> HashMap<String, Vec<Arc<Volume>>> {
+    let mut by_name: HashMap<String, Vec<_>> = HashMap::new();
+    for volume in volumes {
+        for name in volume.names() {
+            let known = by_name.entry(name.to_owned()).or_default();
+            if !known.iter().any(|known| Arc::ptr_eq(known, &volume)) {
+                known.push(Arc::clone(&volume));
+            }
+        }
+    }
+    by_name
 }
 
 /// Fetches a range, passes it on, and keeps it if it is sound.

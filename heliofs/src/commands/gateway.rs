@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Parser};
+use fuse_client::Fs;
 use heliofs_proto::v1::UpdateVolumeRequest;
 use heliofs_proxy::door::{self, Line, Observer};
 use heliofs_proxy::objects::Objects;
@@ -33,8 +34,8 @@ use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::buckets::BucketAccess;
-use crate::target::connect::{Access, Target};
-use crate::target::saved;
+use crate::target::connect::Access;
+use crate::target::{health, regions};
 
 /// How long answers under way may take when it is told to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
@@ -44,7 +45,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// helio://HOST[,HOST…]/NAME, or a name that `heliofs auth` saved.
+    /// helio://HOST[,HOST…]/NAME, or a name that `heliofs auth` saved. With several helio://…/NAME, separated by commas, the gateway
+    /// uses the cluster that writes the volume, also after a forced promotion.
     #[arg(value_name = "META-URL")]
     url: String,
     /// Where to listen for S3 and Swift requests.
@@ -121,13 +123,10 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let mut signals = Stop::catch()?;
     let mut access = options.access.clone();
     let mut serving = Serving::by_options(options.options, &mut access)?;
-    serving.buckets = options.buckets;
+    serving.buckets = options.buckets.or_saved(&options.url)?;
     serving.read_only |= options.read_only;
-    if let Some(saved) = saved::find(&options.url)? {
-        serving.buckets = serving.buckets.or(saved.buckets);
-    }
-    let target = access.target(&options.url, None)?;
-    log::name_volume(&target.volume);
+    let regions = regions::locate(&access, &options.url, None).await?;
+    log::name_volume(&regions.first().volume);
     let tls = options.https.load()?;
     let listener = TcpListener::bind(options.address)
         .await
@@ -135,14 +134,16 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let address = listener.local_addr().while_("look at the own address")?;
     let scheme = if tls.is_some() { "https" } else { "http" };
     let place = format!("{scheme}://{address}");
-    let (fs, registry) = serving.open(target.region(), place.clone()).await?;
+    let open = serving.open(regions, place.clone()).await?;
+    let (fs, registry) = (open.fs, open.registry);
     let session = fs.session();
-    let is_read_only = serving.read_only || session.welcome().mirror || session.welcome().read_only;
+    let volume = session.region().volume;
+    let is_read_only = open.read_only || !keys::may_write(&session);
     if !is_read_only {
-        raise_level(&target, &session).await?;
+        raise_level(&session).await?;
     }
-    let keys = OfTokens::new(&target, session.volume_id(), is_read_only);
-    let own = keys.refresh().await;
+    let mut keys = OfTokens::new(&session, open.read_only);
+    let own = keys.refresh(&session).await;
     let stop = CancellationToken::new();
     let user = (
         nix::unistd::geteuid().as_raw(),
@@ -155,7 +156,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         options.owner.unwrap_or(user),
         options.max_transfers,
     ));
-    let swift = Swift::new(Arc::clone(&objects), keys.keys(), &target.volume, scheme);
+    let swift = Swift::new(Arc::clone(&objects), keys.keys(), &volume, scheme);
     let s3 = s3::service(objects, keys.keys(), &options.domain).map_err(Failure::usage)?;
     let log = options.access_log.as_deref().map(access_log).transpose()?;
     let observer = Observer::new(&registry, log).while_("count requests")?;
@@ -163,21 +164,24 @@ async fn serve(options: Options, json: bool) -> Outcome {
         output::line(json!({
             "address": address.to_string(),
             "url": place,
-            "volume": target.volume,
+            "volume": volume,
             "read_only": is_read_only,
             "access_key": keys::OWN,
         }))?;
     } else {
         output::line(format_args!(
-            "serving {} at {place}\naccess keys are the names of its tokens ({own}), secret keys the SHA-256 of their texts:\n  \
-             printf %s \"$(cat TOKEN-FILE)\" | sha256sum",
-            target.volume
+            "serving {volume} at {place}\naccess keys are the names of its tokens ({own}), secret keys the SHA-256 of their texts:\n  \
+             printf %s \"$(cat TOKEN-FILE)\" | sha256sum"
         ))?;
     }
     service_manager::tell(service_manager::READY);
-    tokio::spawn(keys.follow());
+    tokio::spawn(keys.follow(Arc::clone(&fs)));
+    if is_read_only && !open.read_only {
+        tokio::spawn(raise_level_once_writable(Arc::clone(&fs)));
+    }
     let entry = Door::new(listener, tls).while_("look at the own address")?;
-    let routes = door::routes(s3, swift, observer, options.allow_origin);
+    let routes =
+        door::routes_with_readiness(s3, swift, observer, options.allow_origin, Some(open.health));
     let mut serving = tokio::spawn(door::serve(routes, entry, stop.clone()));
     let signal = tokio::select! {
         ended = &mut serving => {
@@ -196,15 +200,35 @@ async fn serve(options: Options, json: bool) -> Outcome {
     Ok(())
 }
 
+/// A gateway that starts at a mirror can raise the feature version only after a promotion.
+async fn raise_level_once_writable(fs: Arc<Fs>) {
+    loop {
+        let session = fs.session();
+        let welcome = session.welcome();
+        if keys::may_write(&session) {
+            let Err(failure) = raise_level(&session).await else {
+                return;
+            };
+            tracing::error!(
+                why = failure.message(),
+                "uploads fail until you run `heliofs config --core-level {CORE_LEVEL_OBJECTS}`"
+            );
+        }
+        health::reconnected(|| Some(fs.session()), &welcome).await;
+    }
+}
+
 /// Lets the volume have objects, if nobody is left behind by that.
-async fn raise_level(target: &Target, session: &Session) -> Outcome {
+async fn raise_level(session: &Session) -> Outcome {
+    let target = session.region();
     let mut settings = session.settings();
     if settings.core_level >= CORE_LEVEL_OBJECTS {
         return Ok(());
     }
     let by_hand = format!(
-        "heliofs config {} --core-level {CORE_LEVEL_OBJECTS}",
-        target.url
+        "heliofs config helio://{}/{} --core-level {CORE_LEVEL_OBJECTS}",
+        target.cluster.peers().join(","),
+        target.volume
     );
     let known = target.cluster.core_level_of_all().await;
     if known < CORE_LEVEL_OBJECTS {

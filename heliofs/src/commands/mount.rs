@@ -67,7 +67,7 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
     // The background process finds it for itself, so that no secret is in its arguments.
     let typed = match saved::find(&url)? {
         Some(saved) if name.is_none() => {
-            options.serving.buckets = options.serving.buckets.or(saved.buckets);
+            options.serving.buckets = options.serving.buckets.or_saved(&url)?;
             let given = options.access.token.is_some();
             let access = options.access.or_file(Some(saved.token_file));
             options.access = access.or_ca(saved.tls_ca);

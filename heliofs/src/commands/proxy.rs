@@ -1,25 +1,24 @@
 //! `heliofs proxy`: a member of a proxy group. Serves objects of volumes to the mounts of a region, until it is told to stop.
 
 mod keeper;
+mod served;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::{Bucket, StoreOptions};
 use clap::Args;
-use heliofs_proto::ids::VolumeId;
-use heliofs_proto::v1;
-use heliofs_proxy::server::{Gate, Quota, Uploader};
+use heliofs_proxy::server::{Quota, Uploader};
 use heliofs_proxy::{Server, Volume};
+use meta_client::Region;
 use prometheus::Registry;
 use serde_json::json;
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
-use self::keeper::OfCluster;
+use self::served::{AllServed, Served};
 use crate::directories;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
@@ -30,13 +29,7 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::show::output;
 use crate::show::units::{self, show_size};
 use crate::target::buckets::BucketAccess;
-use crate::target::connect::{Access, Target};
-use crate::target::readdress::{self, Buckets};
-use crate::target::{lookup, saved};
-use crate::volume::segments;
-
-/// Mounts ask the bucket themselves before a fetch takes so long.
-const FETCH_WITHIN: Duration = Duration::from_secs(10);
+use crate::target::connect::Access;
 
 /// How long answers under way may take when it is told to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);
@@ -52,7 +45,8 @@ const DELAY_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// Volumes to serve: helio://HOST[,HOST…]/NAME, or names that `heliofs auth` saved.
+    /// Volumes to serve: helio://HOST[,HOST…]/NAME, or names that `heliofs auth` saved. Join the URLs of one volume in several
+    /// clusters with commas to follow a forced promotion.
     #[arg(value_name = "META-URL", required = true)]
     volumes: Vec<String>,
     /// Where to listen for mounts. Whoever has a token of a volume reads its data here.
@@ -111,15 +105,16 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let registry = crate::service::tls_metrics::registry();
     let mut served = Vec::new();
     for url in &options.volumes {
-        served.push(Served::open(&options, url, &registry).await?);
+        served.push(Arc::new(Served::open(&options, url, &registry).await?));
     }
+    let served = Arc::new(AllServed(served));
     let folder = options.disk_folder.clone().unwrap_or_else(default_folder);
     let server = open(&folder, options.disk_quota, &served, registry)?;
     let listener = TcpListener::bind(options.bind_addr)
         .await
         .while_(format_args!("listen at {}", options.bind_addr))?;
     let address = listener.local_addr().while_("look at the own address")?;
-    let names: Vec<&str> = served.iter().map(|it| it.target.volume.as_str()).collect();
+    let names: Vec<String> = served.volumes().iter().map(|it| it.name.clone()).collect();
     if json {
         output::line(json!({
             "address": address.to_string(),
@@ -158,10 +153,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         delay: (!options.no_writeback).then_some(options.writeback_delay),
         tasks: TaskTracker::new(),
     };
-    served
-        .iter()
-        .try_for_each(|volume| uploaders.start(volume))?;
-    tokio::spawn(follow(served, uploaders.clone()));
+    served.0.iter().try_for_each(|it| it.start(&uploaders))?;
     let door = Door::new(listener, tls).while_("look at the own address")?;
     let mut serving = tokio::spawn(server.serve(door, stop.clone()));
     let signal = tokio::select! {
@@ -193,17 +185,15 @@ struct Uploaders {
 }
 
 impl Uploaders {
-    fn start(&self, served: &Served) -> Outcome {
-        let (server, volume) = (Arc::clone(&self.server), Arc::clone(&served.volume));
-        let uploader = Uploader::new(server, volume, served.target.region(), self.delay);
+    /// The uploader runs until the result is dropped.
+    fn start(&self, volume: &Arc<Volume>, region: &Region) -> Outcome<DropGuard> {
+        let (server, volume) = (Arc::clone(&self.server), Arc::clone(volume));
+        let uploader = Uploader::new(server, volume, region.clone(), self.delay);
         let uploader = uploader.while_("read the CA of --tls-ca")?;
-        self.tasks.spawn(
-            served
-                .left
-                .clone()
-                .run_until_cancelled_owned(uploader.run()),
-        );
-        Ok(())
+        let stop = CancellationToken::new();
+        self.tasks
+            .spawn(stop.clone().run_until_cancelled_owned(uploader.run()));
+        Ok(stop.drop_guard())
     }
 
     /// Waits until the buckets have everything. Errors: that takes too long, or a second signal comes.
@@ -232,7 +222,7 @@ impl Uploaders {
 fn open(
     folder: &Path,
     quota: Quota,
-    served: &[Served],
+    served: &Arc<AllServed>,
     registry: Registry,
 ) -> Outcome<Arc<Server>> {
     let server = Server::open(folder, quota, registry).map_err(|error| {
@@ -240,7 +230,8 @@ fn open(
         Failure::new(format!("cannot use {shown} as the disk folder: {error}"))
             .hint("--disk-folder names one that this proxy alone uses")
     })?;
-    server.set_volumes(served.iter().map(|it| Arc::clone(&it.volume)));
+    server.set_volumes(served.volumes());
+    server.set_readiness(served.clone());
     Ok(server)
 }
 
@@ -248,136 +239,6 @@ fn default_folder() -> PathBuf {
     match nix::unistd::geteuid().is_root() {
         true => PathBuf::from("/var/cache/heliofs-proxy"),
         false => directories::home("XDG_CACHE_HOME", ".cache").join("heliofs/proxy"),
-    }
-}
-
-/// A volume that is served, and how its buckets are reached.
-struct Served {
-    target: Target,
-    access: BucketAccess,
-    buckets: Buckets,
-    gate: Arc<Gate>,
-    volume: Arc<Volume>,
-    /// The volume has moved to other buckets.
-    left: CancellationToken,
-    registry: Registry,
-}
-
-impl Served {
-    async fn open(options: &Options, url: &str, registry: &Registry) -> Outcome<Self> {
-        let target = options.access.target(url, None)?;
-        let access = match saved::find(url)? {
-            Some(saved) => options.buckets.clone().or(saved.buckets),
-            None => options.buckets.clone(),
-        };
-        let found = lookup::find(&target.cluster, &target.volume).await?;
-        let buckets = reach(&access, &found).await?;
-        let gate = Gate::new(Arc::new(OfCluster {
-            cluster: target.cluster.clone(),
-            volume: target.volume.clone(),
-        }));
-        let volume = open_volume(&gate, &found, &buckets, registry)?;
-        Ok(Self {
-            gate,
-            target,
-            access,
-            buckets,
-            volume,
-            left: CancellationToken::new(),
-            registry: registry.clone(),
-        })
-    }
-
-    /// Whether the volume has moved to other buckets, which are open now.
-    async fn look(&mut self, uploaders: &Uploaders) -> Outcome<bool> {
-        let found = lookup::find(&self.target.cluster, &self.target.volume).await?;
-        let said = (
-            found.storage.clone().unwrap_or_default(),
-            found.second.clone(),
-        );
-        let now = self.access.apply(said.0, said.1)?;
-        if readdress::ways(&now) == readdress::ways(&self.buckets) {
-            return Ok(false);
-        }
-        let now = reach(&self.access, &found).await?;
-        let moved = !readdress::same(&now, &self.buckets);
-        if moved {
-            self.volume = open_volume(&self.gate, &found, &now, &self.registry)?;
-            std::mem::take(&mut self.left).cancel();
-            uploaders.start(self)?;
-        } else {
-            self.volume.own.reach().change(&now.0)?;
-            if let (Some((bucket, _)), Some(storage)) = (&self.volume.second, &now.1) {
-                bucket.reach().change(storage)?;
-            }
-        }
-        tracing::info!(
-            volume = self.target.volume,
-            bucket = now.0.bucket,
-            "the volume's bucket is reached in another way"
-        );
-        self.buckets = now;
-        Ok(moved)
-    }
-}
-
-/// A volume's buckets as they are reached from here; they answer.
-async fn reach(access: &BucketAccess, found: &v1::Volume) -> Outcome<Buckets> {
-    let storage = found.storage.clone().unwrap_or_default();
-    let buckets = access.apply(storage, found.second.clone())?;
-    segments::bucket(&buckets.0, lookup::prefix(found)).await?;
-    Ok(buckets)
-}
-
-fn open_volume(
-    gate: &Arc<Gate>,
-    found: &v1::Volume,
-    (storage, second): &Buckets,
-    registry: &Registry,
-) -> Outcome<Arc<Volume>> {
-    let options = StoreOptions {
-        deadline: FETCH_WITHIN,
-        attempt_timeout: FETCH_WITHIN / 2,
-        registry: Some(registry.clone()),
-        ..StoreOptions::default()
-    };
-    let prefix = lookup::prefix(found);
-    let second = second.as_ref().map(|second| {
-        let bucket = Bucket::open_second(second, prefix, &options)?;
-        Ok::<_, Failure>((bucket, second.uuid.clone()))
-    });
-    Ok(Arc::new(Volume {
-        name: found.name.clone(),
-        gate: Arc::clone(gate),
-        id: VolumeId(found.id),
-        own: Bucket::open(storage, prefix, &options)?,
-        second: second.transpose()?,
-    }))
-}
-
-/// Has the server follow what the clusters say of the volumes' buckets.
-async fn follow(mut served: Vec<Served>, uploaders: Uploaders) {
-    loop {
-        tokio::time::sleep(readdress::LOOK_EVERY).await;
-        let mut moved = false;
-        for volume in &mut served {
-            match volume.look(&uploaders).await {
-                Ok(has_moved) => moved |= has_moved,
-                // Asked again at the next look.
-                Err(failure) => {
-                    tracing::warn!(
-                        volume = volume.target.volume,
-                        why = failure.message(),
-                        "cannot tell whether the volume's bucket has changed; what is known stays in use"
-                    );
-                }
-            }
-        }
-        if moved {
-            uploaders
-                .server
-                .set_volumes(served.iter().map(|it| Arc::clone(&it.volume)));
-        }
     }
 }
 

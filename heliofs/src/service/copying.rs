@@ -177,6 +177,8 @@ pub(crate) fn count(
 pub(crate) struct WorkerHost {
     /// The session now.
     pub(crate) session: Mutex<Session>,
+    /// The bucket that is filled, for health checks.
+    pub(crate) probe: Mutex<Option<Arc<Bucket>>>,
     /// What was done last.
     pub(crate) progress: Mutex<CopyProgress>,
     /// The same, for /metrics.

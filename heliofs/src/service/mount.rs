@@ -5,6 +5,7 @@ mod epochs;
 mod home;
 mod near;
 pub(crate) mod options;
+mod volume_key;
 
 use std::time::Duration;
 

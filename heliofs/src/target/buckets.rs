@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 use std::ffi::OsString;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use blockstore::object::s3::S3Place;
 use clap::Args;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::show::failure::{Failure, Outcome};
+use crate::target::saved;
 
 /// Addresses and keys from the command line or the environment; what is not given is as the cluster says.
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
@@ -42,6 +43,21 @@ pub(crate) struct BucketAccess {
     #[arg(skip)]
     #[serde(skip)]
     following: Arc<Mutex<HashSet<String>>>,
+    /// See [`BucketAccess::for_one_volume`].
+    #[arg(skip)]
+    #[serde(skip)]
+    bound: Option<Arc<Bound>>,
+    /// The name that `heliofs auth` saved settings under, and what was given besides those.
+    #[arg(skip)]
+    #[serde(skip)]
+    saved_as: Option<Arc<(String, BucketAccess)>>,
+}
+
+/// The uuids of the buckets that `--bucket` and `--bucket2` refer to.
+#[derive(Debug, Default)]
+struct Bound {
+    first: OnceLock<String>,
+    second: OnceLock<String>,
 }
 
 /// A pair of keys as given, else of HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY with `which` behind; `None`: neither is there.
@@ -136,6 +152,19 @@ impl BucketAccess {
         storage: StorageConfig,
         second: Option<StorageConfig>,
     ) -> Outcome<(StorageConfig, Option<StorageConfig>)> {
+        if let Some(bound) = &self.bound {
+            let is_first_use = bound.first.set(storage.uuid.clone()).is_ok();
+            if let Some(second) = second
+                .as_ref()
+                .filter(|it| bound.first.get() != Some(&it.uuid))
+            {
+                bound.second.get_or_init(|| second.uuid.clone());
+            }
+            if !is_first_use {
+                let second = second.map(|second| self.apply_bound(bound, second));
+                return Ok((self.apply_bound(bound, storage)?, second.transpose()?));
+            }
+        }
         let first = Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?;
         let following = &mut self.following.lock();
         let first = first.apply(storage, following);
@@ -150,6 +179,56 @@ impl BucketAccess {
         };
         let other = Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?;
         Ok((first, Some(other.apply(second, following))))
+    }
+
+    fn apply_bound(&self, bound: &Bound, storage: StorageConfig) -> Outcome<StorageConfig> {
+        let way = if bound.first.get() == Some(&storage.uuid) {
+            Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?
+        } else if bound.second.get() == Some(&storage.uuid) {
+            Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?
+        } else {
+            return Ok(storage);
+        };
+        Ok(way.apply(storage, &mut self.following.lock()))
+    }
+
+    /// Ties each override to the bucket that it is first applied to. A promotion swaps the roles
+    /// of the buckets, and one bucket's address or credentials must not be used for the other.
+    pub(crate) fn for_one_volume(self) -> Self {
+        Self {
+            bound: Some(Arc::default()),
+            ..self
+        }
+    }
+
+    /// What is given here, and for the rest what `heliofs auth` has saved under `name`, if any.
+    pub(crate) fn or_saved(self, name: &str) -> Outcome<Self> {
+        Ok(match saved::find(name)? {
+            Some(saved) => Self {
+                saved_as: Some(Arc::new((name.to_owned(), self.clone()))),
+                ..self.or(saved.buckets)
+            },
+            None => self,
+        })
+    }
+
+    /// The same, with the settings that `heliofs auth` has saved by now.
+    pub(crate) fn reloaded(&self) -> Self {
+        let Some((name, given)) = self.saved_as.as_deref() else {
+            return self.clone();
+        };
+        match saved::find(name) {
+            Ok(Some(saved)) => Self {
+                bound: self.bound.clone(),
+                saved_as: self.saved_as.clone(),
+                ..given.clone().or(saved.buckets)
+            },
+            Ok(None) => self.clone(),
+            Err(failure) => {
+                tracing::warn!(why = failure.message(), "cannot reload the saved settings");
+                self.clone()
+            }
+        }
     }
 
     /// Whether anything is said here of a source region's bucket.
@@ -167,7 +246,7 @@ impl BucketAccess {
             bucket2: self.bucket2.or(other.bucket2),
             access_key2: self.access_key2.or(other.access_key2),
             secret_key2: self.secret_key2.or(other.secret_key2),
-            following: self.following,
+            ..self
         }
     }
 

@@ -7,11 +7,12 @@ use blockstore::object::Reach;
 use blockstore::{Bucket, StoreOptions};
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use meta_client::Session;
-use parking_lot::Mutex;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::show::failure::{Failure, Outcome};
 use crate::target::buckets::BucketAccess;
+use crate::target::health;
 
 /// How often the cluster is asked.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
@@ -30,6 +31,14 @@ pub(crate) struct Open {
 
 /// The region's own bucket and the other one's.
 pub(crate) type Buckets = (StorageConfig, Option<StorageConfig>);
+
+/// The buckets as the cluster named them to a session.
+pub(crate) fn of(welcome: &Welcome) -> Buckets {
+    (
+        welcome.storage.clone().unwrap_or_default(),
+        welcome.second.clone(),
+    )
+}
 
 /// How they are reached; other settings are no reason to do anything.
 pub(crate) fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
@@ -57,33 +66,45 @@ pub(crate) fn same(one: &Buckets, other: &Buckets) -> bool {
 }
 
 /// Has all that is `open` follow what the cluster says, as it is reached from here (`access`), until `stop`, or until there is no
-/// `session`. `known`: what was reached last.
+/// `session`. `in_use`: how the buckets were opened.
 pub(crate) async fn follow(
     session: impl Fn() -> Option<Session>,
-    access: BucketAccess,
+    mut access: BucketAccess,
     open: Open,
     welcome: Arc<Welcome>,
-    known: Arc<Mutex<Vec<StorageConfig>>>,
+    mut in_use: Buckets,
     stop: CancellationToken,
 ) {
-    let mut said: Buckets = (
-        welcome.storage.clone().unwrap_or_default(),
-        welcome.second.clone(),
-    );
+    let mut said = of(&welcome);
+    let mut latest = Arc::clone(&welcome);
     loop {
         tokio::select! {
+            biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK_EVERY) => {}
+            () = sleep(LOOK_EVERY) => {}
+            // After a promotion, the same bucket may come with credentials that can write.
+            () = health::reconnected(&session, &latest) => {}
         }
         let Some(session) = session() else { return };
-        let Ok(volume) = session.volume().await else {
+        latest = session.welcome();
+        let Some(Ok(volume)) = stop.run_until_cancelled(session.volume()).await else {
             continue;
         };
         let now: Buckets = (volume.storage.unwrap_or_default(), volume.second);
-        if ways(&now) == ways(&said) || !same(&now, &said) {
+        if !same(&now, &said) {
+            // Other buckets are opened between two streams, when no request is in flight.
+            if !same(&now, &of(&session.welcome())) {
+                session.reconnect();
+            }
             continue;
         }
-        stop_if_left(&open, &known, &welcome.prefix).await;
+        access = access.reloaded();
+        let wanted = access.apply(now.0.clone(), now.1.clone());
+        let is_in_use = wanted.is_ok_and(|wanted| ways(&wanted) == ways(&in_use));
+        if is_in_use && ways(&now) == ways(&said) {
+            continue;
+        }
+        stop_if_left(&open, &in_use.0, &welcome.prefix).await;
         let taken = take_up(&access, &open, &now, &welcome.prefix);
         let taken = tokio::time::timeout(REACHED_WITHIN, taken).await;
         match taken.unwrap_or_else(|_| Err(Failure::new("it does not answer"))) {
@@ -92,17 +113,13 @@ pub(crate) async fn follow(
                     bucket = now.0.bucket,
                     "the bucket has another address or other keys"
                 );
-                if let Some(own) = reached
-                    .first()
-                    .filter(|it| it.access_key != now.0.access_key)
-                {
+                if reached.0.access_key != now.0.access_key {
                     tracing::warn!(
-                        access_key = own.access_key,
+                        access_key = reached.0.access_key,
                         "this process keeps the keys that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
                     );
                 }
-                *known.lock() = reached;
-                said = now;
+                (in_use, said) = (reached, now);
             }
             // Asked again at the next look.
             Err(failure) => tracing::warn!(
@@ -114,12 +131,9 @@ pub(crate) async fn follow(
 }
 
 /// Nothing more is stored in a bucket that the volume has left: nobody else would find it.
-async fn stop_if_left(open: &Open, known: &Mutex<Vec<StorageConfig>>, prefix: &str) {
-    let Some(now) = known.lock().first().cloned() else {
-        return;
-    };
+async fn stop_if_left(open: &Open, now: &StorageConfig, prefix: &str) {
     let asked = async {
-        let bucket = Bucket::open(&now, prefix, &StoreOptions::default())?;
+        let bucket = Bucket::open(now, prefix, &StoreOptions::default())?;
         bucket.moved_to().await
     };
     // Where nothing can be read nothing is stored either.
@@ -137,7 +151,7 @@ async fn take_up(
     open: &Open,
     (storage, second): &Buckets,
     prefix: &str,
-) -> Outcome<Vec<StorageConfig>> {
+) -> Outcome<Buckets> {
     let (storage, second) = access.apply(storage.clone(), second.clone())?;
     let bucket = Bucket::open(&storage, prefix, &StoreOptions::default())?;
     bucket.check_marker(&storage.uuid).await?;
@@ -149,7 +163,7 @@ async fn take_up(
             reach.change(second)?;
         }
     }
-    Ok(std::iter::once(storage).chain(second).collect())
+    Ok((storage, second))
 }
 
 #[cfg(test)]

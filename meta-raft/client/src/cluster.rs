@@ -132,6 +132,11 @@ impl Cluster {
         Self::new(url.peers.clone(), token, ClusterOptions::default())
     }
 
+    /// Whether `other` is a clone of this handle.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
     /// What every call proves now.
     pub fn token(&self) -> Token {
         self.inner.token.lock().clone()

@@ -1,5 +1,7 @@
 //! The clusters that may write a volume, one at a time: the one where it is written in the highest epoch is the one to talk to.
 
+mod set;
+
 use std::future::pending;
 use std::time::Duration;
 
@@ -10,8 +12,10 @@ use heliofs_proto::ids::{Epoch, Position};
 use heliofs_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
+pub use self::set::RegionSet;
 use crate::cluster::Cluster;
 use crate::error::{AttachError, ClusterError};
+use crate::url::MetaUrl;
 
 /// A cluster that does not say within this time how it stands is passed over.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -43,12 +47,30 @@ pub(crate) struct Standing {
     pub(crate) reign: Reign,
     /// Each epoch's first position.
     epochs: Vec<Position>,
+    volume_id: u32,
+    /// Where the cluster believes that the volume is written, if not in the cluster itself.
+    source: Option<MetaUrl>,
+    /// The cluster is a former source that has not rejoined.
+    handed_over: bool,
+    /// Another cluster told it of the promotion, so no administrator has vouched for `source`.
+    superseded: bool,
 }
 
 impl From<v1::Volume> for Standing {
     fn from(volume: v1::Volume) -> Self {
         let position = volume.position.map(Position::from).unwrap_or_default();
+        let mirror = volume.mirror.as_ref();
+        let source = mirror.and_then(|mirror| {
+            // A source that learned of its successor from the bucket alone has no address for it.
+            let mut url: MetaUrl = mirror.source.parse().ok()?;
+            url.volume.get_or_insert_with(|| mirror.volume.clone());
+            Some(url)
+        });
         Self {
+            volume_id: volume.id,
+            source,
+            superseded: mirror.is_some_and(|mirror| mirror.superseded),
+            handed_over: mirror.is_some_and(v1::MirrorOf::was_handed_over),
             reign: Reign {
                 epoch: position.epoch,
                 writes: volume.mirror.is_none(),
@@ -82,7 +104,7 @@ async fn look(region: &Region) -> Result<Standing, ClusterError> {
 }
 
 /// How the only cluster stands to the volume, for a session that follows one that ended there; nothing is known if it does not say.
-pub(crate) async fn standing(region: &Region) -> Standing {
+async fn standing(region: &Region) -> Standing {
     look(region).await.unwrap_or_default()
 }
 
@@ -120,20 +142,23 @@ fn greatest<E>(found: &[Result<Standing, E>]) -> Option<(usize, &Standing)> {
     answered.rev().max_by_key(|(_, standing)| standing.reign)
 }
 
-/// Where the volume is written in the highest epoch or, while nobody writes it, mirrored: an index.
-///
-/// Errors: none of them answers, or only such as stand below `least`.
-pub(crate) async fn choose(
-    regions: &[Region],
-    least: Reign,
-) -> Result<(usize, Standing), AttachError> {
-    let found = look_at_all(regions).await;
-    for (region, standing) in regions.iter().zip(&found) {
+fn log_silent(regions: &[Region], found: &[Result<Standing, ClusterError>]) {
+    for (region, standing) in regions.iter().zip(found) {
         if let Err(error) = standing {
             // A wrong name or token would be noticed only when the volume is to go there.
             tracing::warn!(volume = region.volume, %error, "a cluster does not say how it stands to the volume");
         }
     }
+}
+
+/// Where the volume is written in the highest epoch or, while nobody writes it, mirrored: an index.
+///
+/// Errors: none of them answers, or only such as stand below `least`.
+fn pick(
+    regions: &[Region],
+    found: Vec<Result<Standing, ClusterError>>,
+    least: Reign,
+) -> Result<(usize, Standing), AttachError> {
     match greatest(&found) {
         Some((index, standing)) if standing.reign >= least => Ok((index, standing.clone())),
         Some((index, standing)) => {
@@ -170,23 +195,26 @@ pub(crate) async fn choose(
 pub async fn newest(regions: &[Region]) -> Result<usize, AttachError> {
     match regions.len() {
         1 => Ok(0),
-        _ => choose(regions, Reign::default())
-            .await
-            .map(|(index, _)| index),
+        _ => {
+            let found = look_at_all(regions).await;
+            log_silent(regions, &found);
+            pick(regions, found, Reign::default()).map(|(index, _)| index)
+        }
     }
 }
 
 /// Waits until the volume is another region's than that of index `at`, looking every `pause`. `ours`: how that stands.
 pub(crate) async fn successor(
-    regions: &[Region],
+    regions: &RegionSet,
     at: usize,
     ours: impl Fn() -> Reign,
     pause: Duration,
 ) -> (usize, Standing) {
-    if regions.len() < 2 {
+    if !regions.may_move() {
         return pending().await;
     }
     loop {
+        let regions = regions.all();
         let others = regions.iter().enumerate();
         let others = others.map(|(index, region)| async move {
             match index == at {
@@ -223,7 +251,7 @@ mod tests {
         };
         Ok(Standing {
             reign,
-            epochs: Vec::new(),
+            ..Standing::default()
         })
     }
 

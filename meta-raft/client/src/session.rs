@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::error::{AttachError, ClusterError};
-use crate::regions::{Region, Reign};
+use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
 
@@ -108,7 +108,7 @@ impl Default for SessionOptions {
     }
 }
 
-/// Told where the volume's data is: when a session has begun, and when it comes to another cluster, in either case before any
+/// Told where the volume's data is: when a session has begun, and whenever it has resumed, in either case before any
 /// operation is sent there. May block.
 pub trait Arrival: Send + Sync {
     /// What a cluster said at first. An error ends the session, and says why.
@@ -208,13 +208,21 @@ impl Session {
     /// Errors: no node, no leader, refused token, no such volume. Needs a tokio runtime, which also runs its tasks.
     pub async fn attach(cluster: Cluster, options: SessionOptions) -> Result<Self, AttachError> {
         let volume = options.volume.clone();
-        let mut regions = vec![Region { cluster, volume }];
-        regions.extend(options.others.iter().cloned());
+        let regions = RegionSet::new(Region { cluster, volume }, options.others.clone());
+        Self::attach_in(regions, options).await
+    }
+
+    /// Like [`Session::attach`], in whichever of `regions` writes the volume, now and later.
+    /// `options.volume` and `options.others` are not used.
+    pub async fn attach_in(
+        regions: RegionSet,
+        options: SessionOptions,
+    ) -> Result<Self, AttachError> {
         Self::begin(regions, options, Reign::default()).await
     }
 
     fn begin(
-        regions: Vec<Region>,
+        regions: RegionSet,
         options: SessionOptions,
         least: Reign,
     ) -> BoxFuture<'static, Result<Self, AttachError>> {
@@ -267,6 +275,12 @@ impl Session {
         self.shared().end("detached");
     }
 
+    /// Resumes the session on a new stream, as after a change of leader. This updates
+    /// [`Session::welcome`] and tells the [`Arrival`] of the volume's current buckets.
+    pub fn reconnect(&self) {
+        self.shared().reconnect.notify_one();
+    }
+
     /// What the server said when the stream was last attached: lease, time-out, peers, storage, settings.
     pub fn welcome(&self) -> Arc<v1::Welcome> {
         self.shared().state.lock().welcome.clone()
@@ -299,7 +313,7 @@ impl Session {
 
     /// That cluster, and what the volume is called there.
     pub fn region(&self) -> Region {
-        self.shared().region().clone()
+        Region::clone(&self.shared().region())
     }
 
     /// The volume as the cluster knows it now, with the secrets of its buckets.

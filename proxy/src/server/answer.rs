@@ -1,5 +1,5 @@
 //! HTTP: `GET /<volume>/<segment>` with `Range`, `PUT` with `Content-Range` for what was just stored, `DELETE` for what turned out to
-//! be wrong, the requests of [`crate::dirty`], `/metrics`, `/healthz`.
+//! be wrong, the requests of [`crate::dirty`], `/metrics`, `/healthz`, `/ready`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +29,10 @@ const OBJECT_BYTES_MAX: usize = 72 << 20;
 pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let path = head.uri.path();
+    if path == "/ready" {
+        return crate::readiness::respond(server.unready());
+    }
+    // Liveness only: mounts leave a group that fails this, but need its cache most in an outage.
     if path == "/healthz" {
         return "ok\n".into_response();
     }

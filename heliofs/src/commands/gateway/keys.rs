@@ -4,15 +4,16 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fuse_client::Fs;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::admin_object::Is;
 use heliofs_proto::v1::{AdminObject, TokenKind};
 use heliofs_proxy::keys::{Holder, Keys};
-use meta_client::{Cluster, ClusterError};
+use meta_client::{Cluster, ClusterError, Session};
 
 use super::now;
 use crate::show::units::hex;
-use crate::target::connect::Target;
+use crate::target::health;
 use crate::volume::gateway_keys::{is_key, secret};
 
 /// The access key of the gateway's own token.
@@ -21,20 +22,31 @@ pub(super) const OWN: &str = "heliofs";
 /// A token that was deleted opens nothing after this time.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
+/// Whether the session's cluster accepts writes from it.
+pub(super) fn may_write(session: &Session) -> bool {
+    let welcome = session.welcome();
+    !welcome.mirror && !welcome.read_only
+}
+
 /// See the module.
 pub(super) struct OfTokens {
-    cluster: Cluster,
+    /// The cluster whose token is the secret of [`OWN`]. If each cluster has its own token, this
+    /// stays the first one used, so that S3 clients keep their credentials after a promotion.
+    own: Cluster,
     volume: VolumeId,
     read_only: bool,
+    /// The tokens as they were last listed.
+    tokens: Vec<AdminObject>,
     keys: Arc<Keys>,
 }
 
 impl OfTokens {
-    pub(super) fn new(target: &Target, volume: VolumeId, read_only: bool) -> Self {
+    pub(super) fn new(session: &Session, read_only: bool) -> Self {
         Self {
-            cluster: target.cluster.clone(),
-            volume,
+            own: session.cluster(),
+            volume: session.volume_id(),
             read_only,
+            tokens: Vec::new(),
             keys: Arc::default(),
         }
     }
@@ -43,22 +55,31 @@ impl OfTokens {
         &self.keys
     }
 
-    /// Asks the cluster. Which keys there are, for people.
-    pub(super) async fn refresh(&self) -> String {
-        let own = Holder {
-            secret: secret(self.cluster.token().secret()),
-            read_only: self.read_only,
-        };
-        let mut keys = HashMap::new();
-        match self.cluster.tokens().await {
-            Ok(tokens) => keys.extend(tokens.iter().filter_map(|token| self.holder(token))),
+    /// Asks the session's cluster. Which keys there are, for people.
+    pub(super) async fn refresh(&mut self, session: &Session) -> String {
+        let cluster = session.cluster();
+        if cluster.token() == self.own.token() {
+            // Only a cluster that is in use notices when the token is replaced.
+            self.own = cluster.clone();
+        }
+        match cluster.tokens().await {
+            Ok(tokens) => self.tokens = tokens,
             // The gateway's token is for its volume alone.
-            Err(ClusterError::Denied(_)) => {}
+            Err(ClusterError::Denied(_)) => self.tokens.clear(),
             Err(error) => {
                 tracing::warn!(%error, "cannot tell which tokens there are; those that are known stay in use");
-                return OWN.to_owned();
             }
         }
+        let read_only = self.read_only || !may_write(session);
+        let own = Holder {
+            secret: secret(self.own.token().secret()),
+            read_only,
+        };
+        let holders = self
+            .tokens
+            .iter()
+            .filter_map(|token| self.holder(token, read_only));
+        let mut keys: HashMap<_, _> = holders.collect();
         // Whatever tokens are called, the gateway's own is good.
         keys.insert(OWN.to_owned(), own);
         let mut names: Vec<&str> = keys.keys().map(String::as_str).collect();
@@ -68,15 +89,24 @@ impl OfTokens {
         names
     }
 
-    pub(super) async fn follow(self) {
+    /// Refreshes periodically, and at once after a reconnect, which may be due to a promotion.
+    pub(super) async fn follow(mut self, fs: Arc<Fs>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            self.refresh().await;
+            let session = fs.session();
+            let welcome = session.welcome();
+            let round = async {
+                self.refresh(&session).await;
+                tokio::time::sleep(LOOK_EVERY).await;
+            };
+            tokio::select! {
+                () = round => {}
+                () = health::reconnected(|| Some(fs.session()), &welcome) => {}
+            }
         }
     }
 
     /// `None`: the token is not good here.
-    fn holder(&self, object: &AdminObject) -> Option<(String, Holder)> {
+    fn holder(&self, object: &AdminObject, read_only: bool) -> Option<(String, Holder)> {
         let Some(Is::Token(token)) = &object.is else {
             return None;
         };
@@ -85,7 +115,7 @@ impl OfTokens {
         (is_key(token) && is_good && !is_of_another && !token.hash.is_empty()).then(|| {
             let holder = Holder {
                 secret: hex(&token.hash),
-                read_only: self.read_only || token.read_only,
+                read_only: read_only || token.read_only,
             };
             (object.name.clone(), holder)
         })

@@ -71,6 +71,7 @@ pub(super) fn as_json(status: &MirrorStatus) -> serde_json::Value {
         "bucket": status.copies.as_ref().map(copies_json),
         "copies_leased": status.copies_leased,
         "copiers": status.copiers,
+        "copy_clients": status.copy_clients,
     })
 }
 
@@ -124,6 +125,9 @@ fn show_copies(status: &MirrorStatus) -> String {
             show_size(copies.pending_bytes),
             status.copies_leased
         ));
+    }
+    if copies.pending_segments > 0 && status.copy_clients == Some(0) {
+        parts.push("nobody copies (run `heliofs mirror worker`)".to_owned());
     }
     if copies.quarantined_segments > 0 {
         parts.push(format!("{} can't be had", copies.quarantined_segments));

@@ -1,21 +1,24 @@
 //! `heliofs mirror worker`: copies objects into a mirror's own bucket, without a mount.
 
+mod placement;
+mod tasks;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use blockstore::object::RateLimit;
-use blockstore::{Bucket, StoreOptions};
 use clap::Args;
-use meta_client::{Session, SessionOptions};
-use mirror_sync::check::Checker;
-use mirror_sync::copy::{Copier, CopyProgress, delete_dead};
+use heliofs_proxy::readiness::Readiness;
+use meta_client::regions::RegionSet;
+use meta_client::{Region, Session, SessionOptions};
+use mirror_sync::copy::{CopyProgress, Host};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use self::tasks::Tasks;
 use super::At;
-use crate::service::copying::{self, CopyMetrics, WorkerHost};
+use crate::service::copying::{CopyMetrics, WorkerHost};
 use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
@@ -23,8 +26,8 @@ use crate::show::units::{self, show_size};
 use crate::show::{build, output, progress};
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::host_name;
-use crate::target::readdress::{self, Open};
-use crate::target::saved;
+use crate::target::health::{self, Health, SessionHealth};
+use crate::target::regions;
 
 /// How often progress is shown, and whether all is copied looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
@@ -69,10 +72,8 @@ fn as_json(volume: &str, progress: &CopyProgress) -> serde_json::Value {
     })
 }
 
-pub(super) async fn run(options: Options, json: bool) -> Outcome {
-    let mut signals = Stop::catch()?;
-    let at = &options.at;
-    let target = at.access.target(&at.url, at.name.as_deref())?;
+/// Begins a session that can copy objects in `region`.
+async fn attach(target: &Region) -> Outcome<Session> {
     let session_options = SessionOptions {
         volume: target.volume.clone(),
         host: host_name(),
@@ -84,76 +85,54 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     };
     let session = Session::attach(target.cluster.clone(), session_options).await?;
     let welcome = session.welcome();
-    let Some(second) = welcome.second.clone() else {
-        session.detach().await;
-        return Err(
-            Failure::new(format!("{} has no bucket of its own", target.volume))
-                .hint("`heliofs mirror bucket` gives a mirror one"),
-        );
+    let failure = if welcome.second.is_none() {
+        Failure::new(format!("{} has no bucket of its own", target.volume))
+            .hint("`heliofs mirror bucket` gives a mirror one")
+    } else if welcome.read_only {
+        Failure::new("a read-only token cannot copy objects into the replica bucket")
+            .hint("create a token for the volume in the mirror's cluster, without --read-only")
+    } else {
+        return Ok(session);
     };
-    let access = match saved::find(&at.url)? {
-        Some(saved) => options.buckets.clone().or(saved.buckets),
-        None => options.buckets.clone(),
+    session.detach().await;
+    Err(failure)
+}
+
+pub(super) async fn run(options: Options, json: bool) -> Outcome {
+    let mut signals = Stop::catch()?;
+    let at = &options.at;
+    let regions = regions::locate(&at.access, &at.url, at.name.as_deref()).await?;
+    let target = match placement::choose(&regions).await {
+        Some(region) => region,
+        None if regions.has_several() => regions.newest().await?,
+        None => regions.first(),
     };
-    let (storage, second) = access.apply(session.storage(), Some(second))?;
-    let second = second.expect("it was given");
-    let store_options = StoreOptions {
-        uploads_max: options.threads.into(),
-        downloads_max: options.threads.into(),
-        upload_bytes_per_second: options.upload_limit,
-        download_budget: RateLimit::new(options.download_limit).map(Arc::new),
-        ..StoreOptions::default()
-    };
-    let buckets = copying::open(&welcome, &storage, &second, &store_options)?;
-    let checked = copying::open(&welcome, &storage, &second, &store_options)?;
-    // One that is another's must be noticed before anything is put into it.
-    buckets.own.check_marker(&storage.uuid).await?;
-    copying::check_second(&buckets.second, &second.uuid).await?;
-    let own = Bucket::open(&storage, &welcome.prefix, &store_options)?;
+    let access = options.buckets.clone().or_saved(&at.url)?.for_one_volume();
     let registry = prometheus::Registry::new();
     let host = Arc::new(WorkerHost {
-        session: Mutex::new(session.clone()),
+        session: Mutex::new(attach(&target).await?),
+        probe: Mutex::default(),
         progress: Mutex::default(),
         metrics: CopyMetrics::new(&registry, &target.volume),
     });
+    let mut tasks = Tasks::start(&options, &access, &host).await?;
     let stop = CancellationToken::new();
     if let Some(listen) = options.metrics {
-        let watched = host.clone();
+        let (for_session, for_probe) = (host.clone(), host.clone());
+        let health = SessionHealth::start(
+            Health::new(&target.volume, &registry),
+            Box::new(move || Some(for_session.session())),
+            Box::new(move || for_probe.probe.lock().clone()),
+        )
+        .await;
         let exposed = Exposed {
             metrics: Box::new(move || serve_metrics::encode(&registry)),
-            unready: Box::new(move || watched.session.lock().gone()),
+            unready: Box::new(move || health.unready().map(str::to_owned)),
         };
         serve_metrics::start(listen, None, exposed, stop.clone()).await?;
     }
-    let open = Open {
-        own: [&own, &buckets.own, &checked.own].map(Bucket::reach).into(),
-        second: [&buckets.second, &checked.second].map(Bucket::reach).into(),
-    };
-    let watched = host.clone();
-    let session_now = move || Some(watched.session.lock().clone());
-    let known = Arc::default();
-    tokio::spawn(readdress::follow(
-        session_now,
-        access,
-        open,
-        welcome,
-        known,
-        stop.clone(),
-    ));
-    let copier = Copier::new(buckets, host.clone(), options.threads.into());
-    let copying = tokio::spawn(copier.run(None, stop.clone()));
-    let checking = tokio::spawn({
-        let (host, stop) = (host.clone(), stop.clone());
-        async move {
-            if !options.sync_interval.is_zero() {
-                let checker = Checker::new(checked, host, options.sync_interval);
-                checker.run(stop).await;
-            }
-        }
-    });
-    let deleting = tokio::spawn(delete_dead(own, host.clone(), stop.clone()));
     let bar = progress::bar("copying", 0, false, json);
-    let watching = watch(&options, &target, &host, &bar);
+    let watching = watch(&options, &regions, &access, &host, &mut tasks, &bar);
     let outcome = tokio::select! {
         outcome = watching => outcome,
         signal = signals.wait() => {
@@ -162,11 +141,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         }
     };
     stop.cancel();
-    for task in [copying, checking, deleting] {
-        if let Err(error) = task.await {
-            tracing::error!(%error, "a task of the worker failed");
-        }
-    }
+    tasks.stop().await;
     bar.finish_and_clear();
     let session = host.session.lock().clone();
     session.detach().await;
@@ -191,15 +166,45 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     Ok(())
 }
 
-/// Until all is copied, with `--once`; how many objects are quarantined then. Renews the session.
+/// Moves the worker to another of its clusters if that needs it more.
+async fn relocate(regions: &RegionSet, host: &WorkerHost, tasks: &mut Tasks) -> Outcome {
+    let former = host.session();
+    let chosen = placement::choose(regions).await;
+    let Some(region) = chosen.filter(|region| !region.cluster.is(&former.cluster())) else {
+        return Ok(());
+    };
+    let session = attach(&region).await?;
+    // No task may act on one region's bucket with the other region's session.
+    tasks.stop().await;
+    *host.session.lock() = session;
+    former.detach().await;
+    let peers = region.cluster.peers().join(",");
+    tracing::info!(peers, "the worker copies for another cluster now");
+    Ok(())
+}
+
+/// Until all is copied, with `--once`; how many objects are quarantined then. Renews the session,
+/// and restarts the tasks when the cluster or the buckets change.
 async fn watch(
     options: &Options,
-    target: &crate::target::connect::Target,
-    host: &WorkerHost,
+    regions: &RegionSet,
+    access: &BucketAccess,
+    host: &Arc<WorkerHost>,
+    tasks: &mut Tasks,
     bar: &indicatif::ProgressBar,
 ) -> Outcome<u64> {
+    let mut placed = Instant::now();
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
+        if !options.once && placed.elapsed() >= health::CHECK_EVERY {
+            if let Err(failure) = relocate(regions, host, tasks).await {
+                tracing::warn!(
+                    why = failure.message(),
+                    "cannot move to the cluster that needs a worker"
+                );
+            }
+            placed = Instant::now();
+        }
         let session = host.session.lock().clone();
         if let Some(why) = session.gone() {
             tracing::warn!(why, "the session is gone; beginning another one");
@@ -209,12 +214,29 @@ async fn watch(
             }
             continue;
         }
+        if !tasks.serve(&session.welcome()) {
+            tasks.stop().await;
+            match Tasks::start(options, access, host).await {
+                Ok(started) => *tasks = started,
+                Err(failure) if options.once => return Err(failure),
+                Err(failure) => {
+                    tracing::warn!(
+                        why = failure.message(),
+                        "cannot open the volume's new buckets yet"
+                    );
+                    // The next attempt needs the credentials that are current by then.
+                    session.reconnect();
+                    tokio::time::sleep(health::CHECK_EVERY).await;
+                }
+            }
+        }
         let done = host.progress.lock().clone();
         bar.set_length(done.copied_segments + done.under_way + done.waiting);
         bar.set_position(done.copied_segments);
         if !options.once || done.under_way > 0 || done.waiting > 0 {
             continue;
         }
+        let target = session.region();
         let mirrors = target.cluster.mirror_status(Some(&target.volume)).await?;
         let copies = mirrors.into_iter().find_map(|status| status.copies);
         let copies = copies.unwrap_or_default();

@@ -1,7 +1,7 @@
 //! From settings to a volume that is served: a session, the buckets, the mount.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use blockstore::object::RateLimit;
@@ -10,11 +10,14 @@ use fuse_client::{
     Coherence, CompactionOptions, Fs, FsOptions, MountOptions, Mounted, StagingOptions,
 };
 use heliofs_proto::v1::{StorageConfig, Welcome};
+use heliofs_proxy::readiness::Readiness;
+use meta_client::regions::RegionSet;
 use meta_client::{Region, Session, SessionOptions};
 use prometheus::Registry;
 use tokio_util::sync::CancellationToken;
 
 use super::home::{Home, Opened};
+use super::near::Location;
 use super::options::{MirrorRead, Serving};
 use crate::service::copying;
 use crate::service::serve_metrics::{self, Exposed};
@@ -22,7 +25,9 @@ use crate::show::build;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::connect::host_name;
 use crate::target::control::Counts;
+use crate::target::health::SessionHealth;
 use crate::target::mounts::MountNote;
+use crate::target::regions;
 
 /// A read that takes longer is asked for once more: stores that answer in milliseconds have moments like this.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
@@ -40,25 +45,31 @@ impl Serving {
         regions: Vec<Region>,
         note: &MountNote,
     ) -> Outcome<(Mounted, Counts)> {
-        let mut regions = regions.into_iter();
-        let first = regions.next().expect("a META-URL names a cluster");
-        let others: Vec<Region> = regions.collect();
-        if !others.is_empty() && self.writeback {
+        let regions = regions::collect(regions);
+        let volume = regions.first().volume;
+        if regions.has_several() && self.writeback {
             return Err(
                 Failure::usage("--writeback does not follow a volume to another cluster")
                     .hint("leave it out, or name one cluster only"),
             );
         }
         let registry = Registry::new();
-        let group = self.group(&first, others.is_empty(), &registry)?;
-        let proxies = group.serves();
-        let home = Home::new(self.clone(), &first.volume, registry.clone(), group);
+        let follows = self.follow_promotion || regions.has_several();
+        // Staged data belongs to one bucket.
+        let moves = follows && !self.writeback;
+        regions.set_discovery(moves);
+        let location = Location {
+            regions: regions.clone(),
+            fs: OnceLock::new(),
+            must_follow: moves,
+        };
+        let home = Home::new(self.clone(), location, registry.clone(), false)?;
+        let proxies = home.group.serves();
         let coherence = Coherence::new(META_CACHE_ENTRIES, META_CACHE_ENTRIES, self.buffer_size);
-        let follow_promotion = (self.follow_promotion || !others.is_empty()) && !self.read_only;
-        let session = Session::attach(
-            first.cluster,
+        let follow_promotion = follows && !self.read_only;
+        let session = Session::attach_in(
+            regions,
             SessionOptions {
-                volume: first.volume.clone(),
                 host: host_name(),
                 mount_point: note.mount_point.to_string_lossy().into_owned(),
                 build: build::BUILD.to_owned(),
@@ -66,9 +77,8 @@ impl Serving {
                 watcher: Some(coherence.clone()),
                 takes_leases: !self.read_only && (!self.close_sync || self.writeback),
                 // Changes that were answered ahead would not go along to another cluster.
-                takes_directories: !self.read_only && others.is_empty(),
+                takes_directories: !self.read_only && !moves,
                 complete: self.mirror_read == MirrorRead::Complete,
-                others,
                 arrival: Some(home.clone()),
                 proxies: Some(proxies),
                 ..SessionOptions::default()
@@ -77,7 +87,7 @@ impl Serving {
         .await?;
         let flags = session.welcome().flags.unwrap_or_default();
         let options = MountOptions {
-            volume: first.volume,
+            volume,
             fs: FsOptions {
                 follow_promotion,
                 ..FsOptions::default()
@@ -113,8 +123,8 @@ impl Serving {
         &self,
         storage: &StorageConfig,
         registry: &Registry,
-    ) -> Outcome<StoreOptions> {
-        Ok(StoreOptions {
+    ) -> StoreOptions {
+        StoreOptions {
             deadline: self.io_timeout,
             // Three attempts at least, so that one lost answer is no error.
             attempt_timeout: StoreOptions::default()
@@ -134,13 +144,9 @@ impl Serving {
             // One for reads and copies, and for both buckets.
             download_budget: RateLimit::new(self.download_limit).map(Arc::new),
             hedge_after: Some(HEDGE_AFTER),
-            opener: match storage.encryption {
-                Some(_) => Some(self.passphrase.required()?),
-                None => None,
-            },
             registry: Some(registry.clone()),
             ..StoreOptions::default()
-        })
+        }
     }
 
     /// Mounts over the buckets that the session names. `options`: but for what depends on those.
@@ -175,24 +181,29 @@ impl Serving {
                 mount_point.display()
             ))
         })?;
-        home.mounted(mounted.fs(), &ready.welcome, ready.known, ready.opened)?;
-        self.show_metrics(home, session).await?;
+        home.mounted(mounted.fs(), &ready.welcome, ready.opened)?;
+        self.monitor(home, mounted.fs()).await?;
         Ok(mounted)
     }
 
     /// A volume without a mount, for a program that serves its files in another way. `place` is where, for `heliofs status`.
-    pub(crate) async fn open(&self, region: Region, place: String) -> Outcome<(Arc<Fs>, Registry)> {
-        let registry = Registry::new();
-        let group = self.group(&region, true, &registry)?;
-        let proxies = group.serves();
-        let home = Home::new(self.clone(), &region.volume, registry.clone(), group);
+    pub(crate) async fn open(&self, regions: RegionSet, place: String) -> Outcome<Unmounted> {
+        let (registry, volume) = (Registry::new(), regions.first().volume);
+        // Nothing is acknowledged before it commits, so moving to another cluster costs nothing.
+        regions.set_discovery(true);
+        let location = Location {
+            regions: regions.clone(),
+            fs: OnceLock::new(),
+            must_follow: self.follow_promotion,
+        };
+        let home = Home::new(self.clone(), location, registry.clone(), true)?;
+        let proxies = home.group.serves();
         let coherence = Coherence::new(ENTRIES_UNMOUNTED, ENTRIES_UNMOUNTED, self.buffer_size);
         // There is no kernel that could know anything.
         coherence.close();
-        let session = Session::attach(
-            region.cluster,
+        let session = Session::attach_in(
+            regions.clone(),
             SessionOptions {
-                volume: region.volume.clone(),
                 host: host_name(),
                 mount_point: place,
                 build: build::BUILD.to_owned(),
@@ -205,18 +216,24 @@ impl Serving {
             },
         )
         .await?;
+        // Only a client of an ordinary mirror stays read-only after a promotion.
+        let follows = self.follow_promotion
+            || regions.has_several()
+            || !session.welcome().mirror
+            || regions::is_handed_over(&session.volume().await?);
         let fs = FsOptions {
-            follow_promotion: self.follow_promotion && !self.read_only,
+            follow_promotion: follows && !self.read_only,
             ..FsOptions::default()
         };
-        let ready = match self.reach(&session, &home, &region.volume, fs).await {
+        let ready = match self.reach(&session, &home, &volume, fs).await {
             Ok(ready) => ready,
             Err(failure) => {
                 session.detach().await;
                 return Err(failure);
             }
         };
-        let metrics = fuse_client::metrics::Metrics::new(&region.volume, Some(&registry));
+        let metrics = fuse_client::metrics::Metrics::new(&volume, Some(&registry));
+        let read_only = ready.fs.read_only;
         let fs = Fs::start(
             &tokio::runtime::Handle::current(),
             session.clone(),
@@ -229,9 +246,13 @@ impl Serving {
             },
             metrics.while_("count what is done")?,
         );
-        home.mounted(&fs, &ready.welcome, ready.known, ready.opened)?;
-        self.show_metrics(&home, session).await?;
-        Ok((fs, registry))
+        home.mounted(&fs, &ready.welcome, ready.opened)?;
+        Ok(Unmounted {
+            health: self.monitor(&home, &fs).await?,
+            fs,
+            registry,
+            read_only,
+        })
     }
 
     /// Opens the buckets that the session names, and says how a file system over them behaves. `fs`: but for what depends on them.
@@ -243,9 +264,7 @@ impl Serving {
         fs: FsOptions,
     ) -> Outcome<Ready> {
         let welcome = session.welcome();
-        let (storage, second) = self
-            .buckets
-            .apply(session.storage(), welcome.second.clone())?;
+        let (storage, second) = home.buckets(&welcome)?;
         // The server refuses changes of a mirror, or with a read-only token; the kernel says so at once.
         let read_only =
             self.read_only || welcome.read_only || (welcome.mirror && !fs.follow_promotion);
@@ -271,7 +290,7 @@ impl Serving {
             let bucket = blockstore::Bucket::open(second, prefix, &quick)?;
             copying::check_second(&bucket, &second.uuid).await?;
         }
-        let opened = Opened::new(self, &welcome, &storage, second.as_ref(), &home.group)?;
+        let opened = Opened::new(home, &welcome, &storage, second.as_ref())?;
         let staging = self.staging_directory(&storage.uuid);
         Ok(Ready {
             fs: FsOptions {
@@ -298,36 +317,44 @@ impl Serving {
                 ..fs
             },
             opened,
-            known: std::iter::once(storage).chain(second).collect(),
             welcome,
         })
     }
 
-    async fn show_metrics(&self, home: &Arc<Home>, session: Session) -> Outcome {
+    /// Starts the health checks, and serves `/metrics` and `/ready` if that was requested.
+    async fn monitor(&self, home: &Arc<Home>, fs: &Arc<Fs>) -> Outcome<Arc<SessionHealth>> {
+        let health = home.watch(fs).await;
         if let Some(listen) = self.metrics {
-            let home = home.clone();
+            let (home, health, fs) = (home.clone(), health.clone(), Arc::downgrade(fs));
             let exposed = Exposed {
                 metrics: Box::new(move || home.metrics()),
                 unready: Box::new(move || {
                     let cut_off =
                         || "the lease is not live: cut off from the metadata cluster".to_owned();
-                    session
-                        .gone()
-                        .or_else(|| (!session.lease_valid()).then(cut_off))
+                    let has_lease = fs.upgrade().is_some_and(|fs| fs.session().lease_valid());
+                    let unready = health.unready().map(str::to_owned);
+                    unready.or_else(|| (!has_lease).then(cut_off))
                 }),
             };
             // Lives as long as the process, which lives as long as the mount.
             serve_metrics::start(listen, None, exposed, CancellationToken::new()).await?;
         }
-        Ok(())
+        Ok(health)
     }
+}
+
+/// A volume that is open without a mount.
+pub(crate) struct Unmounted {
+    pub(crate) fs: Arc<Fs>,
+    pub(crate) registry: Registry,
+    pub(crate) health: Arc<SessionHealth>,
+    /// It stays read-only even if its cluster is promoted.
+    pub(crate) read_only: bool,
 }
 
 /// Buckets that answer, and what is over them.
 struct Ready {
     fs: FsOptions,
     opened: Opened,
-    /// How the buckets are reached from here.
-    known: Vec<StorageConfig>,
     welcome: Arc<Welcome>,
 }

@@ -17,10 +17,13 @@ use prometheus::{IntGauge, Opts, Registry};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use super::near::Location;
 use super::options::Serving;
+use super::volume_key::Unlocked;
 use super::{epochs, near};
 use crate::service::copying::{self, CopyMetrics};
 use crate::show::failure::{Failure, Outcome};
+use crate::target::health::{self, Health, SessionHealth};
 use crate::target::readdress::{self, Open};
 
 /// The uuids of a region's bucket and of the other one's, as a cluster names them.
@@ -45,22 +48,28 @@ pub(super) struct Opened {
     copies: Option<(Buckets, Buckets)>,
     registry: Registry,
     welcome: Arc<Welcome>,
+    /// How the buckets are reached from here.
+    reached: readdress::Buckets,
+    probe: Option<Arc<Bucket>>,
 }
 
 impl Opened {
     /// Opens them, as they are reached from here.
     pub(super) fn new(
-        serving: &Serving,
+        home: &Home,
         welcome: &Welcome,
         storage: &StorageConfig,
         second: Option<&StorageConfig>,
-        group: &Arc<Group>,
     ) -> Outcome<Self> {
+        let serving = &home.serving;
+        let (storage, opener) = home.unlocked.apply(storage, &serving.passphrase)?;
+        let storage = &storage;
         // Of its own: the counters of the store before can't be registered twice.
         let registry = Registry::new();
         let options = StoreOptions {
-            nearby: Some(group.of(&storage.uuid)),
-            ..serving.store_options(storage, &registry)?
+            nearby: Some(home.group.of(&storage.uuid)),
+            opener,
+            ..serving.store_options(storage, &registry)
         };
         let copies = match second {
             Some(second) if !serving.no_bgjob && !welcome.read_only => Some((
@@ -78,7 +87,12 @@ impl Opened {
                 (store, Some(news))
             }
         };
+        let probe = home
+            .probes_bucket
+            .then(|| health::open_probe(storage, prefix));
         Ok(Self {
+            probe: probe.transpose()?,
+            reached: (storage.clone(), second.cloned()),
             store,
             news,
             copies,
@@ -98,7 +112,10 @@ impl Opened {
         let second = self.store.second_bucket().into_iter();
         let second = second.chain(copies.iter().map(|it| &it.second));
         Open {
-            own: own.map(Bucket::reach).collect(),
+            own: own
+                .chain(self.probe.as_deref())
+                .map(Bucket::reach)
+                .collect(),
             second: second.map(Bucket::reach).collect(),
         }
     }
@@ -107,6 +124,10 @@ impl Opened {
 /// See the module.
 pub(super) struct Home {
     serving: Serving,
+    location: Arc<Location>,
+    unlocked: Unlocked,
+    /// Whether readiness includes the bucket. Mounts are too many to poll it.
+    probes_bucket: bool,
     volume: String,
     /// The mount's; stores have their own.
     registry: Registry,
@@ -160,8 +181,7 @@ struct InUse {
     fs: Weak<Fs>,
     /// Of the store.
     registry: Registry,
-    /// As they are reached from here.
-    known: Arc<Mutex<Vec<StorageConfig>>>,
+    probe: Option<Arc<Bucket>>,
     metrics: Option<CopyMetrics>,
     /// Ends what is at work between the buckets.
     leaving: CancellationToken,
@@ -169,32 +189,48 @@ struct InUse {
 
 impl Home {
     pub(super) fn new(
-        serving: Serving,
-        volume: &str,
+        mut serving: Serving,
+        location: Location,
         registry: Registry,
-        group: Arc<Group>,
-    ) -> Arc<Self> {
+        probes_bucket: bool,
+    ) -> Outcome<Arc<Self>> {
+        serving.buckets = serving.buckets.for_one_volume();
+        let (volume, location) = (location.regions.first().volume, Arc::new(location));
         let directories = (serving.cache_size > 0).then(|| serving.cache_directories());
-        Arc::new(Self {
-            cache_free: directories.map(|all| CacheFree::new(all, &registry, volume)),
+        Ok(Arc::new(Self {
+            cache_free: directories.map(|all| CacheFree::new(all, &registry, &volume)),
+            group: serving.group(&location, &registry)?,
             serving,
-            volume: volume.to_owned(),
+            location,
+            unlocked: Unlocked::default(),
+            probes_bucket,
+            volume,
             registry,
-            group,
             now: Mutex::default(),
-        })
+        }))
     }
 
-    /// The volume is mounted over what was `opened` of the buckets that `welcome` names. `known`: how these are reached from here.
+    /// The buckets that `welcome` names, as they are reached from here.
+    pub(super) fn buckets(&self, welcome: &Welcome) -> Outcome<readdress::Buckets> {
+        let (storage, second) = readdress::of(welcome);
+        self.serving.buckets.reloaded().apply(storage, second)
+    }
+
+    /// Starts checking whether `fs` can be served.
+    pub(super) async fn watch(self: &Arc<Self>, fs: &Arc<Fs>) -> Arc<SessionHealth> {
+        let (fs, home) = (Arc::downgrade(fs), Arc::clone(self));
+        SessionHealth::start(
+            Health::new(&self.volume, &self.registry),
+            Box::new(move || Some(fs.upgrade()?.session())),
+            Box::new(move || home.now.lock().mounted.as_ref()?.probe.clone()),
+        )
+        .await
+    }
+
+    /// The volume is mounted over what was `opened` of the buckets that `welcome` names.
     ///
     /// Errors: it has moved meanwhile.
-    pub(super) fn mounted(
-        &self,
-        fs: &Arc<Fs>,
-        welcome: &Welcome,
-        known: Vec<StorageConfig>,
-        opened: Opened,
-    ) -> Outcome {
+    pub(super) fn mounted(&self, fs: &Arc<Fs>, welcome: &Welcome, opened: Opened) -> Outcome {
         let mut now = self.now.lock();
         if now.named != named(welcome) {
             return Err(Failure::new(
@@ -202,13 +238,11 @@ impl Home {
             )
             .hint("mount it again"));
         }
-        let served = Arc::downgrade(fs);
-        self.group
-            .ask_at(move || Some(served.upgrade()?.session().region()));
+        self.location.fs.get_or_init(|| Arc::downgrade(fs));
         let mut mounted = InUse {
             fs: Arc::downgrade(fs),
             registry: opened.registry.clone(),
-            known: Arc::new(Mutex::new(known)),
+            probe: opened.probe.clone(),
             metrics: None,
             leaving: CancellationToken::new(),
         };
@@ -235,10 +269,16 @@ impl Home {
             self.serving.buckets.clone(),
             opened.reaches(),
             opened.welcome.clone(),
-            mounted.known.clone(),
+            opened.reached.clone(),
             stop,
         ));
         let Some(news) = opened.news else { return };
+        if opened.welcome.read_only && opened.welcome.mirror && !self.serving.no_bgjob {
+            tracing::warn!(
+                "a read-only token cannot copy objects into the replica bucket: nobody copies them unless `heliofs mirror worker` \
+                 or another mount runs with a token that may write; see `heliofs mirror status`"
+            );
+        }
         let metrics = mounted
             .metrics
             .get_or_insert_with(|| CopyMetrics::new(&self.registry, &self.volume));
@@ -285,24 +325,18 @@ impl Arrival for Home {
         let Some(fs) = mounted.fs.upgrade() else {
             return Err("it is being unmounted".to_owned());
         };
-        // What was said of a bucket on the command line holds in whichever region it is the own one.
-        let reached = |storage: &StorageConfig| {
-            let known = mounted.known.lock();
-            let known = known.iter().find(|known| known.uuid == storage.uuid);
-            known.unwrap_or(storage).clone()
-        };
-        let storage = welcome.storage.as_ref().map(reached).unwrap_or_default();
-        let second = welcome.second.as_ref().map(reached);
-        let group = &self.group;
-        let opened = Opened::new(&self.serving, welcome, &storage, second.as_ref(), group);
+        let opened = self
+            .buckets(welcome)
+            .and_then(|(storage, second)| Opened::new(self, welcome, &storage, second.as_ref()));
         let opened = opened.map_err(|failure| failure.message().to_owned())?;
         tracing::info!(
-            bucket = storage.bucket,
+            bucket = opened.reached.0.bucket,
             "data is in another region's bucket now"
         );
         mounted.leaving.cancel();
         mounted.leaving = CancellationToken::new();
         mounted.registry = opened.registry.clone();
+        mounted.probe.clone_from(&opened.probe);
         fs.move_to(opened.store.clone());
         self.begin(mounted, &fs, &named.0, opened);
         now.named = named;

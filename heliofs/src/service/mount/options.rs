@@ -117,8 +117,8 @@ pub(crate) struct Serving {
     /// Reads from the bucket alone, also if the volume has proxy groups.
     #[arg(long, conflicts_with = "proxy_group")]
     pub(crate) no_proxy_group: bool,
-    /// At a mirror: the mount refuses changes itself, not the kernel, and takes them without a remount once the mirror is
-    /// promoted.
+    /// Follow promotions without a remount: become writable when this mirror is promoted, and move to the new source when this
+    /// cluster hands the volume over. The token must be valid in both clusters.
     #[arg(long)]
     pub(crate) follow_promotion: bool,
     /// At a mirror with a bucket of its own: both buckets are checked against the metadata this long after the last check, by

@@ -23,7 +23,7 @@ use super::{Event, Recalled, SessionOptions};
 use crate::cluster::{Answer, Cluster, REFUSED_KEY, root_cause};
 use crate::dial::race;
 use crate::error::{AttachError, ClientError, ClusterError};
-use crate::regions::{Region, Reign, Standing, choose, standing, successor};
+use crate::regions::{Region, RegionSet, Reign, Standing, successor};
 use crate::wire::Received;
 
 /// How often a session with several regions looks whether another one writes the volume: while nothing is wrong, and while it
@@ -33,8 +33,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// What handles and tasks share.
 pub(super) struct Shared {
-    /// At least one.
-    pub(super) regions: Vec<Region>,
+    pub(super) regions: RegionSet,
     /// Which of them the session is at, and how that stood to the volume when it came.
     pub(super) home: Mutex<(usize, Standing)>,
     pub(super) options: SessionOptions,
@@ -48,6 +47,8 @@ pub(super) struct Shared {
     lease_lost: Mutex<bool>,
     /// The clock found the leader silent.
     pub(super) leader_silent: Notify,
+    /// The owner asks for a new stream.
+    pub(super) reconnect: Notify,
     /// The driver has ended.
     pub(super) ended: CancellationToken,
     next_line: AtomicU64,
@@ -55,14 +56,20 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Where the session is.
-    pub(super) fn region(&self) -> &Region {
-        &self.regions[self.home.lock().0]
+    pub(super) fn region(&self) -> Arc<Region> {
+        self.regions.get(self.home.lock().0)
     }
 
     /// Waits until the volume is written elsewhere, looking every `pause`.
     async fn successor(&self, pause: Duration) -> (usize, Standing) {
         let at = self.home.lock().0;
-        successor(&self.regions, at, || self.reign(), pause).await
+        let wrote = self.reign().writes;
+        // Side by side: a dead cluster must not delay the move to one that is already known.
+        tokio::select! {
+            biased;
+            later = successor(&self.regions, at, || self.reign(), pause) => later,
+            never = self.regions.keep_discovering(wrote, pause) => match never {},
+        }
     }
 
     /// How the volume stands at best, as far as known: its latest epoch, and whether it was written where the session is.
@@ -84,7 +91,7 @@ impl Shared {
     /// Errors: what the session was told is not a part of the history there, so that it can't go on.
     fn go_to(&self, (index, standing): (usize, Standing)) -> Result<(), Stop> {
         let seen = self.state.lock().seen;
-        let (region, epoch) = (&self.regions[index], standing.reign.epoch);
+        let (region, epoch) = (self.regions.get(index), standing.reign.epoch);
         let peers = region.cluster.peers().join(",");
         if !standing.has(seen) {
             // The next session must not begin in an earlier one.
@@ -344,17 +351,12 @@ pub(super) struct Driver {
 impl Driver {
     /// Attaches to the region that writes the volume and stands at `least` so, then spawns the tasks.
     pub(super) async fn start(
-        regions: Vec<Region>,
+        regions: RegionSet,
         options: SessionOptions,
         least: Reign,
         stop: CancellationToken,
     ) -> Result<Arc<Shared>, AttachError> {
-        let home = match regions.len() {
-            1 if least == Reign::default() => (0, Standing::default()),
-            // It may have been recovered without its latest changes.
-            1 => (0, standing(&regions[0]).await),
-            _ => choose(&regions, least).await?,
-        };
+        let home = regions.choose(least).await?;
         let now = BootInstant::now();
         let mut state = State::new(now);
         state.proxies.clone_from(&options.proxies);
@@ -369,6 +371,7 @@ impl Driver {
             events: Mutex::new(None),
             lease_lost: Mutex::new(true),
             leader_silent: Notify::new(),
+            reconnect: Notify::new(),
             ended: CancellationToken::new(),
             next_line: AtomicU64::new(1),
         });
@@ -452,7 +455,18 @@ impl Driver {
         let raced = loop {
             let cluster = &shared.region().cluster;
             tokio::select! {
-                raced = race(cluster, Some(avoid), true, attempt, note) => break raced,
+                raced = race(cluster, Some(avoid), true, attempt, note) => {
+                    let is_mirror = raced.as_ref().is_ok_and(|it| it.welcome.mirror);
+                    if !is_mirror || !shared.reign().writes {
+                        break raced;
+                    }
+                    // The only known cluster has stepped down. Nothing has been sent to it yet,
+                    // so pending requests can still go to its successor.
+                    shared.regions.discover(true).await;
+                    if !shared.regions.has_several() {
+                        break raced;
+                    }
+                }
                 later = shared.successor(LOOK_AGAIN) => shared.go_to(later)?,
                 () = self.stop.cancelled() => return Err(Stop::Left),
                 () = shared.ended.cancelled() => return Err(Stop::Left),
@@ -465,9 +479,7 @@ impl Driver {
         if attached.welcome.session != session {
             return Err(Stop::Gone("the server began another session".to_owned()));
         }
-        if shared.regions.len() > 1 {
-            shared.arrive(&attached.welcome).await.map_err(Stop::Gone)?;
-        }
+        shared.arrive(&attached.welcome).await.map_err(Stop::Gone)?;
         // The server may have forgotten what it told us; nothing cached so far survives, and no answer under way is cached.
         shared.forget_all();
         let attached = self.adopt(attached);
@@ -492,6 +504,9 @@ impl Driver {
                     Ok(()) => Stop::Broken("the volume is written elsewhere".to_owned()),
                     Err(stop) => stop,
                 },
+                () = shared.reconnect.notified() => {
+                    return Stop::Broken("the volume's settings have changed".to_owned());
+                }
                 () = shared.leader_silent.notified() => {
                     return Stop::Broken("the leader is silent".to_owned());
                 }
@@ -590,7 +605,7 @@ async fn attach(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
 }
 
 async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
-    let region = shared.region().clone();
+    let region = shared.region();
     let connection = region.cluster.connect_session(&peer).await?;
     let line = shared.next_line.fetch_add(1, Ordering::Relaxed);
     let (hello, wrote) = {
@@ -619,7 +634,7 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
         let detail = format!("{peer} did not begin with a welcome: is it a heliofs node?");
         return Err(Answer::Refused(ClusterError::Invalid(detail)));
     };
-    if resumes && wrote && welcome.mirror && shared.regions.len() > 1 {
+    if resumes && wrote && welcome.mirror && shared.regions.has_several() {
         // What waits for an answer gets it from the successor, or here again if the hand-over is undone. Here it would be refused
         // now, whether it took effect or not.
         return Err(Answer::Elsewhere(

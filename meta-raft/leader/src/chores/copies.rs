@@ -1,5 +1,6 @@
 //! Which sessions copy which segments into the region's bucket, and who checks both buckets.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::SegmentLeases;
@@ -22,6 +23,8 @@ pub struct CopyLeases {
     paid_at: Option<Instant>,
     /// Who checks both buckets, and until when nobody else does.
     check: Option<(u64, Instant)>,
+    /// Sessions that take copy tasks, whether or not they have one now.
+    clients: BTreeSet<u64>,
 }
 
 impl Default for CopyLeases {
@@ -30,11 +33,22 @@ impl Default for CopyLeases {
             segments: SegmentLeases::new(COPY_LEASE),
             paid_at: None,
             check: None,
+            clients: BTreeSet::new(),
         }
     }
 }
 
 impl CopyLeases {
+    /// Notes that the session takes copy tasks, until it ends.
+    pub fn enlist(&mut self, session: u64) {
+        self.clients.insert(session);
+    }
+
+    /// The number of sessions that take copy tasks.
+    pub fn clients(&self) -> usize {
+        self.clients.len()
+    }
+
     /// Takes or renews the lease on the check; `false`: another session has it.
     pub fn take_check(&mut self, session: u64, now: Instant) -> bool {
         if self
@@ -59,6 +73,7 @@ impl CopyLeases {
 
     /// All that the session has leased is free again.
     pub fn end_session(&mut self, session: u64) {
+        self.clients.remove(&session);
         self.segments.end_session(session);
         self.end_check(session);
     }

@@ -194,6 +194,9 @@ impl AdminService {
             let (applied, time) = self.ctx.state.head(id).unwrap_or_default();
             // Records that can't be read are told by whoever reads them.
             let sessions = self.ctx.hub.volume(id).ok().flatten();
+            let copy_clients = sessions
+                .as_ref()
+                .map(|it| it.soft().copies.clients() as u64);
             let (leased, copiers) = sessions.map_or((0, 0), |sessions| {
                 let soft = sessions.soft();
                 (soft.copies.segments.len(), soft.copies.segments.holders())
@@ -208,6 +211,7 @@ impl AdminService {
                 copies: self.ctx.state.copy_state(id),
                 copies_leased: leased as u64,
                 copiers: copiers as u64,
+                copy_clients,
                 digests_agreed: self.ctx.state.beats_agreed(id),
                 diverged: self.ctx.state.diverged(id).map(Into::into),
                 ..told

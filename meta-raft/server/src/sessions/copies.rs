@@ -38,6 +38,9 @@ pub(super) async fn serve(
     if news > SEGMENTS_MAX || ask.wanted.len() > SEGMENTS_MAX {
         return Ok(refusal(FsError::Invalid));
     }
+    if ask.segments_max > 0 || !ask.working.is_empty() {
+        volume.soft().copies.enlist(session);
+    }
     if news > 0 || reported.pulled_bytes > 0 {
         let report = v1::CopyReport {
             volume: id.0,

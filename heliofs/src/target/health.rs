@@ -1,0 +1,266 @@
+//! Checks whether a long-running client can serve a volume, and publishes the result.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::{Bucket, StoreError, StoreOptions};
+use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
+use heliofs_proxy::readiness::Readiness;
+use meta_client::{ErrorKind, Region, Session};
+use parking_lot::Mutex;
+use prometheus::{IntGauge, Opts, Registry};
+use tokio::time::{sleep, timeout};
+
+/// The pause between checks. Each check costs one metadata read and two small GET requests.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(3);
+
+/// Longer than an election, so that a change of leader does not take all gateways out of service.
+const RESPOND_WITHIN: Duration = Duration::from_secs(5);
+
+/// How often a session is inspected for a reconnect. This needs no I/O.
+const POLL_SESSION: Duration = Duration::from_millis(100);
+
+/// Why a client cannot serve.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Cause {
+    NoQuorum,
+    Rejected,
+    NoVolume,
+    Superseded,
+    Fenced,
+    Bucket,
+}
+
+impl Cause {
+    fn describe(self) -> &'static str {
+        match self {
+            Self::NoQuorum => "the metadata cluster is unreachable or has no quorum",
+            Self::Rejected => "the metadata cluster rejects the token, or TLS with it fails",
+            Self::NoVolume => "the metadata cluster no longer has the volume",
+            Self::Superseded => "the metadata cluster is superseded, so its data may be stale",
+            Self::Fenced => "the metadata cluster cannot renew its lease in the fence store",
+            Self::Bucket => "the bucket is unreachable or rejects the credentials",
+        }
+    }
+
+    fn with(self, detail: impl ToString) -> Fault {
+        Fault {
+            cause: self,
+            detail: detail.to_string(),
+        }
+    }
+}
+
+/// A failed check. The detail goes to the log only.
+pub(crate) struct Fault {
+    cause: Cause,
+    detail: String,
+}
+
+/// Opens a bucket for checks, which must neither queue behind transfers nor count as them.
+pub(crate) fn open_probe(storage: &StorageConfig, prefix: &str) -> Result<Arc<Bucket>, StoreError> {
+    let options = StoreOptions {
+        deadline: RESPOND_WITHIN,
+        attempt_timeout: RESPOND_WITHIN / 2,
+        ..StoreOptions::default()
+    };
+    Bucket::open(storage, prefix, &options).map(Arc::new)
+}
+
+/// Checks the volume's cluster and, if it is given, its bucket.
+pub(crate) async fn check(region: &Region, bucket: Option<&Bucket>) -> Result<(), Fault> {
+    // The bucket comes first. Otherwise a promotion of this very cluster between the two reads
+    // would look like the promotion of another.
+    let bucket_epoch = match bucket {
+        Some(bucket) => tokio::try_join!(bucket.check_marker(bucket.uuid()), bucket.epoch())
+            .map(|((), epoch)| epoch),
+        None => Ok(0),
+    };
+    let volume = timeout(RESPOND_WITHIN, region.cluster.get_volume(&region.volume))
+        .await
+        .map_err(|_| Cause::NoQuorum.with("no leader responded in time"))?
+        .map_err(|error| match error.kind() {
+            ErrorKind::Refused => Cause::Rejected.with(error),
+            ErrorKind::NotFound => Cause::NoVolume.with(error),
+            _ => Cause::NoQuorum.with(error),
+        })?;
+    judge(&volume, bucket_epoch)
+}
+
+fn judge(volume: &Volume, bucket_epoch: Result<u32, StoreError>) -> Result<(), Fault> {
+    let epoch = volume.position.unwrap_or_default().epoch;
+    match (&volume.mirror, bucket_epoch) {
+        (Some(mirror), _) if mirror.was_handed_over() => Err(Cause::Superseded.with(format!(
+            "the volume is written at {}; use that cluster, or run `heliofs mirror rejoin`",
+            mirror.source
+        ))),
+        (None, Ok(later)) if later > epoch => Err(Cause::Superseded.with(format!(
+            "the cluster is in epoch {epoch}, but its bucket records epoch {later}"
+        ))),
+        (_, Err(error)) => Err(Cause::Bucket.with(error)),
+        (None, _) if !volume.fenced.is_empty() => Err(Cause::Fenced.with(&volume.fenced)),
+        _ => Ok(()),
+    }
+}
+
+/// The result of the latest check of one volume.
+pub(crate) struct Health {
+    volume: String,
+    cause: Mutex<Option<Cause>>,
+    ready: IntGauge,
+}
+
+impl Health {
+    /// Starts as ready, and shows its state as `heliofs_client_ready` in `registry`.
+    pub(crate) fn new(volume: &str, registry: &Registry) -> Self {
+        let help = "1 if this mount, gateway, proxy or worker can serve the volume";
+        let opts = Opts::new("heliofs_client_ready", help).const_label("volume", volume);
+        let ready = IntGauge::with_opts(opts).expect("the name is a valid metric name");
+        if let Err(error) = registry.register(Box::new(ready.clone())) {
+            tracing::warn!(volume, %error, "the readiness metric is not exported");
+        }
+        ready.set(1);
+        Self {
+            volume: volume.to_owned(),
+            cause: Mutex::default(),
+            ready,
+        }
+    }
+
+    /// Publishes the result of a check, and logs it if it has changed.
+    pub(crate) fn record(&self, result: Result<(), Fault>) {
+        let cause = result.as_ref().err().map(|fault| fault.cause);
+        self.ready.set(cause.is_none().into());
+        if std::mem::replace(&mut *self.cause.lock(), cause) == cause {
+            return;
+        }
+        let volume = &self.volume;
+        match result {
+            Ok(()) => tracing::info!(volume, "ready again"),
+            Err(Fault { cause, detail }) if cause == Cause::Superseded => {
+                tracing::error!(volume, detail, "not ready: {}", cause.describe());
+            }
+            Err(Fault { cause, detail }) => {
+                tracing::warn!(volume, detail, "not ready: {}", cause.describe());
+            }
+        }
+    }
+}
+
+impl Readiness for Health {
+    fn unready(&self) -> Option<&'static str> {
+        self.cause.lock().map(Cause::describe)
+    }
+
+    fn is_superseded(&self) -> bool {
+        *self.cause.lock() == Some(Cause::Superseded)
+    }
+}
+
+/// Returns once the session has reconnected, or was replaced, since it received `welcome`.
+pub(crate) async fn reconnected(session: impl Fn() -> Option<Session>, welcome: &Arc<Welcome>) {
+    while session().is_some_and(|session| Arc::ptr_eq(&session.welcome(), welcome)) {
+        sleep(POLL_SESSION).await;
+    }
+}
+
+/// Yields a part of a running client, which may be replaced at any time.
+type Current<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
+
+/// The health of a client that has a session.
+pub(crate) struct SessionHealth {
+    health: Health,
+    session: Current<Session>,
+    probe: Current<Arc<Bucket>>,
+    verdict: Mutex<Verdict>,
+}
+
+/// The latest conclusive answer to whether the session's cluster is superseded.
+#[derive(Clone, Copy, Default)]
+struct Verdict {
+    /// The id of the cluster, and whether the volume was a mirror there.
+    about: (u32, bool),
+    is_superseded: bool,
+}
+
+impl SessionHealth {
+    /// Checks once, and then in the background for as long as there is a `session`.
+    pub(crate) async fn start(
+        health: Health,
+        session: Current<Session>,
+        probe: Current<Arc<Bucket>>,
+    ) -> Arc<Self> {
+        let this = Arc::new(Self {
+            health,
+            session,
+            probe,
+            verdict: Mutex::default(),
+        });
+        if let Some(session) = (this.session)() {
+            this.check(&session).await;
+        }
+        tokio::spawn(Arc::clone(&this).run());
+        this
+    }
+
+    async fn run(self: Arc<Self>) {
+        while let Some(session) = (self.session)() {
+            let welcome = session.welcome();
+            let round = async {
+                self.check(&session).await;
+                sleep(CHECK_EVERY).await;
+            };
+            tokio::select! {
+                () = round => {}
+                () = reconnected(&self.session, &welcome) => {}
+            }
+        }
+    }
+
+    async fn check(&self, session: &Session) {
+        let (welcome, probe) = (session.welcome(), (self.probe)());
+        let about = (welcome.cluster_id, welcome.mirror);
+        let result = match probe {
+            // The lease proves the same, which spares the leader a request from every mount.
+            None if !welcome.mirror && session.lease_valid() => Ok(()),
+            probe => check(&session.region(), probe.as_deref()).await,
+        };
+        let cause = result.as_ref().err().map(|fault| fault.cause);
+        let mut verdict = self.verdict.lock();
+        let is_conclusive = match cause {
+            None | Some(Cause::Superseded) => true,
+            // The bucket may have been the only witness of a later epoch.
+            Some(Cause::Bucket | Cause::Fenced) => welcome.mirror || verdict.about != about,
+            Some(Cause::NoQuorum | Cause::Rejected | Cause::NoVolume) => false,
+        };
+        if is_conclusive {
+            *verdict = Verdict {
+                about,
+                is_superseded: cause == Some(Cause::Superseded),
+            };
+        }
+        self.health.record(result);
+    }
+}
+
+impl Readiness for SessionHealth {
+    fn unready(&self) -> Option<&'static str> {
+        let has_session = (self.session)().is_some_and(|session| session.gone().is_none());
+        self.health
+            .unready()
+            .or_else(|| self.is_superseded().then(|| Cause::Superseded.describe()))
+            .or((!has_session).then_some("there is no session with the metadata cluster"))
+    }
+
+    fn is_superseded(&self) -> bool {
+        let Some(welcome) = (self.session)().map(|session| session.welcome()) else {
+            return false;
+        };
+        let verdict = *self.verdict.lock();
+        match verdict.about == (welcome.cluster_id, welcome.mirror) {
+            true => verdict.is_superseded,
+            // A source that has just stepped down is not trusted until it has been checked.
+            false => welcome.mirror,
+        }
+    }
+}

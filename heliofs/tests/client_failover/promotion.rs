@@ -1,0 +1,153 @@
+//! Clients follow the volume, or say that they cannot.
+
+use std::fs::{self, File};
+use std::io::Write;
+
+use super::deployment::{Deployment, content, eventually, shows, store, url};
+use crate::support::mirror::{VOLUME, catch_up, wait_complete};
+use crate::support::token::{keep, token};
+use crate::support::{free_ports, metric};
+
+const FORCE: [&str; 2] = ["--force", "--i-know-the-source-is-dead"];
+
+#[test]
+fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
+    let site = Deployment::start();
+    site.add_replica_bucket();
+    let gateways = [
+        site.gateway(&url(&site.a), &[]),
+        site.gateway(&site.both(), &[]),
+        site.gateway(&url(&site.b), &["-o", "follow-promotion,no-bgjob"]),
+    ];
+    // The override must stay with this bucket when the roles of the buckets are swapped.
+    let bucket = site.file("bucket-a");
+    let mount = site.mount(&url(&site.a), &["--follow-promotion", "--bucket", &bucket]);
+    let _worker = site.worker(&site.both());
+    gateways[0].make_bucket();
+    assert_eq!(gateways[0].put("docs/key", "old"), 200);
+    assert_eq!(gateways[2].put("docs/key", "rejected"), 403);
+    // None of the running processes is given the new passphrase.
+    let (old, new) = (site.file("passphrase"), site.file("new-passphrase"));
+    keep(new.as_ref(), "the second passphrase");
+    let change = ["--passphrase-file", &old, "--new-passphrase-file", &new];
+    site.a
+        .run(&[&["config", &url(&site.a)], &change[..]].concat())
+        .success();
+    fs::remove_file(old).unwrap();
+    let mut open = File::create(mount.join("docs/open")).unwrap();
+    let mut all_work = |word: &str| {
+        open.write_all(content(word).as_bytes()).unwrap();
+        open.sync_all().unwrap();
+        store(&mount, "docs/key", word).unwrap();
+        assert!(gateways[0].shows("docs/key", word) && gateways[1].shows("docs/key", word));
+        for (number, gateway) in gateways.iter().enumerate() {
+            let path = format!("docs/{word}{number}");
+            eventually("an upload", || gateway.put(&path, word) == 200);
+            assert!(gateway.shows("docs/key", word) && shows(&mount, &path, word));
+            gateway.wait_until_ready();
+        }
+    };
+
+    site.promote(&site.b, &[]);
+    all_work("promoted");
+    site.rejoin();
+    // Only the worker can have done this: all other clients use `b`.
+    wait_complete(&site.b, &site.a, VOLUME);
+    site.promote(&site.a, &[]);
+    all_work("back");
+    let written = content("promoted") + &content("back");
+    assert!(gateways[1].s3("docs/open", &[]) == (200, written));
+}
+
+#[test]
+fn gateways_mounts_and_proxy_groups_follow_a_forced_promotion() {
+    let mut site = Deployment::start();
+    site.add_replica_bucket();
+    let (lone_gateway, lone_proxy) = (site.gateway(&url(&site.a), &[]), site.proxy(&url(&site.a)));
+    // The other clients have a different token for each cluster.
+    let tokens = [&site.a, &site.b].map(|cluster| token(cluster, "regional", &[VOLUME]));
+    let gateway = site.gateway(&site.both(), &["-o", "no-proxy-group"]);
+    site.token = site.file("tokens").into();
+    keep(
+        &site.token,
+        &tokens
+            .map(|file| fs::read_to_string(file).unwrap())
+            .join("\n"),
+    );
+    let proxy = site.proxy(&site.both());
+    site.a
+        .admin(&format!(
+            "create proxy-group --code near --addresses {}",
+            proxy.address
+        ))
+        .success();
+    site.a
+        .admin(&format!(
+            "create volume-proxy-group --volume {VOLUME} --proxy-group near"
+        ))
+        .success();
+    let metrics = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let mount = site.mount(&site.both(), &["--metrics", &metrics]);
+    gateway.make_bucket();
+    assert_eq!(gateway.put("docs/key", "old"), 200);
+    catch_up(&site.a, &site.b, VOLUME);
+
+    site.a.kill_node(0);
+    site.promote(&site.b, &FORCE);
+    eventually("an upload", || gateway.put("docs/key", "new") == 200);
+    proxy.process.wait_for_line("served from another cluster");
+    proxy.wait_until_ready();
+    eventually("a read through the proxy group", || {
+        assert_eq!(gateway.put("docs/key", "new"), 200);
+        shows(&mount, "docs/key", "new") && metric(&metrics, "heliofs_group_gets_total") > 0
+    });
+    eventually("a ready mount", || {
+        metric(&metrics, "heliofs_client_ready") == 1
+    });
+
+    // Those that know only the former source learn the new address when it is back.
+    lone_gateway.wait_until_unready("no quorum");
+    lone_proxy.wait_until_unready("no quorum");
+    site.a.start_node(0);
+    eventually("current data", || lone_gateway.shows("docs/key", "new"));
+    assert_eq!(lone_gateway.put("docs/late", "late"), 200);
+    assert!(gateway.shows("docs/late", "late"));
+    lone_proxy
+        .process
+        .wait_for_line("served from another cluster");
+    lone_proxy.wait_until_ready();
+}
+
+#[test]
+fn clients_that_cannot_follow_report_it_and_a_gateway_serves_nothing_stale() {
+    let site = Deployment::start();
+    site.b.admin("delete token client").success();
+    let (gateway, proxy) = (site.gateway(&url(&site.a), &[]), site.proxy(&url(&site.a)));
+    let mount = site.mount(&url(&site.a), &[]);
+    gateway.make_bucket();
+    assert_eq!(gateway.put("docs/key", "old"), 200);
+
+    site.promote(&site.b, &[]);
+    assert_eq!(gateway.s3("docs/key", &[]).0, 503);
+    let restarted = site.gateway(&url(&site.a), &[]);
+    assert_eq!(restarted.s3("docs/key", &[]).0, 503);
+    gateway.wait_until_unready("superseded");
+    proxy.wait_until_unready("superseded");
+    gateway.process.wait_for_line("cannot follow the volume");
+    mount
+        .process
+        .wait_for_line(&format!("the volume is written at {}", url(&site.b)));
+
+    let secret = site.token.display();
+    site.b
+        .admin(&format!(
+            "create token {VOLUME} --name again --secret-file {secret}"
+        ))
+        .success();
+    for gateway in [&gateway, &restarted] {
+        eventually("an upload", || gateway.put("docs/key", "new") == 200);
+    }
+    proxy.wait_until_ready();
+    site.rejoin();
+    eventually("current data", || shows(&mount, "docs/key", "new"));
+}

@@ -1,0 +1,192 @@
+//! The clusters that a client knows for a volume: those it was given, and those it has discovered.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::{Region, Reign, Standing, greatest, look, look_at_all, pick, standing};
+use crate::cluster::Cluster;
+use crate::error::{AttachError, ClusterError};
+
+/// What each region reported, in the order of the set.
+type Reports = Vec<Result<Standing, ClusterError>>;
+
+/// The regions of one volume. Clones share their state. Regions are only ever appended, so an
+/// index stays valid.
+#[derive(Clone)]
+pub struct RegionSet(Arc<Inner>);
+
+struct Inner {
+    known: Mutex<Vec<Arc<Region>>>,
+    discovers: AtomicBool,
+    /// The last reason why a new source was unusable, so that it is logged once.
+    logged: Mutex<String>,
+}
+
+impl RegionSet {
+    /// A set of the given regions, with discovery turned off.
+    pub fn new(first: Region, others: impl IntoIterator<Item = Region>) -> Self {
+        let known = std::iter::once(first).chain(others).map(Arc::new);
+        Self(Arc::new(Inner {
+            known: Mutex::new(known.collect()),
+            discovers: AtomicBool::new(false),
+            logged: Mutex::default(),
+        }))
+    }
+
+    /// With discovery, the cluster that a former source names as its successor joins the set.
+    /// It is contacted with the former source's token and CA, and joins only if it accepts them.
+    pub fn set_discovery(&self, enabled: bool) {
+        self.0.discovers.store(enabled, Ordering::Relaxed);
+    }
+
+    fn discovers(&self) -> bool {
+        self.0.discovers.load(Ordering::Relaxed)
+    }
+
+    /// The region that was given first.
+    pub fn first(&self) -> Region {
+        Region::clone(&self.get(0))
+    }
+
+    /// All regions known so far, the given ones first.
+    pub fn all(&self) -> Vec<Region> {
+        let known = self.0.known.lock();
+        known.iter().map(|region| Region::clone(region)).collect()
+    }
+
+    /// Whether more than one region is known.
+    pub fn has_several(&self) -> bool {
+        self.0.known.lock().len() > 1
+    }
+
+    pub(crate) fn get(&self, index: usize) -> Arc<Region> {
+        Arc::clone(&self.0.known.lock()[index])
+    }
+
+    /// The region with the latest state of the volume, among those that respond.
+    ///
+    /// Errors: no region responds.
+    pub async fn newest(&self) -> Result<Region, AttachError> {
+        let (regions, reports) = self.survey(false).await;
+        let (index, _) = pick(&regions, reports, Reign::default())?;
+        Ok(regions[index].clone())
+    }
+
+    /// Where a session begins that must not fall behind `least`.
+    pub(crate) async fn choose(&self, least: Reign) -> Result<(usize, Standing), AttachError> {
+        if !self.has_several() {
+            self.discover(least.writes).await;
+        }
+        if self.has_several() {
+            let (regions, reports) = self.survey(least.writes).await;
+            super::log_silent(&regions, &reports);
+            return pick(&regions, reports, least);
+        }
+        match least == Reign::default() {
+            true => Ok((0, Standing::default())),
+            // It may have been recovered without its latest changes.
+            false => Ok((0, standing(&self.get(0)).await)),
+        }
+    }
+
+    /// Looks for a new source once, if discovery is on. `wrote`: the client comes from a source.
+    pub(crate) async fn discover(&self, wrote: bool) {
+        if self.discovers() {
+            self.survey(wrote).await;
+        }
+    }
+
+    /// Repeats [`Self::discover`] until the future is dropped.
+    pub(crate) async fn keep_discovering(&self, wrote: bool, pause: Duration) -> Infallible {
+        while self.discovers() {
+            tokio::time::sleep(pause).await;
+            self.discover(wrote).await;
+        }
+        pending().await
+    }
+
+    /// Whether another region is known, or may become known.
+    pub(crate) fn may_move(&self) -> bool {
+        self.has_several() || self.discovers()
+    }
+
+    /// Queries all regions, including those that are discovered on the way.
+    async fn survey(&self, wrote: bool) -> (Vec<Region>, Reports) {
+        loop {
+            let regions = self.all();
+            let reports = look_at_all(&regions).await;
+            let mut has_grown = false;
+            if self.discovers() {
+                for (index, report) in leads(&reports, wrote) {
+                    has_grown |= self.add(&regions[index], report).await;
+                }
+            }
+            if !has_grown {
+                return (regions, reports);
+            }
+        }
+    }
+
+    /// Adds the source that `former` names in its `report`. Returns whether the set has grown.
+    async fn add(&self, former: &Region, report: &Standing) -> bool {
+        let Some(source) = &report.source else {
+            return false;
+        };
+        let is_same = |region: &Arc<Region>| {
+            let peers = region.cluster.peers();
+            source.peers.iter().any(|peer| peers.contains(peer))
+        };
+        if self.0.known.lock().iter().any(is_same) {
+            return false;
+        }
+        let (token, options) = (former.cluster.token(), former.cluster.options().clone());
+        let region = Region {
+            cluster: Cluster::new(source.peers.clone(), token, options),
+            volume: source.volume.as_ref().unwrap_or(&former.volume).clone(),
+        };
+        // Whoever has a replication token can announce a promotion. Our token may be worth more
+        // than that, so it goes to such an address only if a certificate proves who is there.
+        let why = if report.superseded && region.cluster.options().dial.ca().is_none() {
+            "without TLS, a forced promotion is followed only to a cluster that is named".to_owned()
+        } else {
+            match look(&region).await {
+                Ok(found) if found.volume_id == report.volume_id => {
+                    tracing::info!(%source, "discovered the volume's new source");
+                    self.0.known.lock().push(Arc::new(region));
+                    return true;
+                }
+                Ok(_) => "it has a different volume of that name".to_owned(),
+                Err(error) => format!("the token and the CA file must be valid there: {error}"),
+            }
+        };
+        if std::mem::replace(&mut *self.0.logged.lock(), why.clone()) != why {
+            tracing::error!(
+                %source,
+                why,
+                "cannot follow the volume to its new source"
+            );
+        }
+        false
+    }
+}
+
+/// The reports whose sources are worth contacting, each with the index of its region.
+///
+/// A client of an ordinary mirror stays in its region. Only a client whose source has stepped
+/// down looks further, and only while no known region writes the latest epoch.
+fn leads<E>(reports: &[Result<Standing, E>], wrote: bool) -> Vec<(usize, &Standing)> {
+    let lost_source = wrote || reports.iter().flatten().any(|it| it.handed_over);
+    let has_source = greatest(reports).is_some_and(|(_, best)| best.reign.writes);
+    if has_source || !lost_source {
+        return Vec::new();
+    }
+    let reports = reports.iter().enumerate();
+    reports
+        .filter_map(|(index, report)| Some((index, report.as_ref().ok()?)))
+        .collect()
+}
