@@ -6,7 +6,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 NEXTEST := $(shell command -v cargo-nextest)
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -58,6 +58,13 @@ chaos: ## Each way to break a cluster with three seeds, a minute each, then both
 		--nemesis cut-leader,cut-followers,cut-link,power,members,combined
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
 		cargo test --release --workspace --test processes mirror_chaos:: -- --nocapture
+
+chaos-production: ## Operator actions and combined faults with all features, then ten random feature sets, a minute each; resumable; JOBS=2: two runs at once
+	@.ci/setup test
+	cargo build --release --workspace --bins
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 100 --jobs $(or $(JOBS),1)
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 100 --jobs $(or $(JOBS),1) \
+		--nemesis combined --seeds 10
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
 	@.ci/setup test

@@ -7,12 +7,13 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::builder::TypedValueParser;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use heliofs_jepsen::Verdict;
 
 use harness::launch::{self, Builds, Watched, launch};
 use harness::matrix::{matrix, tell};
 use harness::nemesis::{self, Nemesis};
+use harness::profile::{Feature, Profile};
 use harness::run::{Outcome, Plan, run};
 use harness::site::Needs;
 use harness::workload;
@@ -42,11 +43,14 @@ struct Cli {
     /// Another build, an earlier release say: nodes change between both under the nemesis `upgrade`.
     #[arg(long, global = true, value_name = "PROGRAM")]
     other: Option<PathBuf>,
+    /// Which features of heliofs are enabled [default: basic].
+    #[arg(long, global = true)]
+    profile: Option<Profile>,
 }
 
 #[derive(Subcommand)]
 enum Task {
-    /// Shows workloads and nemeses.
+    /// Shows workloads, nemeses and the features of profiles.
     List,
     /// One run.
     Run(Choice),
@@ -76,8 +80,9 @@ struct Choice {
     /// What programs do; all by default.
     #[arg(long, value_delimiter = ',', default_values_t = workload::ALL.iter().map(|it| it.name.to_owned()))]
     workload: Vec<String>,
-    /// What breaks; all by default, but `upgrade`, and disks only for root. In one run they take turns; `combined` has two at once.
-    #[arg(long, value_delimiter = ',', default_values_t = by_default())]
+    /// What breaks. In one run the nemeses take turns; `combined` has two at once. The default for the basic profile is every fault
+    /// except `upgrade` (disk faults only for root). For other profiles it is the operator actions and `combined`.
+    #[arg(long, value_delimiter = ',')]
     nemesis: Vec<String>,
     /// Which faults, when, and what programs do.
     #[arg(long, default_value_t = 1)]
@@ -100,22 +105,33 @@ fn is_root() -> bool {
     nix::unistd::geteuid().is_root()
 }
 
-fn by_default() -> Vec<String> {
-    let possible = nemesis::all()
-        .filter(|it| it.needs != Needs::OtherBuild && (is_root() || it.needs != Needs::Disks));
+fn by_default(profile: Profile) -> Vec<String> {
+    let possible = nemesis::all().filter(|it| match profile {
+        Profile::Basic => {
+            !it.is_operator()
+                && it.needs != Needs::OtherBuild
+                && (is_root() || it.needs != Needs::Disks)
+        }
+        Profile::Production | Profile::Random => it.is_operator() || it.name == "combined",
+    });
     possible.map(|it| it.name.to_owned()).collect()
 }
 
 impl Choice {
-    fn plan(self) -> Plan {
+    fn plan(self, profile: Profile) -> Plan {
         Plan {
             workloads: self.workload,
-            nemeses: self.nemesis,
+            nemeses: match self.nemesis.is_empty() {
+                true => by_default(profile),
+                false => self.nemesis,
+            },
             seed: self.seed,
             seconds: self.time,
             pause_ms: self.pause,
             faults_min: self.faults,
             nodes: self.nodes,
+            profile,
+            features: profile.features(self.seed),
         }
     }
 }
@@ -139,7 +155,16 @@ fn possible(plan: Plan, builds: &Builds) -> anyhow::Result<Plan> {
             builds.other.is_some() || found.needs != Needs::OtherBuild,
             "`{name}` needs another build: name it with --other"
         );
+        ensure!(
+            plan.profile == Profile::Basic || found.needs != Needs::Plaintext,
+            "`{name}` must recognize the content of objects: run it with --profile basic"
+        );
     }
+    ensure!(
+        is_root() || plan.profile == Profile::Basic,
+        "the {} profile switches between users: run it as root",
+        plan.profile
+    );
     ensure!(
         plan.faults_min == 0 || plan.nemeses.iter().any(|name| name != "none"),
         "--faults needs a nemesis that breaks something"
@@ -162,6 +187,14 @@ fn list() {
             "  {:<14} {:<8} {}",
             nemesis.name, nemesis.class, nemesis.what
         );
+    }
+    println!("features");
+    for feature in Feature::value_variants()
+        .iter()
+        .filter_map(Feature::to_possible_value)
+    {
+        let what = feature.get_help().cloned().unwrap_or_default();
+        println!("  {:<23} {what}", feature.get_name());
     }
 }
 
@@ -199,19 +232,28 @@ fn verdict(cli: Cli) -> anyhow::Result<Verdict> {
             .with_context(|| format!("{} is not the folder of a run", folder.display()))?;
         Ok(serde_json::from_slice(&plan)?)
     };
+    let profile = cli.profile.unwrap_or_default();
     let outcomes = match cli.command {
         Task::List => {
             list();
             Vec::new()
         }
-        Task::Run(choice) => once("run", choice.plan())?,
-        Task::Replay { folder } => once("replay", plan_in(&folder)?)?,
+        Task::Run(choice) => once("run", choice.plan(profile))?,
+        Task::Replay { folder } => {
+            let plan = plan_in(&folder)?;
+            ensure!(
+                cli.profile.is_none_or(|it| it == plan.profile),
+                "that run used the {} profile, and so does its replay: omit --profile",
+                plan.profile
+            );
+            once("replay", plan)?
+        }
         Task::Matrix {
             choice,
             seeds,
             jobs,
         } => {
-            let plan = possible(choice.plan(), &builds)?;
+            let plan = possible(choice.plan(profile), &builds)?;
             matrix(&plan, seeds, jobs, &builds, &cli.dir)?
         }
         Task::Play { folder } => {

@@ -73,6 +73,21 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
     });
 }
 
+#[test]
+fn operators_lose_nothing_with_every_feature_enabled() {
+    let directory = TempDir::new().unwrap();
+    let words = "--profile production run --nemesis promote,rotate,take-snapshot,restore-drill,fill-quota \
+                 --workload registers,stream,objects,prefix --pause 300 --time 1";
+    let told = ends_with(0, &mut jepsen(&directory, words));
+    assert!(told.contains(": 5 faults"), "{told}");
+    let plan: Value = serde_json::from_str(&text(&directory, "run-1/plan.json")).unwrap();
+    assert_eq!(plan["profile"], "production");
+    assert!(plan["features"].as_array().unwrap().contains(&"tls".into()));
+    assert!(text(&directory, "run-1/metrics/second-mirror-host-0.prom").contains("heliofs_"));
+    let replay = "replay chaos-runs/run-1 --profile random";
+    assert!(ends_with(2, &mut jepsen(&directory, replay)).contains("used the production profile"));
+}
+
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
 const AS_NOBODY: &str = r#"
 set -e
@@ -95,6 +110,7 @@ fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
         ends_with(code, command.current_dir(&directory))
     };
     assert!(as_nobody(2, "run --nemesis power").contains("run it as root"));
+    assert!(as_nobody(2, "run --profile production").contains("run it as root"));
     let words = "matrix --nemesis kill-leader,mount-leader,fail-compact,proxy,cut-proxy --workload registers,names,publish --nodes 5 --pause 100 --time 1 --jobs 4";
     as_nobody(0, words);
     let first = text(&directory, "N3-1/names.jsonl");
@@ -178,6 +194,15 @@ fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
 }
 
 #[test]
+fn a_drill_that_writes_to_the_bucket_is_caught() {
+    let told = caught(
+        r#"[ $1 = load ] && url=$2 dump=$3 && shift 4 && exec "$real" load "$url" "$dump" --force "$@""#,
+        "run --nemesis restore-drill --workload registers --pause 300 --time 1",
+    );
+    assert!(told.contains("the drill changed the bucket"), "{told}");
+}
+
+#[test]
 fn a_lock_that_is_granted_twice_is_caught() {
     let directory = TempDir::new().unwrap();
     let source = "int flock(int file, int how) { return 0; }";
@@ -202,6 +227,10 @@ fn what_it_can_not_do_is_refused() {
             "there is no nemesis `earthquake`",
         ),
         ("run --nemesis upgrade", "name it with --other"),
+        (
+            "run --profile production --nemesis fail-compact",
+            "--profile basic",
+        ),
         ("run --heliofs missing", "there is no missing"),
         ("replay .", "not the folder of a run"),
     ] {

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,6 +15,7 @@ pub const SECRET_KEY: &str = "test-secret-key";
 pub struct S3 {
     pub url: String,
     pub process: Process,
+    config: PathBuf,
     _claims: Vec<File>,
     _scratch: tempfile::TempDir,
 }
@@ -47,6 +49,36 @@ fn claim(port: u16) -> Option<File> {
     (file.try_lock().is_ok() && has_free_sockets(port)).then_some(file)
 }
 
+/// Credentials that the server accepts for all buckets.
+#[derive(Clone)]
+pub struct Credentials {
+    pub access_key: String,
+    pub secret_key: String,
+    pub read_only: bool,
+}
+
+fn write_identities(config: &Path, more: &[Credentials]) {
+    let credentials = |fixed, read_only| -> Vec<_> {
+        let more = more.iter().filter(|it| it.read_only == read_only);
+        let pairs = more
+            .map(|it| (&*it.access_key, &*it.secret_key))
+            .chain([fixed]);
+        pairs
+            .map(|(access, secret)| serde_json::json!({ "accessKey": access, "secretKey": secret }))
+            .collect()
+    };
+    let identities = serde_json::json!({ "identities": [{
+        "name": "test",
+        "credentials": credentials((ACCESS_KEY, SECRET_KEY), false),
+        "actions": ["Admin", "Read", "Write", "List", "Tagging"],
+    }, {
+        "name": "reader",
+        "credentials": credentials(("test-reader", "test-reader-key"), true),
+        "actions": ["Read", "List"],
+    }]});
+    std::fs::write(config, identities.to_string()).unwrap();
+}
+
 impl S3 {
     pub fn start() -> Self {
         Self::spawn().ready()
@@ -54,6 +86,11 @@ impl S3 {
 
     /// Starts it without waiting for anything.
     pub fn spawn() -> Self {
+        Self::spawn_accepting(&[])
+    }
+
+    /// As [`S3::spawn`], with more credentials than the fixed ones.
+    pub fn spawn_accepting(more: &[Credentials]) -> Self {
         let program = tools().join("weed/bin/weed");
         assert!(
             program.exists(),
@@ -64,16 +101,7 @@ impl S3 {
         let data = scratch.path().join("data");
         std::fs::create_dir(&data).unwrap();
         let config = scratch.path().join("s3.json");
-        let identity = serde_json::json!({ "identities": [{
-            "name": "test",
-            "credentials": [{ "accessKey": ACCESS_KEY, "secretKey": SECRET_KEY }],
-            "actions": ["Admin", "Read", "Write", "List", "Tagging"],
-        }, {
-            "name": "reader",
-            "credentials": [{ "accessKey": "test-reader", "secretKey": "test-reader-key" }],
-            "actions": ["Read", "List"],
-        }]});
-        std::fs::write(&config, identity.to_string()).unwrap();
+        write_identities(&config, more);
         let (mut ports, mut claims) = (Vec::new(), Vec::new());
         wait_for("free ports", Duration::from_secs(60), || {
             for port in free_ports(8) {
@@ -123,6 +151,7 @@ impl S3 {
         Self {
             url: format!("http://127.0.0.1:{}", ports[6]),
             process,
+            config,
             _claims: claims,
             _scratch: scratch,
         }
@@ -145,6 +174,12 @@ impl S3 {
             (answer.code == 0).then_some(())
         });
         self
+    }
+
+    /// Replaces the credentials beyond the fixed ones. The server applies them a moment later.
+    pub fn accept(&self, more: &[Credentials]) {
+        write_identities(&self.config, more);
+        self.process.signal(nix::sys::signal::Signal::SIGHUP);
     }
 
     pub fn bucket_url(&self, bucket: &str) -> String {

@@ -15,6 +15,8 @@ use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::user::User;
+
 /// As a program's timer or a terminal's Ctrl-C.
 pub(crate) const INTERRUPT: Signal = Signal::SIGUSR1;
 
@@ -72,14 +74,16 @@ impl Stop {
 pub(crate) struct Crew {
     /// Between two pieces of work of a thread.
     pause: Duration,
+    user: User,
     stop: Stop,
     threads: Vec<(String, JoinHandle<()>)>,
 }
 
 impl Crew {
-    pub(crate) fn new(pause: Duration) -> Self {
+    pub(crate) fn new(pause: Duration, user: User) -> Self {
         Self {
             pause,
+            user,
             stop: Stop::default(),
             threads: Vec::new(),
         }
@@ -88,7 +92,9 @@ impl Crew {
     /// A process of the history; `work` is called again and again.
     pub(crate) fn hire(&mut self, name: &str, mut work: impl FnMut(&str) + Send + 'static) {
         let (stop, own, pause) = (self.stop.clone(), name.to_owned(), self.pause);
+        let user = self.user;
         let thread = spawn(move || {
+            user.enter();
             while !stop.is_set() {
                 work(&own);
                 sleep(pause);

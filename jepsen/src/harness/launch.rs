@@ -1,6 +1,7 @@
 //! Gives a run a folder, a process and namespaces of its own: whatever ends it takes all its mounts, hosts and links along.
 
 use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -19,8 +20,11 @@ const INSIDE: &str = "HELIOFS_JEPSEN_INSIDE";
 
 /// Runs its arguments. A process that waits for a frozen disk can't be killed, and would keep the namespaces for ever.
 /// No signal ends the shell itself: Ctrl-C brings two, and the second would break the thawing off.
+/// The data is bound to a path that has no spaces and that unprivileged workloads can traverse.
 const SHELL: &str = r#"
+umask 022
 ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
+mkdir /run/data && mount --bind "$TMPDIR" /run/data && TMPDIR=/run/data || exit
 trap 'findmnt -nlo TARGET -t ext4 | grep -F "$TMPDIR/" | xargs -rd "\n" -n1 fsfreeze --unfreeze 2>/dev/null' EXIT
 setpriv --pdeathsig KILL "$0" "$@" &
 trap 'kill -KILL $! 2>/dev/null' INT TERM HUP
@@ -85,6 +89,7 @@ pub(crate) fn launch(
     fs::write(folder.join(PLAN), serde_json::to_vec_pretty(plan)?)?;
     let data = folder.join("data");
     let programs = Programs::make(&data, builds)?;
+    fs::set_permissions(&data, fs::Permissions::from_mode(0o755))?;
     let path = std::env::var("PATH").unwrap_or_default();
     let mut command = unshare();
     command
@@ -94,9 +99,18 @@ pub(crate) fn launch(
         .arg(&folder)
         .env("PATH", format!("{}:{path}:/usr/sbin", programs.display()))
         .env("TMPDIR", &data)
+        // A process that lacks bucket credentials must fail, not look for an instance role.
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .envs([(INSIDE, "1"), (KEEP_SCRATCH, "1")]);
     // No web proxy can be reached from there, and the usual exceptions name loopback only.
-    for name in ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"] {
+    for name in [
+        "http_proxy",
+        "HTTP_PROXY",
+        "https_proxy",
+        "HTTPS_PROXY",
+        "all_proxy",
+        "ALL_PROXY",
+    ] {
         command.env_remove(name);
     }
     if watched == Watched::No {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use super::launch::{Builds, Watched, launch};
 use super::nemesis;
+use super::profile::Profile;
 use super::run::{Outcome, Plan};
 
 /// The nemeses of `plan` by class, in the order of `jepsen list`.
@@ -40,6 +41,7 @@ pub(crate) fn matrix(
             let plan = Plan {
                 nemeses: nemeses.clone(),
                 seed,
+                features: whole.profile.features(seed),
                 ..whole.clone()
             };
             (plan, directory.join(format!("{class}-{seed}")))
@@ -92,6 +94,12 @@ pub(crate) fn tell(outcome: &Outcome) -> String {
         outcome.plan.seed,
         outcome.faults
     ));
+    let Plan {
+        profile, features, ..
+    } = &outcome.plan;
+    if *profile != Profile::Basic {
+        line(format!("    {profile} profile: {features}"));
+    }
     for (what, waits) in &outcome.waits {
         line(format!(
             "    {what} waited for {} ms at most in half of the faults, {} in 99 of 100, {} in all",

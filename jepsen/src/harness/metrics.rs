@@ -3,36 +3,43 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{JoinHandle, spawn};
 use std::time::{Duration, Instant};
 
 use heliofs_jepsen::report::Lag;
 
+use super::probe::fetch;
+use super::secrets::curl;
+
 /// Of every node and mount, on its own host.
 pub(crate) const METRICS_PORT: u16 = 9100;
 
 const EACH: Duration = Duration::from_secs(1);
 
+/// A process that serves metrics.
+pub(crate) struct Target {
+    pub(crate) name: String,
+    pub(crate) address: SocketAddr,
+    /// Present if it requires TLS.
+    pub(crate) ca: Option<PathBuf>,
+}
+
 /// A thread for each process, so that a frozen one delays no other. They end when this is dropped.
 pub(crate) struct Scrapers(Vec<(Sender<()>, JoinHandle<io::Result<Lag>>)>);
 
 impl Scrapers {
-    /// `targets`: names and addresses. Each gets a file in `folder`.
-    pub(crate) fn start(
-        targets: Vec<(String, SocketAddr)>,
-        began: Instant,
-        folder: &Path,
-    ) -> io::Result<Self> {
+    /// Each target gets a file in `folder`.
+    pub(crate) fn start(targets: Vec<Target>, began: Instant, folder: &Path) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
-        let threads = targets.into_iter().map(|(name, address)| {
+        let threads = targets.into_iter().map(|Target { name, address, ca }| {
             let (file, (stop, stopped)) = (folder.join(name + ".prom"), mpsc::channel());
             let thread = spawn(move || {
                 let mut lag = Lag::new();
                 while stopped.recv_timeout(EACH) == Err(RecvTimeoutError::Timeout) {
                     // It may be the one that is broken just now.
-                    if let Ok(page) = scrape(address) {
+                    if let Ok(page) = scrape(address, ca.as_deref()) {
                         lag.extend(lag_ms(&page).map(|ms| (began.elapsed().as_secs(), ms)));
                         fs::write(&file, page)?;
                     }
@@ -55,7 +62,11 @@ impl Scrapers {
     }
 }
 
-fn scrape(address: SocketAddr) -> io::Result<String> {
+fn scrape(address: SocketAddr, ca: Option<&Path>) -> io::Result<String> {
+    if ca.is_some() {
+        let mut request = curl(ca, &format!("{address}/metrics"));
+        return fetch(request.args(["--max-time", "1"])).map_err(io::Error::other);
+    }
     let mut connection = TcpStream::connect_timeout(&address, EACH)?;
     connection.set_read_timeout(Some(EACH))?;
     connection.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;

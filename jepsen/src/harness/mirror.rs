@@ -1,15 +1,24 @@
-//! A second region: three nodes that follow the site's, and a mount, each on a host of its own. It takes over at the end of a run.
+//! Another region: nodes that follow the site's, and a mount, each on a host of its own. The first
+//! mirror takes over at the end of a run.
 
 use std::time::Duration;
 
 use super::hosts::Hosts;
 use super::metrics::METRICS_PORT;
-use super::site::{Site, VOLUME, fsck, succeeds};
-use crate::support::mirror::{catch_up, give_s3_bucket, token};
+use super::profile::Feature;
+use super::secrets::operate;
+use super::site::{Site, VOLUME};
+use super::tokens::Role;
+use super::volume::fence_flags;
+use crate::support::mirror::{catch_up, give_s3_bucket, mirror_status, token};
 use crate::support::{Cluster, Lan, Mount, wait_for};
+
+/// The name and node count of each mirror. No nemesis kills nodes of the second one.
+const REGIONS: [(&str, usize); 2] = [("mirror", 3), ("second-mirror", 1)];
 
 /// Dropped in this order.
 pub(crate) struct Mirror {
+    pub(crate) name: &'static str,
     pub(crate) mount: Mount,
     pub(crate) cluster: Cluster,
     pub(crate) nodes: Lan,
@@ -20,31 +29,36 @@ pub(crate) struct Mirror {
 }
 
 impl Mirror {
-    pub(crate) fn of(site: &Site, has_bucket: bool) -> Self {
-        let (nodes, clients) = (Lan::routed(3), Lan::routed(1));
-        let token = site.cluster.token_file.to_string_lossy();
-        let flags = [
-            "--mirror-of",
-            &site.cluster.url(),
-            "--mirror-token-file",
-            &token,
-            "--metrics",
-            &format!("0.0.0.0:{METRICS_PORT}"),
-        ];
-        let cluster = Cluster::placed_in_lan(&nodes, |_, _| None, &flags);
+    /// Starts mirror 0 or 1. That bit of the seed decides whether it has a replica bucket.
+    pub(crate) fn of(site: &Site, number: usize, seed: u64) -> Self {
+        let ((name, nodes), secrets) = (REGIONS[number], &site.secrets);
+        let (nodes, clients) = (Lan::routed(nodes), Lan::routed(1));
+        let flags = format!(
+            "--mirror-of {} --mirror-token-file {} --metrics 0.0.0.0:{METRICS_PORT}",
+            site.cluster.url(),
+            secrets
+                .token_file(Role::Replication, &site.cluster)
+                .display(),
+        );
+        let cluster = secrets.start_cluster(&nodes, |_| None, &flags);
         catch_up(&site.cluster, &cluster, VOLUME);
-        if has_bucket {
-            give_s3_bucket(
-                &cluster,
-                VOLUME,
-                &site.s3,
-                &format!("{}/mirror", site.bucket.url()),
-            );
+        if let Some(tokens) = &secrets.tokens {
+            tokens.register(&cluster);
         }
+        let has_bucket = (seed >> number) % 2 == 1;
+        if has_bucket {
+            let bucket = format!("{}/{name}", site.bucket.url());
+            give_s3_bucket(&cluster, VOLUME, &site.s3, &bucket);
+        }
+        let (url, token) = (
+            cluster.volume_url(VOLUME),
+            secrets.token_file(Role::Reader, &cluster),
+        );
         let mount = clients
             .host(0)
-            .runs(|| Mount::of(&cluster, VOLUME, &["--cache-size", "0"]));
+            .runs(|| secrets.mount(&url, &token, "--cache-size 0"));
         Self {
+            name,
             mount,
             cluster,
             nodes,
@@ -67,80 +81,106 @@ impl Mirror {
     }
 
     /// However far it is behind, the source keeps what it names. A bucket of its own may lack some of that still.
-    pub(crate) fn expect_its_objects(&self) {
+    pub(crate) fn expect_its_objects(&self, site: &Site) {
         if !self.has_bucket {
-            fsck(&self.cluster, "exists").unwrap_or_else(|why| panic!("at the mirror: {why}"));
+            let checked = site.secrets.fsck(&self.cluster, "exists");
+            checked.unwrap_or_else(|why| panic!("at the mirror: {why}"));
         }
     }
 
-    /// It has the source's records and data, and keeps them when it is promoted behind the back of the source, which goes on and
-    /// deletes everything.
+    /// All its nodes have the source's records, and its bucket is complete.
     pub(crate) fn examine(&self, site: &Site) -> Result<(), String> {
-        let source = &site.cluster;
-        let (here, there) = (self.cluster.volume_url(VOLUME), source.volume_url(VOLUME));
-        succeeds(
+        let (source, here) = (&site.cluster, self.cluster.volume_url(VOLUME));
+        let position = token(source, VOLUME);
+        operate(
             &self.cluster,
-            &[
-                "mirror",
-                "wait",
-                &here,
-                &token(source, VOLUME),
-                "--data",
-                "--timeout",
-                "90s",
-            ],
+            &format!("mirror wait {here} {position} --data --timeout 90s"),
         )?;
-        succeeds(
-            &self.cluster,
-            &["mirror", "verify", &here, "--source", &source.url()],
-        )?;
+        let verify = format!(
+            "mirror verify {here} --source {} {}",
+            source.url(),
+            source_token(site)
+        );
+        operate(&self.cluster, &verify)?;
         self.cluster
-            .compare_replicas(VOLUME, Duration::from_secs(60))?;
+            .compare_replicas(VOLUME, Duration::from_secs(60))
+    }
+
+    /// It keeps all data when it is promoted by force, whatever the partitioned source does next.
+    pub(crate) fn take_over(&self, site: &Site) -> Result<(), String> {
+        let (here, there) = (
+            self.cluster.volume_url(VOLUME),
+            site.cluster.volume_url(VOLUME),
+        );
+        if site.features.has(Feature::Trash) {
+            operate(&site.cluster, &format!("config {there} --trash-days 0"))?;
+        }
         self.cut_from(&site.hosts);
         (0..site.nodes()).for_each(|host| site.hosts.nodes.mute(host));
-        succeeds(
+        // A replication token does not give the mirror the credentials that a source needs.
+        let mut flags =
+            fence_flags(site).unwrap_or_else(|| "--i-know-the-source-is-dead".to_owned());
+        if !self.has_bucket && site.features.has(Feature::ReadOnlyCredentials) {
+            flags = format!("{flags} {}", site.secrets.bucket.writer_flags());
+        }
+        operate(
             &self.cluster,
-            &[
-                "mirror",
-                "promote",
-                &here,
-                "--force",
-                "--i-know-the-source-is-dead",
-            ],
+            &format!(
+                "mirror promote {here} --force {flags} {}",
+                source_token(site)
+            ),
         )?;
         site.hosts.nodes.heal();
-        if !self.has_bucket {
-            let slots = source
-                .run(&["mirror", "list", &there, "--json"])
-                .success()
-                .json();
-            succeeds(
-                source,
-                &[
-                    "mirror",
-                    "delete",
-                    &there,
-                    slots[0]["mirror"].as_str().unwrap_or_default(),
-                ],
-            )?;
-            succeeds(source, &["rmr", &there, "/work"])?;
-            let unaware = site.hosts.mount(0).runs(|| source.mount(VOLUME));
-            // After a clock was ahead, nothing is deleted until that time has come.
-            let changed = unaware.path.metadata().and_then(|root| root.modified());
-            let is_early = changed.is_ok_and(|time| time.elapsed().is_err());
-            wait_for(
-                "the former source's deletions",
-                Duration::from_secs(60),
-                || {
-                    let volume = source.volume(VOLUME);
-                    let has_deleted = volume["segments"] == 0 && volume["deletions_waiting"] == 0;
-                    (is_early
-                        || has_deleted
-                        || unaware.process.log().contains("nothing is deleted"))
-                    .then_some(())
-                },
-            );
+        if site.fence_store.is_some() {
+            if operate(&site.cluster, &format!("rmr {there} /work")).is_ok() {
+                return Err("the former source accepts changes despite the fence store".to_owned());
+            }
+        } else if !self.has_bucket
+            && let Err(why) = delete_everything(site)
+            && !has_stepped_down(&site.cluster)
+        {
+            return Err(why);
         }
-        fsck(&self.cluster, "data")
+        site.secrets.fsck(&self.cluster, "data")
     }
+}
+
+fn source_token(site: &Site) -> String {
+    let file = site.secrets.token_file(Role::Replication, &site.cluster);
+    format!("--source-token-file {}", file.display())
+}
+
+/// A former source becomes read-only at any moment, once it finds a later epoch in the bucket.
+fn has_stepped_down(source: &Cluster) -> bool {
+    mirror_status(source, VOLUME).is_some_and(|status| status["doing"] == "handed-over")
+}
+
+/// Removes all slots and files at the former source, and lets a mount try to delete their objects.
+fn delete_everything(site: &Site) -> Result<(), String> {
+    let (source, url) = (&site.cluster, site.cluster.volume_url(VOLUME));
+    let slots = operate(source, &format!("mirror list {url} --json"))?.json();
+    for slot in slots.as_array().into_iter().flatten() {
+        let name = slot["mirror"].as_str().unwrap_or_default();
+        operate(source, &format!("mirror delete {url} {name}"))?;
+    }
+    operate(source, &format!("rmr {url} /work"))?;
+    let unaware = site
+        .hosts
+        .mount(0)
+        .runs(|| site.secrets.mount(&url, &source.token_file, ""));
+    // After a clock was ahead, nothing is deleted until that time has come.
+    let changed = unaware.path.metadata().and_then(|root| root.modified());
+    let is_early = changed.is_ok_and(|time| time.elapsed().is_err());
+    wait_for(
+        "the former source's deletions",
+        Duration::from_secs(60),
+        || {
+            let volume = source.volume(VOLUME);
+            let has_deleted = volume["segments"] == 0 && volume["deletions_waiting"] == 0;
+            let has_noticed =
+                unaware.process.log().contains("nothing is deleted") || has_stepped_down(source);
+            (is_early || has_deleted || has_noticed).then_some(())
+        },
+    );
+    Ok(())
 }

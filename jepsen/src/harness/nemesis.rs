@@ -9,6 +9,7 @@ mod disks;
 mod failpoints;
 mod network;
 mod nodes;
+mod operator;
 mod region;
 
 use std::thread::sleep;
@@ -58,6 +59,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
         compaction::ALL,
         clients::ALL,
         region::ALL,
+        operator::ALL,
         combined::ALL,
     ]
     .into_iter()
@@ -67,6 +69,11 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
 impl Nemesis {
     pub(crate) fn find(name: &str) -> Option<&'static Self> {
         all().find(|nemesis| nemesis.name == name)
+    }
+
+    /// Whether it is an operator's action rather than a fault.
+    pub(crate) fn is_operator(&self) -> bool {
+        operator::ALL.iter().any(|it| it.name == self.name)
     }
 
     pub(crate) fn strike(&self, site: &mut Site, random: &mut StdRng) {

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::crew::Crew;
 use super::metrics::Scrapers;
 use super::nemesis::Nemesis;
+use super::profile::{Features, Profile};
 use super::site::{Broken, Site, said};
 use super::workload::{self, End, Stage};
 
@@ -36,6 +37,11 @@ pub(crate) struct Plan {
     pub(crate) pause_ms: u64,
     pub(crate) faults_min: usize,
     pub(crate) nodes: usize,
+    #[serde(default)]
+    pub(crate) profile: Profile,
+    /// Recorded, so that a replay does not depend on what a later version draws from the seed.
+    #[serde(default)]
+    pub(crate) features: Features,
 }
 
 /// How it went.
@@ -107,9 +113,10 @@ pub(crate) fn run(plan: &Plan, directory: &Path) -> io::Result<Outcome> {
         waits,
     };
     let title = format!(
-        "{} under {}, seed {}",
+        "{} under {}, {} profile, seed {}",
         plan.workloads.join(", "),
         plan.nemeses.join(", "),
+        plan.profile,
         plan.seed
     );
     fs::write(
@@ -156,7 +163,7 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let mut crew = Crew::new(Duration::from_millis(plan.pause_ms));
+    let mut crew = Crew::new(Duration::from_millis(plan.pause_ms), site.user);
     let judges = workloads.map(|it| {
         (it.begin)(&mut Stage {
             name: it.name,

@@ -1,5 +1,5 @@
 //! What a run works on and breaks: three or five metadata nodes, an S3 server behind a relay that can fail, and two mounts; on demand
-//! disks, proxies and a mirror region.
+//! disks, proxies, a gateway, a fence store and mirror regions.
 
 use std::any::Any;
 use std::fs;
@@ -13,14 +13,22 @@ use std::time::{Duration, Instant};
 use heliofs_jepsen::Verdict;
 use heliofs_jepsen::report::Fault;
 use nix::sys::pthread::Pthread;
+use nix::sys::signal::Signal;
 use parking_lot::RwLock;
 
-use super::hosts::{Hosts, MOUNTS, PROXIES, thread_on};
-use super::metrics::METRICS_PORT;
+use super::gateway::Gateway;
+use super::hosts::{Hosts, MOUNTS, thread_on};
+use super::metrics::{METRICS_PORT, Target};
 use super::mirror::Mirror;
 use super::nemesis::Strike;
+use super::profile::{Feature, Features, Profile};
 use super::programs::Programs;
 use super::run::Plan;
+use super::secrets::{Secrets, operate};
+use super::tokens::Role;
+use super::user::User;
+use super::{proxies, volume};
+use crate::support::mirror::catch_up;
 use crate::support::{Cluster, Disk, FaultyS3, Mount, Proxy, S3, scratch, wait_for};
 
 /// The volume that everybody works in.
@@ -28,19 +36,9 @@ pub(crate) const VOLUME: &str = "chaos";
 
 /// Quick elections, and logs so short that followers are often behind them and get snapshots.
 const SETTINGS: &str = "[log]\nentries_min = 100\nentries_max = 400\n";
-const TIMINGS: [&str; 6] = [
-    "--heartbeat",
-    "100ms",
-    "--election-min",
-    "500ms",
-    "--election-max",
-    "1s",
-];
+const TIMINGS: &str = "--heartbeat 100ms --election-min 500ms --election-max 1s";
 
 const DISK_MIB: u64 = 256;
-
-/// Of every proxy, on its own host.
-const PROXY_PORT: u16 = 7880;
 
 /// Where the volume is mounted now: a mount that was killed comes back elsewhere.
 pub(crate) type Roots = Arc<[RwLock<PathBuf>]>;
@@ -55,7 +53,12 @@ pub(crate) enum Needs {
     /// A loop device for each node, and so root.
     Disks,
     Proxies,
+    Gateway,
     Mirror,
+    /// A mirror, and clients that follow the volume there.
+    Failover,
+    /// Objects whose content the relay can recognize.
+    Plaintext,
     /// The nodes begin with it, as those that are upgraded later: the volume is one that both builds know.
     OtherBuild,
 }
@@ -63,14 +66,24 @@ pub(crate) enum Needs {
 /// Dropped in this order.
 pub(crate) struct Site {
     pub(crate) mounts: Vec<Option<Mount>>,
-    pub(crate) mirror: Option<Mirror>,
+    pub(crate) gateway: Option<Gateway>,
+    pub(crate) mirrors: Vec<Mirror>,
     pub(crate) proxies: Vec<Proxy>,
     pub(crate) cluster: Cluster,
     pub(crate) bucket: FaultyS3,
+    /// A second relay to the S3 server, which does not fail with the bucket.
+    pub(crate) fence_store: Option<FaultyS3>,
     pub(crate) disks: Vec<Disk>,
     pub(crate) hosts: Hosts,
     pub(crate) programs: Programs,
     pub(crate) s3: S3,
+    pub(crate) secrets: Secrets,
+    pub(crate) profile: Profile,
+    pub(crate) features: Features,
+    /// Who runs the workloads.
+    pub(crate) user: User,
+    /// The first mirror may be promoted while the workloads run.
+    pub(crate) may_fail_over: bool,
     _settings: tempfile::TempDir,
     roots: Roots,
     began: Instant,
@@ -84,6 +97,9 @@ pub(crate) struct Site {
 
 /// What a panic said.
 pub(crate) fn said(panic: &(dyn Any + Send)) -> String {
+    if let Some(Broken(what)) = panic.downcast_ref() {
+        return what.clone();
+    }
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied())
         .unwrap_or("for no known reason")
@@ -105,44 +121,49 @@ impl Site {
         let hosts = Hosts::new(plan.nodes);
         // It gets ready while the nodes do. It listens on its host's loopback: there is no way past the relay.
         let host = hosts.bucket();
-        let s3 = host.runs(S3::spawn);
+        let features = &plan.features;
+        let secrets = Secrets::new(features);
+        let s3 = host.runs(|| S3::spawn_accepting(&secrets.bucket.0));
         let disks: Vec<_> = (0..plan.nodes)
             .filter(|_| needs.contains(&Needs::Disks))
             .map(|_| Disk::new(DISK_MIB))
             .collect();
         let file = file.to_str().expect("scratch directories are text");
-        let metrics = format!("0.0.0.0:{METRICS_PORT}");
-        let flags = [&TIMINGS[..], &["--config", file, "--metrics", &metrics]].concat();
+        let flags = format!("{TIMINGS} --config {file} --metrics 0.0.0.0:{METRICS_PORT}");
         let place = |id: u64| Some(disks.get(id as usize - 1)?.path().join("node"));
-        let cluster = Cluster::placed_in_lan(&hosts.nodes, |id, _| place(id), &flags);
+        let cluster = secrets.start_cluster(&hosts.nodes, place, &flags);
         let s3 = host.runs(|| s3.ready());
-        let bucket = thread_on(host, || FaultyS3::at(host.address(), &s3.url, seed));
-        let (url, place) = (cluster.url(), format!("{}/{VOLUME}", bucket.url()));
-        let format = [
-            "format",
-            &url,
-            VOLUME,
-            "--storage",
-            "s3",
-            "--bucket",
-            &place,
-            // A wrong count of references loses data within the run.
-            "--deletion-grace",
-            "0s",
-        ];
-        cluster
-            .run_with(&format, |command| s3.keys(command))
-            .success();
+        let relay = || thread_on(host, || FaultyS3::at(host.address(), &s3.url, seed));
+        let (bucket, fence_store) = (relay(), features.has(Feature::FenceStore).then(relay));
+        // Clients that can fail over use neither directory delegations nor proxy writeback, so
+        // they are set up that way only in runs that promote.
+        let is_combined = plan.nemeses.iter().any(|it| it == "combined");
+        let may_fail_over =
+            needs.contains(&Needs::Failover) || (is_combined && features.has(Feature::TwoMirrors));
+        let mirrors = match features.has(Feature::TwoMirrors) {
+            true => 2,
+            false => usize::from(may_fail_over || needs.contains(&Needs::Mirror)),
+        };
         let mut site = Self {
             mounts: (0..MOUNTS).map(|_| None).collect(),
-            mirror: None,
+            gateway: None,
+            mirrors: Vec::new(),
             proxies: Vec::new(),
             cluster,
             bucket,
+            fence_store,
             disks,
             hosts,
             programs,
             s3,
+            secrets,
+            profile: plan.profile,
+            features: features.clone(),
+            user: match features.has(Feature::NonRoot) {
+                true => User::WORKER,
+                false => User::ROOT,
+            },
+            may_fail_over,
             _settings: settings,
             roots: (0..MOUNTS).map(|_| RwLock::default()).collect(),
             began: Instant::now(),
@@ -151,47 +172,44 @@ impl Site {
             workers: Vec::new(),
             directory: directory.to_owned(),
         };
-        if needs.contains(&Needs::Proxies) {
-            site.add_proxies();
+        volume::format(&site, seed);
+        if let Some(tokens) = &site.secrets.tokens {
+            tokens.issue(&site.cluster, &[]);
         }
-        for slot in 0..site.mounts.len() {
-            site.mount(slot);
-        }
-        site.mirror = needs
-            .contains(&Needs::Mirror)
-            .then(|| Mirror::of(&site, seed % 2 == 1));
+        site.mirrors = (0..mirrors).map(|it| Mirror::of(&site, it, seed)).collect();
+        site.start_clients(needs);
         site.began = Instant::now();
         site
     }
 
-    fn add_proxies(&mut self) {
-        let addresses: Vec<_> = (0..PROXIES).map(|it| self.proxy_address(it)).collect();
-        for words in [
-            format!(
-                "create proxy-group --code near --addresses {}",
-                addresses.join(",")
-            ),
-            format!("create volume-proxy-group --volume {VOLUME} --proxy-group near --writeback"),
-        ] {
-            self.cluster.admin(&words).success();
+    fn start_clients(&mut self, needs: &[Needs]) {
+        if needs.contains(&Needs::Proxies) || self.features.has(Feature::Proxies) {
+            self.proxies = proxies::start_group(self);
         }
-        self.proxies = (0..PROXIES).map(|it| self.start_proxy(it)).collect();
+        (0..MOUNTS).for_each(|slot| self.mount(slot));
+        volume::prepare(self);
+        if needs.contains(&Needs::Gateway) || self.features.has(Feature::Gateway) {
+            self.gateway = Some(Gateway::start(self));
+        }
+        for mirror in &self.mirrors {
+            catch_up(&self.cluster, &mirror.cluster, VOLUME);
+        }
     }
 
-    fn proxy_address(&self, member: usize) -> String {
-        format!("{}:{PROXY_PORT}", self.hosts.proxy(member).address())
+    /// The source, followed by its mirrors.
+    pub(crate) fn clusters(&self) -> impl Iterator<Item = &Cluster> {
+        std::iter::once(&self.cluster).chain(self.mirrors.iter().map(|it| &it.cluster))
     }
 
-    pub(crate) fn proxy_folder(&self, member: usize) -> PathBuf {
-        self.cluster.directory.join(format!("proxy-{member}"))
+    /// The clusters that may write the volume while the workloads run.
+    pub(crate) fn writers(&self) -> impl Iterator<Item = &Cluster> {
+        self.clusters().take(1 + usize::from(self.may_fail_over))
     }
 
-    /// There is always something that it has yet to upload.
-    pub(crate) fn start_proxy(&self, member: usize) -> Proxy {
-        let (address, folder) = (self.proxy_address(member), self.proxy_folder(member));
-        let flags = ["--writeback-delay", "1s"];
-        let host = self.hosts.proxy(member);
-        host.runs(|| Proxy::start(&self.cluster, VOLUME, address, &folder, &flags))
+    /// The META-URL that names the volume in all [`Self::writers`].
+    pub(crate) fn client_url(&self) -> String {
+        let urls: Vec<_> = self.writers().map(|it| it.volume_url(VOLUME)).collect();
+        urls.join(",")
     }
 
     /// The last entry that a node has applied; 0 if it does not say.
@@ -218,18 +236,21 @@ impl Site {
     pub(crate) fn mount(&mut self, slot: usize) {
         // The second one has no disk cache: most of what it reads comes from the bucket.
         let cache = ["1G", "0"][slot];
-        let flags = [
-            "--io-timeout",
-            "20s",
-            "--compact-interval",
-            "2s",
-            "--cache-size",
-            cache,
-            "--metrics",
-            &format!("0.0.0.0:{METRICS_PORT}"),
-        ];
+        let flags = format!(
+            "--io-timeout 20s --compact-interval 2s --cache-size {cache} \
+             --metrics 0.0.0.0:{METRICS_PORT}"
+        );
+        // The second one has to learn the new source's address from the former source.
+        let (url, flags) = match self.may_fail_over && slot == 1 {
+            true => (
+                self.cluster.volume_url(VOLUME),
+                flags + " --follow-promotion",
+            ),
+            false => (self.client_url(), flags),
+        };
+        let token = self.secrets.token_file(Role::Writer, &self.cluster);
         let host = self.hosts.mount(slot);
-        let mount = host.runs(|| Mount::of(&self.cluster, VOLUME, &flags));
+        let mount = host.runs(|| self.secrets.mount(&url, &token, &flags));
         // Not the mount point itself: without the mount that is a directory like any other.
         let root = mount.join("work");
         fs::create_dir_all(&root).expect("a new mount takes a directory");
@@ -278,7 +299,7 @@ impl Site {
 
     /// For those who need it.
     pub(crate) fn mirror(&mut self) -> &mut Mirror {
-        self.mirror.as_mut().expect("it was asked for")
+        self.mirrors.first_mut().expect("it was asked for")
     }
 
     /// How many there are.
@@ -287,18 +308,33 @@ impl Site {
     }
 
     /// Who serves metrics, and where.
-    pub(crate) fn metrics(&self) -> Vec<(String, SocketAddr)> {
-        let mirror = self
-            .mirror
-            .iter()
-            .map(|it| ("mirror-host", it.nodes.hosts()));
+    pub(crate) fn metrics(&self) -> Vec<Target> {
+        let mirrors = self.mirrors.iter();
+        let mirrors = mirrors.map(|it| {
+            (
+                format!("{}-host", it.name),
+                it.nodes.hosts(),
+                self.secrets.ca(),
+            )
+        });
         let mounts = (0..MOUNTS).map(|slot| self.hosts.mount(slot)).collect();
-        let kinds = mirror.chain([("host", self.hosts.nodes.hosts()), ("mount", mounts)]);
-        let targets = kinds.flat_map(|(kind, hosts)| {
-            hosts.into_iter().enumerate().map(move |(number, host)| {
-                let address = SocketAddr::new(host.address(), METRICS_PORT);
-                (format!("{kind}-{number}"), address)
-            })
+        let kinds = mirrors.chain([
+            (
+                "host".to_owned(),
+                self.hosts.nodes.hosts(),
+                self.secrets.ca(),
+            ),
+            ("mount".to_owned(), mounts, None),
+        ]);
+        let targets = kinds.flat_map(|(kind, hosts, ca)| {
+            hosts
+                .into_iter()
+                .enumerate()
+                .map(move |(number, host)| Target {
+                    name: format!("{kind}-{number}"),
+                    address: SocketAddr::new(host.address(), METRICS_PORT),
+                    ca: ca.clone(),
+                })
         });
         targets.collect()
     }
@@ -362,11 +398,15 @@ impl Site {
     /// Unmounts, and looks at what is left: every node has the same, and the bucket has every byte that files need. Unless uploads were
     /// `broken_off`, it has nothing else.
     pub(crate) fn examine(&mut self, broken_off: bool) -> Verdict {
-        let mut cases = Vec::new();
+        let mut cases = volume::exposed_secrets(self);
+        if let Some(mut gateway) = self.gateway.take() {
+            gateway.process.signal(Signal::SIGTERM);
+            gateway.process.wait(Duration::from_secs(60));
+        }
         for slot in 0..self.mounts.len() {
             if let Some(mut mount) = self.mounts[slot].take() {
                 let point = mount.path.to_string_lossy();
-                let unmounted = succeeds(&self.cluster, &["umount", "--timeout", "240s", &point]);
+                let unmounted = operate(&self.cluster, &format!("umount --timeout 240s {point}"));
                 // What was never synced may be lost then; the checkers know whether more was.
                 let is_allowed =
                     |why: &String| broken_off && why.contains("not stored as they were left");
@@ -394,9 +434,14 @@ impl Site {
         if !broken_off && self.proxies.is_empty() && !leaks[0].is_null() {
             cases.push(format!("objects have leaked: {leaks}"));
         }
-        cases.extend(fsck(&self.cluster, "data").err());
-        if let Some(mirror) = &self.mirror {
-            cases.extend(mirror.examine(self).err());
+        cases.extend(self.secrets.fsck(&self.cluster, "data").err());
+        // The first mirror comes last, because its promotion ends the replication.
+        for (number, mirror) in self.mirrors.iter().enumerate().rev() {
+            let examined = mirror.examine(self).and_then(|()| match number {
+                0 => mirror.take_over(self),
+                _ => self.secrets.fsck(&mirror.cluster, "data"),
+            });
+            cases.extend(examined.err());
         }
         Verdict::of(cases)
     }
@@ -410,8 +455,11 @@ impl Site {
 
     /// What nodes, proxies and mounts said.
     fn keep_logs(&self) -> io::Result<()> {
-        let mirror = self.mirror.iter().map(|it| ("mirror-", &it.cluster));
-        for (prefix, cluster) in mirror.chain([("", &self.cluster)]) {
+        let mirrors = self
+            .mirrors
+            .iter()
+            .map(|it| (format!("{}-", it.name), &it.cluster));
+        for (prefix, cluster) in mirrors.chain([(String::new(), &self.cluster)]) {
             for file in fs::read_dir(&cluster.directory)? {
                 let file = file?;
                 let name = format!("{prefix}{}", file.file_name().display());
@@ -424,33 +472,12 @@ impl Site {
             .mounts
             .iter()
             .map(Option::as_ref)
-            .chain([self.mirror.as_ref().map(|it| &it.mount)]);
+            .chain(self.mirrors.iter().map(|it| Some(&it.mount)));
         for (slot, mount) in mounts.enumerate() {
             mount.inspect(|mount| self.keep_log(slot, mount));
         }
         Ok(())
     }
-}
-
-/// Errors: what a command said that failed.
-pub(crate) fn succeeds(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
-    let ran = cluster.run(arguments);
-    match ran.code {
-        0 => Ok(()),
-        _ => Err(format!(
-            "{}: {:.500} {}",
-            arguments.join(" "),
-            ran.out.trim(),
-            ran.err.trim()
-        )),
-    }
-}
-
-pub(crate) fn fsck(cluster: &Cluster, level: &str) -> Result<(), String> {
-    succeeds(
-        cluster,
-        &["fsck", &cluster.volume_url(VOLUME), "--level", level],
-    )
 }
 
 impl Drop for Site {

@@ -11,7 +11,6 @@ mod versions;
 use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use heliofs_jepsen::call::Malformed;
@@ -21,7 +20,6 @@ use heliofs_jepsen::waits::{Waits, waits};
 use heliofs_jepsen::{
     Kind, Recorder, Verdict, counter, edn, names, prefix, publish, registers, stream,
 };
-use nix::sys::signal::Signal;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use serde::Serialize;
@@ -203,14 +201,6 @@ fn follow(stage: &mut Stage<'_>) -> io::Result<Judge> {
     })
 }
 
-fn use_gateway(stage: &mut Stage<'_>) -> io::Result<Judge> {
-    stage.record(versions::objects, |history, mut gateway, _| {
-        gateway.signal(Signal::SIGTERM);
-        gateway.wait(Duration::from_secs(60));
-        publish::check(&history.history())
-    })
-}
-
 pub(crate) const ALL: &[Workload] = &[
     Workload {
         name: "registers",
@@ -279,8 +269,8 @@ pub(crate) const ALL: &[Workload] = &[
         name: "objects",
         class: "W8",
         what: "a gateway and a mount replace and read the same files",
-        needs: Needs::Nothing,
-        begin: use_gateway,
+        needs: Needs::Gateway,
+        begin: |stage| stage.record(versions::objects, no_old_version),
     },
     Workload {
         name: "unlinked",

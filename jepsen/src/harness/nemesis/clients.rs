@@ -11,6 +11,7 @@ use rand::rngs::StdRng;
 
 use super::{Nemesis, REFUSES, endure, some_seconds};
 use crate::harness::crew::INTERRUPT;
+use crate::harness::proxies;
 use crate::harness::site::{Needs, Site};
 use crate::support::{Fault, Mount};
 
@@ -198,14 +199,11 @@ fn proxy(site: &mut Site, random: &mut StdRng) {
         }
         site.proxies[member].process.kill();
         if how == "wiped" {
-            std::fs::remove_dir_all(site.proxy_folder(member)).expect("nobody uses it");
+            std::fs::remove_dir_all(proxies::folder(site, member)).expect("nobody uses it");
         }
         endure(site, random, lasts);
-        site.proxies[member] = site.comes_back(|site| site.start_proxy(member));
+        site.proxies[member] = site.comes_back(|site| proxies::start(site, member));
     });
-    let taken = site
-        .proxies
-        .iter()
-        .map(|it| it.metric("heliofs_proxy_disk_bytes"));
-    assert!(taken.sum::<u64>() > 0, "nothing went through the proxies");
+    let taken = proxies::metric(site, "heliofs_proxy_disk_bytes");
+    assert!(taken > 0, "nothing went through the proxies");
 }

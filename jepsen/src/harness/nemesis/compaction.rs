@@ -26,7 +26,7 @@ pub(super) const ALL: &[Nemesis] = &[
         class: "N10",
         what: "a mount has uploaded a compacted segment: the answer is lost; then SIGKILL before the extents follow",
         unstored: true,
-        needs: Needs::Nothing,
+        needs: Needs::Plaintext,
         strike: before_the_swap,
     },
     Nemesis {
@@ -34,7 +34,7 @@ pub(super) const ALL: &[Nemesis] = &[
         class: "N10",
         what: "the same just after the extents have followed",
         unstored: true,
-        needs: Needs::Nothing,
+        needs: Needs::Plaintext,
         strike: after_the_swap,
     },
 ];

@@ -183,7 +183,7 @@ fn kill_leaders(site: &mut Site, random: &mut StdRng) {
         site.comes_back(|site| site.wait_for_node(leader));
         // A new leader waits a lease for sessions that don't come back. Were it killed meanwhile, the waits would add up.
         site.comes_back(|site| {
-            let changed = std::os::unix::fs::chown(&*site.roots()[0].read(), Some(0), None);
+            let changed = site.user.own(&site.roots()[0].read());
             changed.expect("the new leader takes a change");
         });
         sleep(some_seconds(random, 0.1, 0.5));

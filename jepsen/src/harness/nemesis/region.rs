@@ -39,13 +39,13 @@ pub(super) const ALL: &[Nemesis] = &[
 fn cut_region(site: &mut Site, random: &mut StdRng) {
     let lasts = some_seconds(random, 4.0, 12.0);
     site.broken("the regions are cut apart".to_owned(), |site| {
-        site.mirror.iter().for_each(|it| it.cut_from(&site.hosts));
+        site.mirrors[0].cut_from(&site.hosts);
         endure(site, random, lasts);
         assert!(
             site.mirror().nodes.dropped() > 0,
             "the cut links carried nothing"
         );
-        site.comes_back(|site| site.mirror().expect_its_objects());
+        site.comes_back(|site| site.mirrors[0].expect_its_objects(site));
         site.mirror().heal();
     });
 }

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, FileKind, FsError};
-use meta_client::{ClientError, Cluster, ErrorKind, MetaUrl, Session, SessionOptions, Token};
+use meta_client::{ClientError, Cluster, ErrorKind, Region, Session, SessionOptions};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 
 use crate::harness::crew::Lost;
 use crate::harness::site::{Site, VOLUME};
+use crate::harness::tokens::Role;
 
 /// Processes of each workload.
 pub(super) const CLIENTS: u64 = 5;
@@ -26,6 +27,10 @@ const TURN: Duration = Duration::from_secs(2);
 pub(super) struct Client {
     runtime: Handle,
     cluster: Cluster,
+    /// Where the volume may be promoted.
+    others: Vec<Region>,
+    /// A promotion, or a fence lease that has lapsed, makes the volume read-only for a while.
+    may_be_read_only: bool,
     session: Option<Session>,
     pub(super) random: StdRng,
     began: Instant,
@@ -38,15 +43,16 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(site: &Site, runtime: &Handle, number: u64, seed: u64) -> Self {
-        let url: MetaUrl = site
-            .cluster
-            .url()
-            .parse()
-            .expect("the cluster's address is one");
-        let token = Token::from_file(&site.cluster.token_file).expect("the cluster has a token");
+        let connect = |cluster| site.secrets.connect(cluster, Role::Writer);
+        let others = site.writers().skip(1).map(|cluster| Region {
+            cluster: connect(cluster),
+            volume: VOLUME.to_owned(),
+        });
         Self {
             runtime: runtime.clone(),
-            cluster: Cluster::from_url(&url, token),
+            cluster: connect(&site.cluster),
+            others: others.collect(),
+            may_be_read_only: site.may_fail_over || site.fence_store.is_some(),
             session: None,
             random: StdRng::seed_from_u64(seed ^ number),
             began: site.began(),
@@ -101,6 +107,7 @@ impl Client {
                     volume: VOLUME.to_owned(),
                     host: "chaos".to_owned(),
                     short_lived: true,
+                    others: self.others.clone(),
                     op_deadline: self.patience,
                     ..Default::default()
                 };
@@ -115,6 +122,10 @@ impl Client {
         self.runtime
             .block_on(ask(&session))
             .map_err(|error| match error.kind() {
+                // The checkers verify that a rejected change has no effect.
+                _ if self.may_be_read_only && error.verdict() == Some(FsError::ReadOnly) => {
+                    Asked::Lost(Lost::Nothing(error.to_string()))
+                }
                 ErrorKind::Verdict => Asked::Refused(error.verdict().unwrap_or(FsError::Invalid)),
                 kind => {
                     self.session = None;

@@ -107,7 +107,10 @@ pub(super) struct Twins {
 
 impl Twins {
     pub(super) fn hire(stage: &mut Stage<'_>, history: &Arc<Recorder>, changes: Changes) -> Self {
-        let local = stage.site.cluster.directory.clone();
+        let local = stage.site.cluster.directory.join(stage.name);
+        fs::create_dir(&local)
+            .and_then(|()| stage.site.user.own(&local))
+            .expect("the local disk works");
         let twins = Self {
             name: stage.name,
             roots: stage.site.roots(),

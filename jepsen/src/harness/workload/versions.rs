@@ -17,8 +17,10 @@ use super::files::{LENGTHS, content_of, nothing, unknown};
 use crate::HELIOFS;
 use crate::harness::crew::{Lost, attempt};
 use crate::harness::site::VOLUME;
+use crate::harness::tokens::Role;
+use crate::harness::user::as_root;
 use crate::support::cluster::run;
-use crate::support::{Process, spawner, wait_for};
+use crate::support::{spawner, wait_for};
 
 /// Of each writer.
 const FILES: u64 = 3;
@@ -57,7 +59,7 @@ fn hire(
 }
 
 /// Where a mount is now.
-fn roots(stage: &Stage<'_>) -> impl Fn(usize) -> PathBuf + Clone + Send + use<> {
+fn roots(stage: &Stage<'_>) -> impl Fn(usize) -> PathBuf + Clone + Send + Sync + use<> {
     let roots = stage.site.roots();
     move |slot| roots[slot].read().clone()
 }
@@ -90,9 +92,8 @@ pub(super) fn attributes(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
     let root = roots(stage);
     let path = move |who, file| root(who).join(format!("attributes-{file}"));
     for file in 0..2 * FILES {
-        File::create(path(0, file))
-            .and_then(|it| it.set_modified(UNIX_EPOCH))
-            .expect("nothing is broken yet");
+        let create = || File::create(path(0, file))?.set_modified(UNIX_EPOCH);
+        stage.site.user.does(create).expect("nothing is broken yet");
     }
     let open = move |who, file| File::open(path(who, file)).map_err(nothing);
     let to_write = open.clone();
@@ -115,13 +116,7 @@ fn at_mirror(
     stage: &Stage<'_>,
     kind: &'static str,
 ) -> impl Fn(usize, u64) -> Result<u64, Lost> + Clone + Send + use<> {
-    let root = stage
-        .site
-        .mirror
-        .as_ref()
-        .expect("it is needed")
-        .mount
-        .join("work");
+    let root = stage.site.mirrors[0].mount.join("work");
     move |_, file| match fs::read(root.join(format!("{kind}-{file}"))) {
         Ok(bytes) => Ok(version_of(file, &bytes, &LENGTHS)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
@@ -144,26 +139,29 @@ pub(super) fn prefix(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
 
 /// A write ends when its token was waited for at the mirror, so that its duration is the mirror's lag.
 pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
-    let (root, source) = (roots(stage), &stage.site.cluster);
-    let mirror = stage
-        .site
-        .mirror
-        .as_ref()
-        .expect("it is needed")
-        .cluster
-        .volume_url(VOLUME);
-    let (secret, source) = (source.token_file.clone(), source.volume_url(VOLUME));
+    let (root, site) = (roots(stage), stage.site);
+    let (source, mirror) = (
+        site.client_url(),
+        site.mirrors[0].cluster.volume_url(VOLUME),
+    );
+    let (secret, ca) = (
+        site.secrets.token_file(Role::Reader, &site.cluster),
+        site.secrets.ca(),
+    );
     let ask = move |arguments: &[&str]| {
-        let ran = run(Command::new(HELIOFS)
+        let mut command = Command::new(HELIOFS);
+        command
             .arg("mirror")
             .args(arguments)
-            .env("HELIOFS_TOKEN_FILE", &secret));
+            .env("HELIOFS_TOKEN_FILE", &secret)
+            .envs(ca.iter().map(|ca| ("HELIOFS_TLS_CA", ca)));
+        let ran = as_root(|| run(&mut command));
         (ran.code == 0)
             .then_some(ran.out)
             .ok_or(Lost::Unknown(ran.err))
     };
     let write = move |who, file, version| {
-        spawner::ready();
+        as_root(spawner::ready);
         replace(&root(who), "tokens", file, version).map_err(unknown)?;
         ask(&[
             "wait",
@@ -177,75 +175,27 @@ pub(super) fn tokens(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
     hire(stage, history, 1, write, at_mirror(stage, "tokens"));
 }
 
-/// A writer and a reader use a gateway, which is returned; the other two a mount.
-pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) -> Process {
-    let cluster = &stage.site.cluster;
-    let key = cluster
-        .admin(&format!("create token {VOLUME} --name objects --json"))
-        .success()
-        .json();
-    let user = format!(
-        "objects:{}",
-        key["secret_key"].as_str().expect("it is a key")
-    );
-    let host = stage.site.hosts.gateway();
-    let address = format!("{}:9000", host.address());
-    let body = cluster.directory.join("body");
-    let (url, log) = (
-        cluster.volume_url(VOLUME),
-        cluster.directory.join("gateway.log"),
-    );
-    let gateway = host.runs(|| {
-        Process::start("gateway", &log, Path::new(HELIOFS), |command| {
-            // It would keep the compaction lease from the mounts, and compact once a minute.
-            command
-                .args(["gateway", &url, &address, "-o", "cache-size=0,no-bgjob"])
-                .env("HELIOFS_TOKEN_FILE", &cluster.token_file);
-        })
-    });
-    let curl = move |file: u64, more: &[&str]| {
-        let (url, mut curl) = (
-            format!("http://{address}/work/objects-{file}"),
-            Command::new("curl"),
-        );
-        curl.args([
-            "-fsSm",
-            "50",
-            "--aws-sigv4",
-            "aws:amz:us-east-1:s3",
-            "-u",
-            &user,
-            &url,
-        ]);
-        let (code, out, err) = spawner::run(
-            curl.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-                .args(more),
-        );
-        (code == 0)
-            .then_some(out)
-            .ok_or_else(|| String::from_utf8_lossy(&err).into_owned())
-    };
-    let is_absent = |why: &String| why.contains("error: 404");
-    wait_for("the gateway", Duration::from_secs(60), || {
-        curl(0, &[]).err().filter(is_absent)
-    });
-    let (put, here, there) = (curl.clone(), roots(stage), roots(stage));
+/// A writer and a reader use the gateway; the other two a mount.
+pub(super) fn objects(stage: &mut Stage<'_>, history: &Arc<Recorder>) {
+    let gateway = stage.site.gateway.as_ref().expect("it is needed");
+    let (writer, reader) = (gateway.client.clone(), gateway.client.clone());
+    let (here, there) = (roots(stage), roots(stage));
     let write = move |who, file, version| match who {
         0 => replace(&here(who), "objects", file, version).map_err(unknown),
-        _ => {
-            fs::write(&body, content(file, version, &LENGTHS)).map_err(nothing)?;
-            put(file, &["-T", &body.to_string_lossy()])
-                .map(drop)
-                .map_err(Lost::Unknown)
-        }
+        _ => writer
+            .put(
+                &format!("objects-{file}"),
+                &content(file, version, &LENGTHS),
+            )
+            .map_err(Lost::Unknown),
     };
     hire(stage, history, 2, write, move |who, file| match who {
         0 => version_in(&there(who), "objects", file),
-        _ => match curl(file, &[]) {
-            Ok(bytes) => Ok(version_of(file, &bytes, &LENGTHS)),
-            Err(why) if is_absent(&why) => Ok(0),
-            Err(why) => Err(Lost::Nothing(why)),
-        },
+        _ => {
+            let found = reader
+                .get(&format!("objects-{file}"))
+                .map_err(Lost::Nothing)?;
+            Ok(found.map_or(0, |bytes| version_of(file, &bytes, &LENGTHS)))
+        }
     });
-    gateway
 }
