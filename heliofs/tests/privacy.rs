@@ -6,7 +6,6 @@ mod small_files;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -44,12 +43,11 @@ fn mounted(flags: &[&str]) -> (Cluster, Mount) {
 }
 
 fn shell((uid, gid): User, directory: &Path, script: &str) -> Ran {
-    let script = format!("cd \"$0\"; umask 022; {script}");
-    run(Command::new("/bin/sh")
-        .args(["-ec", &script])
-        .arg(directory)
-        .uid(uid)
-        .gid(gid))
+    let script = format!("cd \"$0\"; umask 022; {}", script.replace('\n', ";"));
+    run(Command::new("setpriv")
+        .args([format!("--reuid={uid}"), format!("--regid={gid}")])
+        .args(["--clear-groups", "/bin/sh", "-ec", &script])
+        .arg(directory))
 }
 
 /// Whether `user` can find `text` in any file below `directory`.

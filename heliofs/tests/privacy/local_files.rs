@@ -8,9 +8,10 @@ use crate::support::{Mount, Proxy, wait_for};
 
 const TEXT: &str = "for-root-alone";
 
-fn write_file(mount: &Mount) {
+fn write_file(mount: Mount) {
     let script = format!("yes {TEXT} | head -c 100000 >{TEXT}; sync {TEXT}");
     shell(ROOT, &mount.path, &script).success();
+    mount.unmount();
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn a_directory_bucket_is_private_unless_it_was_shared_deliberately() {
                 place,
             ])
             .success();
-        write_file(&cluster.mount(name));
+        write_file(cluster.mount(name));
         assert!(finds(ROOT, &bucket, TEXT), "{name}");
         assert!(!finds(STRANGER, &bucket, TEXT), "{name}");
         assert_eq!(finds(TEAMMATE, &bucket, TEXT), is_shared, "{name}");
@@ -62,7 +63,7 @@ fn caches_spools_and_dumps_are_private_in_public_directories() {
     cluster.format_file(VOLUME, &[]);
     let here = &cluster.directory;
     shell(ROOT, here, "mkdir proxy cache dumps; touch dumps/dump.part").success();
-    write_file(&cluster.mount(VOLUME));
+    write_file(cluster.mount(VOLUME));
     let proxy = Proxy::of(&cluster, VOLUME, &here.join("proxy"), &[]);
     let flags = ["--proxy-group", &proxy.address];
     let mount = Mount::with_cache(&cluster, VOLUME, Some(&here.join("cache")), &flags);
