@@ -84,7 +84,7 @@ fn regions_take_turns_and_only_what_changed_crosses_the_link() {
     write(&written.join("open"), 100_000);
     write(&written.join("overwritten"), 100_000);
     let there = mirror_of(&here, &here.url(), 1, &[]);
-    // It mirrors the first region whoever writes, and loads once.
+    // It follows whichever region writes, and loads once.
     let third = mirror_of(&here, &here.url(), 1, &[]);
     catch_up(&here, &there, VOLUME);
     catch_up(&here, &third, VOLUME);
@@ -136,9 +136,9 @@ fn regions_take_turns_and_only_what_changed_crosses_the_link() {
             let listed = region.run(&["mirror", "list", &url, "--json"]);
             listed.success().json().as_array().unwrap().len()
         };
-        let thirds = |region: &Cluster| usize::from(std::ptr::eq(region, &here));
-        assert_eq!(slots(new), 1 + thirds(new));
-        assert_eq!(slots(old), thirds(old));
+        wait_for("the third region's move", Duration::from_secs(60), || {
+            (slots(new) == 2 && slots(old) == 0).then_some(())
+        });
     }
     assert_mirror_equal(&here, &third, VOLUME);
     let status = mirror_status(&third, VOLUME).unwrap();

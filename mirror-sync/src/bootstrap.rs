@@ -13,6 +13,7 @@ use prost::Message;
 
 use crate::follow::{Failed, Follower};
 use crate::target::Answered;
+use crate::wanted::id_conflict;
 
 /// Bytes of one part: an entry of the log that takes some milliseconds to be applied.
 const PART_BYTES: usize = 256 << 10;
@@ -40,10 +41,11 @@ impl Follower {
     /// What makes the volume here a mirror of the source's, which is of this cluster and was at `position`.
     pub(crate) fn begin(
         &self,
-        record: v1::Volume,
+        mut record: v1::Volume,
         position: Position,
         source_cluster: u32,
     ) -> v1::MirrorLoadBegin {
+        record.restrict_to_reading();
         let prefix = match record.mirror {
             Some(mirror) => mirror.prefix,
             None if record.prefix.is_empty() => record.name,
@@ -52,7 +54,10 @@ impl Follower {
         v1::MirrorLoadBegin {
             volume: record.id,
             name: self.names.local.clone(),
-            storage: record.storage,
+            storage: record.storage.map(|theirs| match self.found() {
+                Some(local) => self.upstream.settings.carried_over(&local, theirs),
+                None => theirs,
+            }),
             settings: record.settings,
             fence: record.fence,
             mirror: Some(v1::MirrorOf {
@@ -75,7 +80,8 @@ impl Follower {
             Some(begin) => begin,
             None => return Err(Failed::retry("the copy does not begin with what it is of")),
         };
-        let record = begin.volume.unwrap_or_default();
+        let mut record = begin.volume.unwrap_or_default();
+        record.restrict_to_reading();
         known(record.settings.as_ref())?;
         let volume = VolumeId(record.id);
         let source_cluster = self.source.status().await?.cluster_id;
@@ -96,6 +102,10 @@ impl Follower {
         );
         // While the source was asked.
         self.expect_wanted()?;
+        let upstream = self.upstream.clone();
+        let ids = upstream.sources.lock_ids().await;
+        self.expect_free_id(volume)?;
+        let first_storage = record.storage.clone().filter(|_| self.found().is_none());
         let begun = Op::MirrorLoadBegin(self.begin(record, position, source_cluster));
         let load = match self.target.propose(local(begun)).await? {
             Answered::Load(load) => load,
@@ -109,7 +119,17 @@ impl Follower {
             Answered::Refused(why) => return Err(Failed::Refused(why)),
             other => return Err(unexpected(&other)),
         };
+        drop(ids);
+        self.target.publish_unmirrored(&self.names.local, None);
         self.says.volume = volume.0;
+        // Both are stored before the mirror is usable, since either side may stop right after that.
+        if let Some(storage) = &first_storage {
+            upstream
+                .settings
+                .set_baseline(volume, Some(storage))
+                .await?;
+        }
+        upstream.exchange(&self.link(), volume).await?;
         self.says.loaded_records = 0;
         self.say("loading", format!("from {}: {why}", copy.peer()));
         self.says.load_reason = why;
@@ -158,6 +178,25 @@ impl Follower {
             };
         }
         Err(Failed::retry("the copy broke off"))
+    }
+
+    /// A load replaces the mirror that has the same id, and two meta stores may use the same ids.
+    fn expect_free_id(&self, volume: VolumeId) -> Result<(), Failed> {
+        let holder = self.target.volumes().into_iter().find(|it| {
+            let is_other =
+                |mirror: &v1::MirrorOf| mirror.drill || mirror.volume != self.names.source;
+            it.id == volume.0
+                && it.name != self.names.local
+                && it.mirror.as_ref().is_some_and(is_other)
+        });
+        match holder {
+            Some(it) => Err(Failed::Refused(id_conflict(
+                &self.names.source,
+                &it.name,
+                it.id,
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// A node of an earlier release would put the parts of a copy among the records that it serves, and go its own way. One that does

@@ -8,17 +8,18 @@ use futures::future::{BoxFuture, OptionFuture};
 use heliofs_proto::ids::{Position, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, MirrorState, local_command::Op, log_item::Item};
 use meta_client::changelog::Traffic;
-use meta_client::{Cluster, ClusterError, Token};
+use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::addresses;
 use crate::bootstrap::unexpected;
 use crate::lag::Lag;
 use crate::overruns::Overruns;
 use crate::plan::{Plan, UpgradeMe};
 use crate::report::{self, SlotNews};
+use crate::sources::{Link, explain};
 use crate::target::{Answered, Target, TargetError};
+use crate::upstream::{Stalled, Upstream};
 
 /// Frames that wait; beyond them the source is not read, and its stream's windows fill.
 const FRAMES_MAX: usize = 8;
@@ -51,6 +52,8 @@ pub(crate) enum Failed {
     Upgrade(String),
     /// As things are it can't begin.
     Refused(String),
+    /// The new source is not ready to be followed.
+    Waiting(String),
     /// Another node leads.
     Deposed,
 }
@@ -71,7 +74,7 @@ impl From<ClusterError> for Failed {
             )),
             error @ (ClusterError::NotFound(_)
             | ClusterError::TokenRefused { .. }
-            | ClusterError::Denied(_)) => Self::Refused(format!("source: {error}")),
+            | ClusterError::Denied(_)) => Self::Refused(format!("source: {}", explain(&error))),
             error @ (ClusterError::NoNode { .. }
             | ClusterError::NoLeader { .. }
             | ClusterError::Unknown { .. }
@@ -107,6 +110,10 @@ pub(crate) struct Names {
 
 /// One volume's follower.
 pub(crate) struct Follower {
+    pub(crate) upstream: Arc<Upstream>,
+    /// The record from which this turn's source was chosen.
+    pub(crate) resolved: v1::VolumeRegions,
+    /// Chosen at the start of each turn.
     pub(crate) source: Cluster,
     /// Of the mirror's cluster.
     pub(crate) own: Token,
@@ -121,11 +128,13 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    pub(crate) fn new(source: Cluster, own: Token, target: Arc<dyn Target>, names: Names) -> Self {
+    pub(crate) fn new(upstream: Upstream, own: Token, names: Names) -> Self {
         Self {
-            source,
+            source: Cluster::new(Vec::new(), own.clone(), ClusterOptions::default()),
             own,
-            target,
+            target: upstream.target.clone(),
+            upstream: Arc::new(upstream),
+            resolved: v1::VolumeRegions::default(),
             names,
             says: v1::MirrorStatus::default(),
             loads: 0,
@@ -136,7 +145,34 @@ impl Follower {
     }
 
     /// Runs until dropped, or until another node leads.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
+        let upstream = self.upstream.clone();
+        tokio::select! {
+            never = upstream.watch() => match never {},
+            () = self.take_turns() => upstream.target.publish_unmirrored(&upstream.name, None),
+        }
+    }
+
+    pub(crate) fn link(&self) -> Link {
+        Link {
+            url: self.names.url.clone(),
+            volume: self.names.source.clone(),
+            cluster: self.source.clone(),
+        }
+    }
+
+    async fn choose_source(&mut self) -> Result<(), Failed> {
+        self.resolved = self.upstream.regions();
+        let link = self.upstream.resolve(&self.resolved).await?;
+        if link.url != self.names.url {
+            // The former source may have been ahead of the point where the new one took over.
+            self.lag = Lag::default();
+        }
+        (self.names.url, self.names.source, self.source) = (link.url, link.volume, link.cluster);
+        Ok(())
+    }
+
+    async fn take_turns(mut self) {
         let mut must_load = None;
         // The last trouble that was logged.
         let mut told: Option<(&'static str, String, Instant)> = None;
@@ -153,6 +189,7 @@ impl Follower {
                     must_load = Some(why.clone());
                     ("loading", why, RETRY)
                 }
+                Failed::Waiting(why) => ("waiting", why, LOOK_AGAIN),
                 Failed::Upgrade(why) => ("upgrade", why, LOOK_AGAIN),
                 Failed::Refused(why) => ("refused", why, LOOK_AGAIN),
                 Failed::Diverges(why) => {
@@ -168,6 +205,9 @@ impl Follower {
                 tracing::warn!(volume = self.names.local, why, "the mirror is {doing}");
                 told = Some((doing, why.clone(), Instant::now()));
             }
+            let unmirrored = self.found().is_none().then(|| why.clone());
+            self.target
+                .publish_unmirrored(&self.names.local, unmirrored);
             self.say(doing, why);
             let until = Instant::now() + rest;
             while Instant::now() < until {
@@ -197,7 +237,7 @@ impl Follower {
     /// From wherever the volume is until something fails.
     async fn turn(
         &mut self,
-        must_load: Option<String>,
+        mut must_load: Option<String>,
     ) -> Result<std::convert::Infallible, Failed> {
         let cluster_id = self.target.cluster_id();
         let cluster_id =
@@ -210,12 +250,18 @@ impl Follower {
             return Err(Failed::Deposed);
         }
         self.expect_wanted()?;
+        if let Some(local) = self.found().filter(|_| self.says.volume == 0) {
+            self.says.volume = local.id;
+            self.say("starting", "connecting to the source");
+        }
+        self.choose_source().await?;
         let local = self.found();
         let mirror = local.as_ref().and_then(|volume| volume.mirror.as_ref());
         if let Some(mirror) = mirror {
             self.says.volume = local.as_ref().map_or(0, |volume| volume.id);
             // One that is loaded anew takes its source from our settings.
-            if mirror.state() == MirrorState::Following && mirror.volume != self.names.source {
+            let is_renamed = self.resolved.source.is_none() && mirror.volume != self.names.source;
+            if mirror.state() == MirrorState::Following && is_renamed {
                 return Err(Failed::Refused(format!(
                     "`{}` mirrors `{}` of {}",
                     self.names.local, mirror.volume, mirror.source
@@ -238,7 +284,10 @@ impl Follower {
         }
         let following = mirror.filter(|mirror| mirror.state() == MirrorState::Following);
         if let (Some(mirror), Some(local)) = (following, &local) {
-            self.is_of_this_history(local, mirror).await?;
+            match self.is_of_this_history(local, mirror).await {
+                Err(Failed::Load(why)) => must_load = Some(why),
+                checked => checked?,
+            }
         }
         let mut slot = self.slot(cluster_id, false).await?;
         let lost = !slot.invalid.is_empty();
@@ -268,7 +317,7 @@ impl Follower {
     }
 
     /// Whether the source is still what was loaded, or came after it: what else answers under its name must not replace what
-    /// may be the last copy.
+    /// may be the last copy. If it is a successor, the mirror switches to it.
     async fn is_of_this_history(
         &self,
         local: &v1::Volume,
@@ -285,33 +334,33 @@ impl Follower {
                 // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
                 return Err(Failed::Refused(format!(
                     "source: the volume `{}` of {} has gone on from {other} without what is here up to {ours}; \
-                     `heliofs mirror reload` takes it as it is there",
+                     `heliofs mirror rejoin` exports those changes and follows it, and `heliofs mirror reload` drops them",
                     self.names.source, self.names.url
                 )));
             }
             let epoch = theirs.position.map_or(0, |position| position.epoch);
-            if mirror.source_cluster == 0 {
+            if mirror.source_cluster == 0 && self.resolved.source.is_none() {
                 // Of an earlier release.
                 return Ok(());
             }
             let cluster = self.source.status().await?.cluster_id;
-            if epoch != mirror.source_epoch || epoch != ours.epoch.0 {
-                // Promoted since. The list of epochs has told.
-                let has_moved = cluster != mirror.source_cluster && is_elsewhere(local, &theirs);
-                return match has_moved {
-                    true => Err(Failed::Load(
-                        "the volume is written in another region, into another bucket".to_owned(),
-                    )),
-                    false => Ok(()),
-                };
+            if cluster == mirror.source_cluster {
+                return Ok(());
             }
-            match cluster {
-                id if id == mirror.source_cluster => return Ok(()),
-                id => format!(
-                    "is of cluster {id:08x} and not of {:08x}, and was not promoted there",
-                    mirror.source_cluster
-                ),
+            let recorded = self
+                .resolved
+                .source
+                .as_ref()
+                .and_then(|it| it.address.as_ref());
+            let is_recorded = recorded.is_some_and(|it| it.cluster_id == cluster);
+            let was_promoted = epoch > mirror.source_epoch || epoch > ours.epoch.0;
+            if epoch >= ours.epoch.0 && (was_promoted || is_recorded) {
+                return self.switch(local, theirs, cluster).await;
             }
+            format!(
+                "is of cluster {cluster:08x} and not of {:08x}, and was not promoted there",
+                mirror.source_cluster
+            )
         };
         Err(Failed::Refused(format!(
             "source: the volume `{}` of {} {why}: it is not what was mirrored; if it is the right one, `heliofs mirror reload` \
@@ -342,6 +391,8 @@ impl Follower {
     ) -> Result<std::convert::Infallible, Failed> {
         let volume = VolumeId(slot.volume);
         self.says.volume = volume.0;
+        // Changes that were made while this mirror was down come before the entries that need them.
+        self.upstream.settings.sync(&self.link(), volume).await?;
         self.kept_from = slot.oldest.map(Position::from).unwrap_or_default();
         let (news, heard) = watch::channel(SlotNews::Kept {
             paused: slot.paused,
@@ -351,10 +402,7 @@ impl Follower {
         let (source, target) = (self.source.clone(), self.target.clone());
         let slot = self.names.slot.clone();
         let reports = report::run(source, target.as_ref(), volume, slot, cluster_id, news);
-        let name = self.names.source.clone();
-        let addresses = addresses::follow(self.source.clone(), name, self.target.clone(), volume);
         tokio::select! {
-            never = addresses => match never {},
             failed = self.replay(volume, heard) => failed,
             () = reports => Err(Failed::retry("reports ended")),
         }
@@ -440,6 +488,10 @@ impl Follower {
             if under_way.is_none()
                 && let Some(replay) = plan.pop(limit)
             {
+                if replay.entries.iter().any(is_seal) {
+                    // A planned promotion waits for this entry, so it cannot miss a change.
+                    self.upstream.settings.sync(&self.link(), volume).await?;
+                }
                 self.says.proposals += 1;
                 let target = self.target.clone();
                 *under_way = Some(Box::pin(async move {
@@ -539,6 +591,10 @@ impl Follower {
         if mirror.is_none_or(|m| m.load != load || m.state() != MirrorState::Following) {
             return Err(Failed::retry("the volume is loaded anew"));
         }
+        let regions = self.target.regions(volume);
+        if regions.source != self.resolved.source || regions.token != self.resolved.token {
+            return Err(Failed::retry("switching to the new source"));
+        }
         if let Some(position) = self.target.diverged(volume) {
             return Err(Failed::Diverges(format!(
                 "the digest at position {position} is not the source's: the records of this mirror's leader differ; see \
@@ -550,6 +606,14 @@ impl Follower {
         self.overruns
             .at(Instant::now(), applied, self.lag.source_head());
         let silence = self.lag.silence(Instant::now());
+        let is_heard = silence.is_some_and(|silence| silence <= CUT_OFF);
+        let stalled = self.upstream.stalled();
+        if let Some(Stalled { doing, why }) =
+            stalled.filter(|it| it.doing != "cut-off" || !is_heard)
+        {
+            self.say(doing, why);
+            return Ok(());
+        }
         self.log_silence(!paused && silence.is_some_and(|silence| silence > CUT_OFF));
         match (paused, silence) {
             (true, _) => self.say("paused", "by an operator at the source"),
@@ -616,7 +680,13 @@ impl Follower {
         self.says.source_head = self.lag.source_head().map(Into::into);
         self.says.lag_entries = self.lag.entries(applied);
         // A leader that has not heard of the source yet knows when what it shows was committed, by the source's clock, and no more.
-        let age = self.lag.age(now).unwrap_or_else(|| since(time));
+        // The heartbeats of a demoted source say nothing about the age of the data either.
+        let is_left_behind = self
+            .upstream
+            .stalled()
+            .is_some_and(|it| it.doing != "cut-off");
+        let age = self.lag.age(now).filter(|_| !is_left_behind);
+        let age = age.unwrap_or_else(|| since(time));
         self.says.lag_ms = millis(age);
         self.says.contact_ms = self.lag.contact(now).map(millis);
         self.says.source_nodes = self.source.learned();
@@ -727,14 +797,8 @@ async fn next(reader: &mut Option<Reader>) -> Result<v1::ChangelogFrame, Failed>
     }
 }
 
-/// Whether the source's objects are in another bucket than the mirror `local` reads them from.
-fn is_elsewhere(local: &v1::Volume, theirs: &v1::Volume) -> bool {
-    let uuid = |storage: Option<&v1::StorageConfig>| {
-        storage
-            .map(|it| it.uuid.clone())
-            .filter(|it| !it.is_empty())
-    };
-    let known = uuid(local.second.as_ref().or(local.storage.as_ref()));
-    let there = uuid(theirs.storage.as_ref());
-    known.is_some() && there.is_some() && known != there
+/// Whether the entry makes a planned promotion final.
+fn is_seal(entry: &v1::ChangelogEntry) -> bool {
+    let op = entry.command.as_ref().and_then(|it| it.op.as_ref());
+    matches!(op, Some(v1::command::Op::EpochBegin(begin)) if begin.epoch == 0)
 }

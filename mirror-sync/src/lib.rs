@@ -4,27 +4,40 @@
 //! - [`supervise`]: while this node leads, one follower per mirrored volume
 //! - [`follow`]: one volume: slot, load if needed, then entry after entry; [`bootstrap`]: the load; `rejoin`: a source of before
 //!   goes on without one; [`report`]: how far it is, said to the source
-//! - `addresses`: where the source's bucket is, and its keys
+//! - `wanted`: which volumes the source has; `sources`: connections to other clusters
+//! - `upstream`: which cluster a mirror follows; `settings`: that cluster's bucket and credentials
+//! - after a promotion: `successor` finds the new source, `switch` moves a mirror there, `former`
+//!   notifies the old source, and `supersede` demotes a source by its bucket's marker
 //! - [`fence`]: the marker that names who may write a volume: kept, and taken over
 //! - [`copy`]: objects into the region's own bucket, in a mount or a worker; `repack`: what compaction wrote, from what it was
 //!   made of
 //! - [`check`]: both buckets against the records, now and then
 //! - [`plan`]: frames of the changelog to proposals, pure; [`lag`]: how old what is applied is, pure
 
-mod addresses;
 pub mod bootstrap;
 pub mod check;
 pub mod copy;
 pub mod fence;
 pub mod follow;
+mod former;
 pub mod lag;
 mod overruns;
 pub mod plan;
+mod probe;
+mod record;
 mod rejoin;
 mod repack;
 pub mod report;
+mod settings;
+mod sources;
+mod successor;
+mod supersede;
 pub mod supervise;
+mod switch;
 pub mod target;
+mod upstream;
+mod wanted;
 
+pub use sources::{FindToken, Sources};
 pub use supervise::{MirrorConfig, Supervisor};
 pub use target::{Answered, Standing, Target, TargetError};

@@ -5,18 +5,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use meta_client::{Cluster, Token};
+use heliofs_proto::ids::VolumeId;
+use meta_client::{Cluster, ClusterOptions, Token};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use crate::follow::{Follower, Names};
+use crate::sources::{FindToken, Sources};
 use crate::target::Target;
+use crate::upstream::Upstream;
+use crate::wanted::{self, Wanted};
+use crate::{former, supersede};
 
-/// How often the source is asked for new volumes.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the local records are checked for a volume that needs a follower.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// What is mirrored.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct MirrorConfig {
     /// META-URL of the source, without a volume: what the mirror's records say.
     pub url: String,
@@ -30,7 +36,7 @@ pub struct MirrorConfig {
 
 /// Starts and ends followers.
 pub struct Supervisor {
-    source: Cluster,
+    sources: Sources,
     own: Token,
     target: Arc<dyn Target>,
     config: MirrorConfig,
@@ -39,12 +45,38 @@ pub struct Supervisor {
 impl Supervisor {
     /// Of `source` into `target`, the nodes of which know each other by the token `own`.
     pub fn new(source: Cluster, own: Token, target: Arc<dyn Target>, config: MirrorConfig) -> Self {
+        let (configured, options) = (
+            (config.url.clone(), source.clone()),
+            source.options().clone(),
+        );
+        let find_token = Box::new(move || Ok(source.token()));
         Self {
-            source,
+            sources: Sources::new(Some(configured), options, find_token),
             own,
             target,
             config,
         }
+    }
+
+    /// For a cluster without `--mirror-of`. Its volumes can still be superseded, and become mirrors
+    /// through `mirror rejoin`.
+    pub fn without_source(
+        options: ClusterOptions,
+        find_token: FindToken,
+        own: Token,
+        target: Arc<dyn Target>,
+    ) -> Self {
+        Self {
+            sources: Sources::new(None, options, find_token),
+            own,
+            target,
+            config: MirrorConfig::default(),
+        }
+    }
+
+    /// The clusters that the followers use.
+    pub fn sources(&self) -> Sources {
+        self.sources.clone()
     }
 
     /// Until cancelled.
@@ -60,35 +92,56 @@ impl Supervisor {
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = self.target.deposed() => tracing::info!("another node goes on with the mirrors"),
+                () = self.target.deposed() => tracing::debug!("another node goes on with the mirrors"),
                 () = self.rule() => {}
             }
         }
     }
 
-    /// What is to be mirrored now, as far as is known.
-    async fn wanted(&self) -> Vec<(String, String)> {
-        if !self.config.volumes.is_empty() {
-            return self.config.volumes.clone();
-        }
-        match self.source.list_volumes().await {
-            Ok(volumes) => volumes
-                .into_iter()
-                .map(|volume| (volume.name.clone(), volume.name))
-                .collect(),
-            Err(error) => {
-                // What is mirrored already goes on from what the mirror knows.
-                tracing::debug!(%error, "the source's volumes can't be listed");
-                let mirrors = self.target.mirrors().into_iter();
-                mirrors
-                    .filter_map(|volume| Some((volume.mirror?.volume, volume.name)))
-                    .collect()
+    /// The leader's work. It ends when this future is dropped.
+    async fn rule(&self) {
+        let target = self.target.as_ref();
+        let (listed, wanted) = watch::channel(self.config.volumes.clone());
+        let list = async {
+            match self.sources.configured("") {
+                Some(source) if self.config.volumes.is_empty() => {
+                    wanted::watch(&source.cluster, target, &listed).await
+                }
+                _ => std::future::pending().await,
             }
+        };
+        tokio::select! {
+            never = list => match never {},
+            never = former::notify_all(target, &self.sources) => match never {},
+            never = supersede::watch_buckets(target) => match never {},
+            () = self.run_followers(wanted) => {}
         }
     }
 
+    /// The local names that need a follower, each with its name in the cluster of `--mirror-of`.
+    fn needed(&self, wanted: Wanted) -> BTreeMap<String, Option<String>> {
+        let wanted = wanted
+            .into_iter()
+            .map(|(source, local)| (local, Some(source)));
+        let mut needed: BTreeMap<_, _> = wanted.collect();
+        for volume in self.target.mirrors() {
+            if volume
+                .mirror
+                .is_some_and(|it| it.was_handed_over() && !it.reload)
+            {
+                // It waits for `mirror rejoin`.
+                needed.remove(&volume.name);
+            } else if self.target.regions(VolumeId(volume.id)).source.is_some() {
+                let flagged = self.config.volumes.is_empty().then(|| volume.name.clone());
+                needed.entry(volume.name).or_insert(flagged);
+            }
+        }
+        needed.retain(|name, _| !self.target.owns(name) && !self.target.is_away(name));
+        needed
+    }
+
     /// Followers live as long as this future.
-    async fn rule(&self) {
+    async fn run_followers(&self, mut wanted: watch::Receiver<Wanted>) {
         let mut followers = JoinSet::new();
         let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
         let mut ticks = tokio::time::interval(LOOK_EVERY);
@@ -96,39 +149,44 @@ impl Supervisor {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
+                Ok(()) = wanted.changed() => {}
                 Some(ended) = followers.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
                         tracing::error!(%error, "a follower failed; it is started again");
                     }
+                    continue;
                 }
             }
             running.retain(|_, task| !task.is_finished());
             let Some(cluster) = self.target.cluster_id() else {
                 continue;
             };
-            for (source, local) in self.wanted().await {
-                let is_done = self.target.owns(&local) || self.target.is_away(&local);
-                if running.contains_key(&local) || is_done {
-                    continue;
-                }
-                let names = Names {
-                    url: self.config.url.clone(),
-                    source,
-                    local: local.clone(),
-                    slot: match self.config.slot.as_str() {
-                        "" => format!("mirror-{cluster:08x}"),
-                        slot => slot.to_owned(),
-                    },
-                    log_bytes_max: self.config.log_bytes_max,
-                };
-                let follower = Follower::new(
-                    self.source.clone(),
-                    self.own.clone(),
-                    self.target.clone(),
-                    names,
-                );
-                running.insert(local, followers.spawn(follower.run()));
+            let needed = self.needed(wanted.borrow().clone());
+            for (local, source) in needed {
+                running.entry(local).or_insert_with_key(|local| {
+                    followers.spawn(self.follower(cluster, local, source).run())
+                });
             }
         }
+    }
+
+    fn follower(&self, cluster: u32, local: &str, source: Option<String>) -> Follower {
+        let names = Names {
+            url: self.config.url.clone(),
+            source: source.clone().unwrap_or_default(),
+            local: local.to_owned(),
+            slot: match self.config.slot.as_str() {
+                "" => format!("mirror-{cluster:08x}"),
+                slot => slot.to_owned(),
+            },
+            log_bytes_max: self.config.log_bytes_max,
+        };
+        let upstream = Upstream::new(
+            self.target.clone(),
+            self.sources(),
+            local.to_owned(),
+            source,
+        );
+        Follower::new(upstream, self.own.clone(), names)
     }
 }

@@ -112,4 +112,28 @@ pub trait Target: Send + Sync + 'static {
 
     /// Shows how a follower is.
     fn publish(&self, status: v1::MirrorStatus);
+
+    /// Shows why a wanted volume has no mirror, or with `None` that the problem is gone. An empty
+    /// name stands for the source's list of volumes.
+    fn publish_unmirrored(&self, _name: &str, _why: Option<String>) {}
+
+    /// All volumes, including those that accept writes here.
+    fn volumes(&self) -> Vec<v1::Volume> {
+        self.mirrors()
+    }
+
+    /// The slots of the volume's own mirrors.
+    fn slots(&self, _volume: VolumeId) -> Vec<v1::MirrorSlot> {
+        Vec::new()
+    }
+
+    /// What the cluster has recorded about the volume's other regions.
+    fn regions(&self, _volume: VolumeId) -> v1::VolumeRegions {
+        v1::VolumeRegions::default()
+    }
+
+    /// Whether all nodes apply `RegionsPut` and `MirrorSwitch`. This may ask the other nodes.
+    async fn may_record(&self) -> bool {
+        false
+    }
 }

@@ -71,3 +71,7 @@ pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Others may be let in past the write leases of a session that is silent for this long while they wait: mounts reckon with it, and leaders
 /// do so once its stream has ended. Longer than a mount needs to find a new leader, and shorter than operations wait.
 pub const LEASE_WAIT: Duration = Duration::from_secs(5);
+
+/// A mirror reports every second. One that is silent for this long may have been promoted by force,
+/// so the other regions start to check for that. An election at the mirror takes less time.
+pub const MIRROR_SILENT_AFTER: Duration = Duration::from_secs(10);

@@ -19,7 +19,7 @@ use self::settings::FileSettings;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::node::seal_key::SealKey;
-use crate::service::node::{form, hint, keep_private, start};
+use crate::service::node::{form, hint, keep_private, regions, start};
 use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
 use crate::service::{service_manager, tls};
@@ -211,9 +211,10 @@ async fn serve(
         }
         None => None,
     };
-    if let Some(source) = mirror {
-        source.follow(&node);
-    }
+    match mirror {
+        Some(source) => source.follow(&node),
+        None => regions::stand_by(&node, &token),
+    };
     if init {
         form(&node).await?;
     }

@@ -1,6 +1,7 @@
 //! Starts a metadata node in this process.
 
 pub(crate) mod mirror_target;
+pub(crate) mod regions;
 pub(crate) mod seal_key;
 
 use std::sync::Arc;

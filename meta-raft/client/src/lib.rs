@@ -14,6 +14,7 @@ pub mod changelog;
 pub mod cluster;
 mod dial;
 pub mod error;
+mod failover;
 mod mirror;
 pub mod regions;
 pub mod session;

@@ -237,10 +237,18 @@ impl Cluster {
         &self,
         volume: Option<&str>,
     ) -> Result<Vec<v1::MirrorStatus>, ClusterError> {
+        Ok(self.mirror_report(volume).await?.mirrors)
+    }
+
+    /// As [`Cluster::mirror_status`], and also the wanted volumes that have no mirror.
+    pub async fn mirror_report(
+        &self,
+        volume: Option<&str>,
+    ) -> Result<v1::MirrorStatusResponse, ClusterError> {
         let body = v1::MirrorStatusRequest {
             volume: volume.unwrap_or_default().to_owned(),
         };
-        Ok(call!(self, mirror_status, mutates = false, body)?.mirrors)
+        call!(self, mirror_status, mutates = false, body)
     }
 
     /// Waits until a mirror has applied `position`, with `data` also until its bucket has every segment of it; `false`: it had

@@ -13,12 +13,14 @@ mod loads;
 mod meta_stores;
 pub mod mirrors;
 mod objects;
+mod regions;
 
 use std::sync::Arc;
 
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
+use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
 pub use meta_leader::status;
 use tonic::service::Routes;
@@ -88,12 +90,14 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let admin = admin::AdminService::new(ctx.clone(), raft, authority, applies.clone());
     node.tasks
         .spawn(admin.clone().keep_meta_stores(node.cancel.clone()));
+    let regions = RegionsServer::new(admin.clone());
     let admin = AdminServer::new(admin).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let follow = ChangelogService::new(ctx, node, applies);
     let follow = ChangelogServer::new(follow).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let authority = || node.authority.clone();
     let routes = Routes::new(Guarded::new(sessions, authority()))
         .add_service(Guarded::new(admin, authority()))
+        .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));
     (routes, shown)
 }

@@ -46,6 +46,8 @@ pub(crate) fn of(item: &Item) -> u32 {
             }
             Op::MirrorLoadBegin(_) | Op::MirrorLoad(_) | Op::MirrorLoadEnd(_) => LOADS_BESIDE,
             Op::MirrorRejoin(_) => REJOINS,
+            Op::RegionsPut(_) | Op::MirrorSwitch(_) => PRODUCTION_SAFETY,
+            Op::VolumeSuccessor(_) | Op::VolumeIdFloor(_) => PRODUCTION_SAFETY,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),
             Op::ObjectDelete(_) => TOKENS,
             Op::Inheritance(all) if all.objects.iter().any(is_replication_token) => {

@@ -30,6 +30,7 @@ pub mod proposer;
 pub mod raft;
 pub mod read_gate;
 pub mod recovery;
+pub mod regions;
 pub mod replay_holds;
 mod replies;
 pub mod room;

@@ -15,6 +15,16 @@ use crate::replay_holds::ReplayHolds;
 pub struct MirrorBoard {
     told: Arc<Mutex<BTreeMap<VolumeId, (v1::MirrorStatus, Instant)>>>,
     holds: ReplayHolds,
+    unmirrored: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The mirrors of this cluster's volumes, by cluster id. They repeat it to each new leader.
+    announced: Arc<Mutex<BTreeMap<VolumeId, BTreeMap<u32, Announced>>>>,
+}
+
+/// The address that a mirror gave for itself.
+#[derive(Clone)]
+pub(crate) struct Announced {
+    pub(crate) url: String,
+    pub(crate) by_admin: bool,
 }
 
 impl MirrorBoard {
@@ -36,6 +46,41 @@ impl MirrorBoard {
         })
     }
 
+    /// Records why a wanted volume has no mirror here, or with `None` that the problem is gone.
+    /// An empty name stands for the source's list of volumes.
+    pub fn set_unmirrored(&self, name: &str, why: Option<String>) {
+        let mut unmirrored = self.unmirrored.lock();
+        match why {
+            Some(why) => unmirrored.insert(name.to_owned(), why),
+            None => unmirrored.remove(name),
+        };
+    }
+
+    /// The wanted volumes that have no mirror here.
+    pub fn unmirrored(&self) -> Vec<v1::Unmirrored> {
+        let all = self.unmirrored.lock().clone().into_iter();
+        all.map(|(name, why)| v1::Unmirrored { name, why })
+            .collect()
+    }
+
+    /// Notes a mirror's address. Only clusters that have one of the volume's `slots` are kept.
+    pub(crate) fn announce(
+        &self,
+        volume: VolumeId,
+        cluster: u32,
+        announced: Announced,
+        slots: &[v1::MirrorSlot],
+    ) {
+        let mut all = self.announced.lock();
+        let mirrors = all.entry(volume).or_default();
+        mirrors.insert(cluster, announced);
+        mirrors.retain(|cluster, _| slots.iter().any(|slot| slot.cluster_id == *cluster));
+    }
+
+    pub(crate) fn announced(&self, volume: VolumeId, cluster: u32) -> Option<Announced> {
+        self.announced.lock().get(&volume)?.get(&cluster).cloned()
+    }
+
     /// Where followers on this node must stop for a moment.
     pub fn holds(&self) -> &ReplayHolds {
         &self.holds
@@ -44,5 +89,7 @@ impl MirrorBoard {
     /// This node leads no more: what it knows grows old.
     pub fn clear(&self) {
         self.told.lock().clear();
+        self.unmirrored.lock().clear();
+        self.announced.lock().clear();
     }
 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use meta_client::{Cluster, ClusterOptions, Dial, MetaUrl, Token};
 use meta_server::Node;
-use mirror_sync::{MirrorConfig, Supervisor};
+use mirror_sync::{MirrorConfig, Sources, Supervisor};
 use serde::Deserialize;
 
 use super::settings;
 use crate::service::node::mirror_target::NodeTarget;
+use crate::service::node::regions;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units;
 use crate::target::connect::source_token_file;
@@ -37,7 +38,7 @@ pub(super) struct Options {
     #[arg(long, value_name = "NAME[=NAME]", requires = "mirror_of")]
     #[serde(rename = "volumes")]
     mirror_volume: Vec<String>,
-    /// File with the source's cluster token. Else: HELIOFS_MIRROR_TOKEN_FILE, ~/.config/heliofs/mirror-token,
+    /// File with a replication token of the source. Else: HELIOFS_MIRROR_TOKEN_FILE, ~/.config/heliofs/mirror-token,
     /// /etc/heliofs/mirror-token, this cluster's token.
     #[arg(long, value_name = "FILE", requires = "mirror_of")]
     #[serde(rename = "token_file")]
@@ -133,7 +134,7 @@ impl Options {
 
 impl Source {
     /// Follows it while the node leads, until the node stops.
-    pub(super) fn follow(self, node: &Node) {
+    pub(super) fn follow(self, node: &Node) -> Sources {
         let context = node.context();
         let target = Arc::new(NodeTarget(context.clone()));
         tracing::info!(source = self.config.url, "this cluster mirrors another");
@@ -147,7 +148,7 @@ impl Source {
             }
         });
         let supervisor = Supervisor::new(self.cluster, self.own, target, self.config);
-        context.tasks.spawn(supervisor.run(context.cancel.clone()));
+        regions::supervise(node, supervisor)
     }
 }
 

@@ -18,7 +18,8 @@ use super::At;
 use super::tail_paths::TailPaths;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{changelog, output};
-use crate::volume::unstored;
+use crate::target::connect::Target;
+use crate::volume::{guard, unstored};
 
 /// Mounts have this long to store what they hold back, so that it is in the tail.
 const STORE_WITHIN: Duration = Duration::from_secs(60);
@@ -29,13 +30,14 @@ const LOSE_AFTER: Duration = Duration::from_secs(5);
 /// Which volume, and of what it becomes a mirror.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The cluster that was the source.
+    /// The former source, or a mirror that cannot move to the new source by itself.
     #[command(flatten)]
     at: At,
     /// The volume that was promoted: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]
     #[arg(long, value_name = "META-URL")]
     of: String,
-    /// File with the cluster token of --of. Else: where the nodes here look for that of their source, the other's.
+    /// File with a replication token of --of, which the rejoining cluster stores. Without it the nodes use their
+    /// mirror token, or else their own.
     #[arg(long, visible_alias = "mirror-token-file", value_name = "FILE")]
     of_token_file: Option<PathBuf>,
     /// Where to write the divergent tail, one JSON object a line [default: VOLUME-divergent-EPOCH.json].
@@ -59,6 +61,7 @@ fn parting(old: &v1::Volume, new: &v1::Volume) -> Option<Position> {
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let at = &options.at;
     let target = at.access.target(&at.url, at.name.as_deref())?;
+    guard::admin(&target.cluster).await?;
     let of: MetaUrl = options.of.parse()?;
     let access = at.access.for_source(options.of_token_file.clone());
     let promoted = of.volume.clone().unwrap_or(target.volume.clone());
@@ -67,19 +70,29 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         target.cluster.get_volume(&target.volume),
         successor.cluster.get_volume(&promoted)
     )?;
-    if old.id != new.id {
-        return Err(Failure::new(format!(
-            "{} and {promoted} are not the same volume: their ids are {} and {}",
-            target.volume, old.id, new.id
-        )));
-    }
-    let parting = parting(&old, &new).ok_or_else(|| {
+    guard::same_volume(&old, &new)?;
+    let is_mirror = old.mirror.as_ref().is_some_and(|it| !it.was_handed_over());
+    // A mirror that is in the new epoch already only gets the address and the token.
+    let current = new
+        .epochs
+        .last()
+        .copied()
+        .map(Position::from)
+        .filter(|begun| {
+            is_mirror && new.mirror.is_none() && begun.epoch.0 > 0 && old.epochs == new.epochs
+        });
+    let parting = parting(&old, &new).or(current).ok_or_else(|| {
         Failure::new(format!(
             "{promoted} has no later epoch than {}: it was not promoted",
             target.volume
         ))
         .hint("`heliofs mirror promote` there comes first")
     })?;
+    let source = new_source(&options, &target, &successor, &new).await?;
+    if is_mirror {
+        // It stops following a former source that still accepts writes.
+        target.cluster.set_source(source.clone()).await?;
+    }
     // From here on nothing is added to the tail.
     let demote = v1::DemoteVolumeRequest {
         volume: target.volume.clone(),
@@ -107,13 +120,22 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         PathBuf::from(format!("{}-divergent-{}.json", target.volume, last.epoch.0))
     });
     // How many there are, whether or not the log has them still.
-    let divergent = (last.seq + 1).saturating_sub(parting.seq);
+    let divergent = match last.epoch < parting.epoch {
+        true => (last.seq + 1).saturating_sub(parting.seq),
+        false => 0,
+    };
     let exported = match divergent {
         0 => 0,
         _ => export(&target, parting, last, &file, options.force).await?,
     };
-    let reloading = target.cluster.mirror_reload(&target.volume).await;
-    reloading.map_err(|error| {
+    let repointed = async {
+        let unsupported = target.cluster.set_source(source).await?.unsupported;
+        if !is_mirror || divergent > 0 {
+            target.cluster.mirror_reload(&target.volume).await?;
+        }
+        Ok::<_, ClusterError>(unsupported)
+    };
+    let unsupported = repointed.await.map_err(|error| {
         Failure::from(error).hint(
             "nothing is lost by that: the tail is exported, and the volume is read-only; try again, with another --export FILE",
         )
@@ -127,6 +149,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             "parted_at": parting.to_string(),
             "divergent_entries": divergent,
             "exported_entries": exported,
+            "needs_mirror_of": !unsupported.is_empty(),
             "export": (exported > 0).then_some(file),
         }));
     }
@@ -142,23 +165,60 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             divergent - exported
         ))?;
     }
-    if !unstored.is_empty() {
+    if demoted.unstored.iter().any(|mount| mount.files > 0) {
         output::line(format_args!(
             "{unstored}: it is nowhere else; copy it from there before it is unmounted"
+        ))?;
+    } else if !unstored.is_empty() {
+        output::line(
+            "some mounts of this region did not respond; if they had unflushed data, their logs name the files",
+        )?;
+    }
+    if !unsupported.is_empty() {
+        output::line(format_args!(
+            "the nodes must run with --mirror-of, because they cannot record the new source: {unsupported}"
         ))?;
     }
     if divergent == 0 {
         output::line("nothing was acknowledged here that the other region does not have")?;
     }
     output::line(format_args!(
-        "{} becomes a mirror of {}: its nodes must run with --mirror-of; `heliofs mirror status` shows how it gets on",
+        "{} becomes a mirror of {}; `heliofs mirror status` shows its progress",
         target.volume, successor.url
     ))
 }
 
+/// The request that makes `target` follow `successor`, whose volume is `new`.
+async fn new_source(
+    options: &Options,
+    target: &Target,
+    successor: &Target,
+    new: &v1::Volume,
+) -> Outcome<v1::SetSourceRequest> {
+    let cluster = &successor.cluster;
+    // A token that can look the volume up but not replicate it fails here, before any change.
+    cluster.exchange_regions(&successor.volume, None).await?;
+    Ok(v1::SetSourceRequest {
+        volume: target.volume.clone(),
+        source: Some(v1::RecordedSource {
+            address: Some(v1::RegionAddress {
+                cluster_id: cluster.status().await?.cluster_id,
+                url: successor.url.to_string(),
+            }),
+            epoch: new.position.map_or(0, |position| position.epoch),
+            by_operator: true,
+        }),
+        // A stored token would hide later changes of the nodes' token files.
+        token: match options.of_token_file.is_some() {
+            true => cluster.token().secret().to_owned(),
+            false => String::new(),
+        },
+    })
+}
+
 /// Writes down the entries from where the histories part to the last one, with the paths that inodes have at its end; how many.
 async fn export(
-    target: &crate::target::connect::Target,
+    target: &Target,
     parting: Position,
     last: Position,
     file: &Path,

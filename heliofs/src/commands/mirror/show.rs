@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use heliofs_proto::v1::{
-    CheckCounts, CheckState, CopyState, MirrorOf, MirrorState, MirrorStatus, Rot,
+    CheckCounts, CheckState, CopyState, MirrorOf, MirrorState, MirrorStatus, MirrorStatusResponse,
+    Rot, Unmirrored,
 };
 use meta_client::{Cluster, MetaUrl};
 use serde_json::{Value, json};
@@ -195,14 +196,17 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let volume = options.at.name.or(connected.url.volume);
     loop {
         let (mirrors, rotten) = tokio::join!(
-            connected.cluster.mirror_status(volume.as_deref()),
+            connected.cluster.mirror_report(volume.as_deref()),
             rotten(&connected.cluster),
         );
-        let mirrors = mirrors?;
+        let MirrorStatusResponse {
+            mirrors,
+            unmirrored,
+        } = mirrors?;
         match (json, options.watch) {
-            (true, true) => output::line(all_json(&mirrors, &rotten))?,
-            (true, false) => output::print_json(&all_json(&mirrors, &rotten))?,
-            (false, false) if mirrors.is_empty() => {
+            (true, true) => output::line(all_json(&mirrors, &unmirrored, &rotten))?,
+            (true, false) => output::print_json(&all_json(&mirrors, &unmirrored, &rotten))?,
+            (false, false) if mirrors.is_empty() && unmirrored.is_empty() => {
                 let slots = connected.cluster.list_slots(volume.as_deref()).await?;
                 if slots.is_empty() {
                     return output::line(
@@ -212,7 +216,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
                 output::line("this cluster mirrors nothing; who mirrors its volumes:")?;
                 return super::slots::print(&slots);
             }
-            (false, _) => print(&mirrors, &rotten)?,
+            (false, _) => print(&mirrors, &unmirrored, &rotten)?,
         }
         if !options.watch {
             let of = |it: &Rotten| mirrors.iter().any(|status| status.volume == it.rot.volume);
@@ -289,7 +293,7 @@ async fn rotten(cluster: &Cluster) -> Vec<Rotten> {
         .collect()
 }
 
-fn all_json(mirrors: &[MirrorStatus], rotten: &[Rotten]) -> Value {
+fn all_json(mirrors: &[MirrorStatus], unmirrored: &[Unmirrored], rotten: &[Rotten]) -> Value {
     let shown = mirrors.iter().map(|status| {
         let mut shown = as_json(status);
         let here = rotten.iter().filter(|it| it.rot.volume == status.volume);
@@ -305,10 +309,21 @@ fn all_json(mirrors: &[MirrorStatus], rotten: &[Rotten]) -> Value {
             .collect();
         shown
     });
-    shown.collect()
+    let absent = unmirrored.iter().map(|it| {
+        let mut shown = as_json(&MirrorStatus {
+            name: it.name.clone(),
+            doing: "unmirrored".to_owned(),
+            detail: it.why.clone(),
+            ..MirrorStatus::default()
+        });
+        shown["state"] = json!("unmirrored");
+        shown["rotten"] = json!([]);
+        shown
+    });
+    shown.chain(absent).collect()
 }
 
-fn print(mirrors: &[MirrorStatus], rotten: &[Rotten]) -> Outcome {
+fn print(mirrors: &[MirrorStatus], unmirrored: &[Unmirrored], rotten: &[Rotten]) -> Outcome {
     let mut table = output::table([
         "volume", "doing", "applied", "behind", "lag", "complete", "bucket", "heard", "from",
         "detail",
@@ -328,7 +343,15 @@ fn print(mirrors: &[MirrorStatus], rotten: &[Rotten]) -> Outcome {
             status.detail.clone(),
         ]);
     }
-    output::print_table(&table)?;
+    if !mirrors.is_empty() {
+        output::print_table(&table)?;
+    }
+    for Unmirrored { name, why } in unmirrored {
+        match name.as_str() {
+            "" => output::line(why)?,
+            name => output::line(format_args!("{name} is not mirrored: {why}"))?,
+        }
+    }
     for status in mirrors {
         for it in rotten.iter().filter(|it| it.rot.volume == status.volume) {
             output::line(it)?;

@@ -59,7 +59,7 @@ impl Target for NodeTarget {
 
     fn mirrors(&self) -> Vec<v1::Volume> {
         let mut volumes = self.0.state.volumes();
-        volumes.retain(|volume| volume.mirror.is_some());
+        volumes.retain(|volume| volume.mirror.is_some() && !volume.is_drill());
         volumes
     }
 
@@ -92,7 +92,7 @@ impl Target for NodeTarget {
 
     fn owns(&self, name: &str) -> bool {
         let volume = self.0.state.volume_named(name);
-        volume.is_some_and(|volume| volume.mirror.is_none())
+        volume.is_some_and(|volume| volume.mirror.is_none() || volume.is_drill())
     }
 
     fn is_away(&self, name: &str) -> bool {
@@ -148,5 +148,25 @@ impl Target for NodeTarget {
 
     fn publish(&self, status: v1::MirrorStatus) {
         self.0.mirrors.publish(status);
+    }
+
+    fn publish_unmirrored(&self, name: &str, why: Option<String>) {
+        self.0.mirrors.set_unmirrored(name, why);
+    }
+
+    fn volumes(&self) -> Vec<v1::Volume> {
+        self.0.state.volumes()
+    }
+
+    fn slots(&self, volume: VolumeId) -> Vec<v1::MirrorSlot> {
+        self.0.state.slots(volume)
+    }
+
+    fn regions(&self, volume: VolumeId) -> v1::VolumeRegions {
+        self.0.state.regions(volume)
+    }
+
+    async fn may_record(&self) -> bool {
+        meta_server::regions::may_record(&self.0).await
     }
 }

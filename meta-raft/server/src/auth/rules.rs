@@ -63,6 +63,10 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Changelog/Copy", &[Replication]),
     ("/heliofs.v1.Changelog/Hold", &[Replication]),
     ("/heliofs.v1.Sessions/Attach", &[Volume]),
+    ("/heliofs.v1.Regions/Exchange", &[Replication]),
+    ("/heliofs.v1.Regions/Leave", &[Replication]),
+    ("/heliofs.v1.Regions/ListPlaced", &[Replication]),
+    ("/heliofs.v1.Regions/SetSource", ADMINS),
 ];
 
 /// The calls that a token of a volume is good for also when it opens one directory: they show nothing of what is outside.

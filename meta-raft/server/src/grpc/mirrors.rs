@@ -159,6 +159,7 @@ impl AdminService {
     ) -> Answer<v1::MirrorStatusResponse> {
         self.ctx.catch_up().await?;
         self.ctx.check_lead()?;
+        let mut unmirrored = self.ctx.mirrors.unmirrored();
         let volumes = match ask.volume.as_str() {
             "" => self.ctx.state.volumes(),
             name if self.ctx.state.is_away(name) => {
@@ -166,7 +167,17 @@ impl AdminService {
                     "the mirror `{name}` was destroyed here; `heliofs mirror reload` asks for it again"
                 )));
             }
-            name => vec![self.named(name)?],
+            name => {
+                let problem = std::mem::take(&mut unmirrored)
+                    .into_iter()
+                    .rfind(|it| it.name == name || it.name.is_empty());
+                vec![self.named(name).map_err(|absent| match problem {
+                    Some(it) => {
+                        Status::not_found(format!("volume `{name}` is not mirrored: {}", it.why))
+                    }
+                    None => absent,
+                })?]
+            }
         };
         let mirrors = volumes.into_iter().filter_map(|volume| {
             let id = VolumeId(volume.id);
@@ -179,13 +190,14 @@ impl AdminService {
                 ..Default::default()
             };
             let told = match &volume.mirror {
+                Some(mirror) if mirror.drill => said("drill", &mirror.reason),
                 Some(mirror) if mirror.was_handed_over() && !mirror.reload => {
                     said("handed-over", &mirror.reason)
                 }
                 Some(_) => self.ctx.mirrors.status(id).unwrap_or_else(|| {
                     said(
                         "starting",
-                        "no node follows it yet: they must run with --mirror-of",
+                        "no node follows it yet: that needs --mirror-of or `heliofs mirror rejoin`",
                     )
                 }),
                 // It is written here, and its bucket may still lack something.
@@ -221,7 +233,10 @@ impl AdminService {
         if mirrors.is_empty() && !ask.volume.is_empty() {
             return Err(no_mirror(&ask.volume));
         }
-        Ok(Response::new(v1::MirrorStatusResponse { mirrors }))
+        Ok(Response::new(v1::MirrorStatusResponse {
+            mirrors,
+            unmirrored,
+        }))
     }
 
     /// Waits for a position on the leader, which is where reads are answered.
@@ -289,10 +304,7 @@ impl AdminService {
             .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's sessions", &found))?;
         let (stop, unstored) = match ask.undo || ask.seal {
             true => (None, Vec::new()),
-            false => {
-                self.last_call(&ask, volume.mirror.is_none(), sessions.as_ref())
-                    .await?
-            }
+            false => self.last_call(&ask, mirror, sessions.as_ref()).await?,
         };
         if stop.is_some() && !unstored.is_empty() && !ask.lose_unstored {
             return match ask.reads_unstored {
@@ -353,7 +365,7 @@ impl AdminService {
     async fn last_call(
         &self,
         ask: &v1::DemoteVolumeRequest,
-        is_written: bool,
+        mirror: Option<&v1::MirrorOf>,
         sessions: Option<&Arc<VolumeSessions>>,
     ) -> Result<(Option<Stop>, Vec<v1::Unstored>), Status> {
         // Until its soft state is in place a new leader does not know who holds what.
@@ -364,16 +376,21 @@ impl AdminService {
             millis => Duration::from_millis(millis.into()),
         };
         let now = std::time::Instant::now();
-        if is_written {
+        let Some(mirror) = mirror else {
             let (stop, unstored) = Stop::begin(sessions, now + wait).await;
             return Ok((Some(stop), unstored));
-        }
+        };
         if ask.hand_over {
             // Once more.
             return Ok((None, Vec::new()));
         }
         // It takes no more: whoever asks is told what is left.
-        let (_, unstored) = gather::store_all(sessions, 0, now + wait.min(WAIT_MAX)).await;
+        let (_, mut unstored) = gather::store_all(sessions, 0, now + wait.min(WAIT_MAX)).await;
+        if !mirror.superseded {
+            // Every mount flushed before the planned promotion. The silent ones have moved to the
+            // new source or were unmounted since.
+            unstored.retain(|mount| mount.files > 0);
+        }
         Ok((None, unstored))
     }
 

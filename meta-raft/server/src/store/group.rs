@@ -4,6 +4,7 @@ mod copies;
 mod dirty;
 mod mirror;
 mod objects;
+mod regions;
 mod rejoin;
 mod slots;
 
@@ -497,6 +498,10 @@ impl<'e> Group<'_, 'e> {
             Some(Op::MirrorLoadEnd(end)) => self.load_end(index, end),
             Some(Op::MirrorStop(stop)) => self.mirror_stop(stop),
             Some(Op::MirrorRejoin(rejoin)) => self.rejoin(rejoin),
+            Some(Op::MirrorSwitch(switch)) => self.mirror_switch(switch),
+            Some(Op::RegionsPut(put)) => self.regions_put(put),
+            Some(Op::VolumeSuccessor(named)) => self.volume_successor(named),
+            Some(Op::VolumeIdFloor(floor)) => Ok(self.volume_id_floor(*floor)),
             Some(Op::MirrorWanted(wanted)) => self.mirror_wanted(&wanted.name),
             Some(Op::VolumeDemote(demote)) if demote.seal => self.seal(index, time, demote),
             Some(Op::VolumeDemote(demote)) => self.hand_over(demote),

@@ -7,10 +7,11 @@
 //! | `cluster` | cluster id, u32 |
 //! | `next-volume` | id of the next volume, u32 |
 //! | `level` | the highest level of the items applied, u32; nothing: 0 |
-//! | `sealed` | with which keys the records `X`, `V` and `I` are sealed; nothing: with none |
+//! | `sealed` | with which keys the records `X`, `V`, `I` and `R` are sealed; nothing: with none |
 //! | `A` name | nothing: a mirror of this name was destroyed here, and is not loaded before somebody asks for it |
 //! | `X` kind, 0 (1), name | AdminObject: what an operator has made |
 //! | `V` volume | Volume: name, storage, settings as created |
+//! | `R` volume | VolumeRegions: the volume's current source and its other mirrors |
 //! | `S` volume, bucket (1) | digest sum, u128 little endian |
 //! | `D` volume, freed-at (i64, sign flipped), segment | in the deletion queue since; epoch (u32) and seq (u64) of the freeing command, nothing in old stores |
 //! | `d` volume, segment | freed-at: finds the record above |
@@ -57,9 +58,11 @@ const UPPER: u8 = b'H';
 const INCOMING: u8 = b'I';
 const INCOMING_SUM: u8 = b'i';
 const DIRTY: u8 = b'U';
+const REGIONS: u8 = b'R';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 14] = [
+const TAGS: [u8; 15] = [
+    REGIONS,
     DIRTY,
     VOLUME,
     SUM,
@@ -91,6 +94,11 @@ pub fn volume(volume: VolumeId) -> Vec<u8> {
     key(VOLUME, volume, &[])
 }
 
+/// What is known about a volume's other regions.
+pub(super) fn regions(volume: VolumeId) -> Vec<u8> {
+    key(REGIONS, volume, &[])
+}
+
 /// A mirror that was destroyed here.
 pub fn away(name: &str) -> Vec<u8> {
     [&[AWAY], name.as_bytes()].concat()
@@ -117,8 +125,8 @@ pub fn volumes() -> KeyRange {
 }
 
 /// All records that hold keys of buckets or of tokens.
-pub(super) fn secrets() -> [KeyRange; 3] {
-    [OBJECT, VOLUME, INCOMING].map(|tag| (vec![tag], vec![tag + 1]))
+pub(super) fn secrets() -> [KeyRange; 4] {
+    [OBJECT, VOLUME, INCOMING, REGIONS].map(|tag| (vec![tag], vec![tag + 1]))
 }
 
 /// A segment that proxies have yet to upload.

@@ -31,6 +31,12 @@ impl State {
         self.lock_volume(volume).map_or(0, |known| known.loaded)
     }
 
+    /// What is known about the volume's other regions. It includes secrets.
+    pub fn regions(&self, volume: VolumeId) -> v1::VolumeRegions {
+        let known = self.lock_volume(volume);
+        known.map(|known| known.regions.clone()).unwrap_or_default()
+    }
+
     /// The slots of a volume, by name.
     pub fn slots(&self, volume: VolumeId) -> Vec<v1::MirrorSlot> {
         let known = self.lock_volume(volume);

@@ -196,6 +196,8 @@ impl Known {
 #[derive(Default)]
 pub(super) struct Known {
     pub record: v1::Volume,
+    /// Kept apart from `record`, which clients receive, because it holds a token.
+    pub regions: v1::VolumeRegions,
     pub digest: Digest,
     pub waiting: u64,
     /// Entry of the last place written.
@@ -864,8 +866,14 @@ fn load_volume(
     let (position, time) = head.map_or((Position::START, UnixNanos(0)), |head| {
         (head.position, head.time)
     });
+    let key = local::regions(volume);
+    let regions = match generation.local_get(&key)? {
+        None => v1::VolumeRegions::default(),
+        Some(bytes) => unseal(seal, &key, &bytes, "a volume's regions")?,
+    };
     Ok(Known {
         record,
+        regions,
         digest: Digest::new(position, time, sums),
         waiting: waiting.map_or(0, u64::from_be_bytes),
         placed: place.map(|place| place.index),

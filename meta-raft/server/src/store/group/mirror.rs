@@ -209,10 +209,7 @@ impl<'e> Group<'_, 'e> {
             volume: known.record.name.clone(),
             prefix,
             state: MirrorState::Stopped.into(),
-            reason: format!(
-                "demoted at {position}: it is written at {}",
-                demote.successor
-            ),
+            reason: demoted_at(position, &demote.successor),
             handed_over: true,
             superseded: !demote.hand_over,
             // Sessions of the time before are told to come back.
@@ -246,9 +243,10 @@ impl<'e> Group<'_, 'e> {
             return Err(invalid("the volume is no mirror, or is being loaded"));
         };
         if mirror.prefix != known.record.name {
-            known.record.prefix = mirror.prefix;
+            known.record.prefix.clone_from(&mirror.prefix);
         }
         known.record.fence.clone_from(&promote.fence);
+        self.left_source(volume, &mirror)?;
         // A copy that is not whole is of a source that is not followed any more.
         self.drop_incoming(volume);
         self.put_volume(volume);
@@ -454,6 +452,7 @@ impl<'e> Group<'_, 'e> {
             .put_cf(replicated, places.beside(&key), &end.head);
         let mut known = Known {
             record,
+            regions: before.regions,
             digest: Digest::new(head.position, head.time, sums),
             // What waited for deletion may live in the history that was loaded; `gc` finds what does not.
             waiting: 0,
@@ -482,7 +481,16 @@ impl<'e> Group<'_, 'e> {
         self.sums
             .extend((0..=u8::MAX).map(|bucket| (volume, bucket)));
         self.put_volume(volume);
+        self.left_source(volume, &before.record.mirror.unwrap_or_default())?;
         Ok(LocalReply::Replayed(head.position))
+    }
+}
+
+/// Why a demoted volume is read-only. The successor is empty if it is not known.
+pub(super) fn demoted_at(position: Position, successor: &str) -> String {
+    match successor {
+        "" => format!("demoted at {position}: another region was promoted"),
+        _ => format!("demoted at {position}: it is written at {successor}"),
     }
 }
 

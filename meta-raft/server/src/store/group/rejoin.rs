@@ -62,7 +62,8 @@ impl Group<'_, '_> {
             // What the bucket has lost since it was the source's nobody has looked for.
             check.ended = 0;
         }
-        known.record = record;
+        let before = std::mem::replace(&mut known.record, record);
+        self.left_source(volume, &before.mirror.unwrap_or_default())?;
         self.copies_changed.insert(volume);
         self.put_volume(volume);
         Ok(LocalReply::Replayed(here))

@@ -1,0 +1,288 @@
+//! After a promotion the other mirrors and the former source follow it without a restart.
+
+use crate::support;
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use serde_json::Value;
+use support::cluster::{HELIOFS, run};
+use support::mirror::{VOLUME, catch_up, give_bucket, mirror_of, mirror_status, wait_for_status};
+use support::token::token;
+use support::{Cluster, Ran, Relay, noise, scratch, wait_for};
+
+const WITHIN: Duration = Duration::from_secs(60);
+const FORCE: &[&str] = &["--force", "--i-know-the-source-is-dead"];
+
+fn cluster(flags: &[&str]) -> Cluster {
+    Cluster::with_dirs(1, |_, _| None, flags)
+}
+
+fn source() -> Cluster {
+    let source = cluster(&[]);
+    source.format_file(VOLUME, &[]);
+    source
+}
+
+fn mirror(source: &Cluster) -> Cluster {
+    let mirror = mirror_of(source, &source.url(), 1, &[]);
+    catch_up(source, &mirror, VOLUME);
+    mirror
+}
+
+/// A mirror whose link to the source can be cut.
+fn distant_mirror(source: &Cluster) -> (Cluster, Relay) {
+    let link = Relay::start(&source.nodes[0].address(), Duration::ZERO);
+    let url = format!("helio://{}", link.address());
+    let mirror = mirror_of(source, &url, 1, &["--mirror-name", "distant"]);
+    catch_up(source, &mirror, VOLUME);
+    (mirror, link)
+}
+
+fn write(region: &Cluster, name: &str) {
+    let mount = region.mount(VOLUME);
+    let mut file = File::create(mount.join(name)).unwrap();
+    file.write_all(&noise(50_000, 1)).unwrap();
+    file.sync_all().unwrap();
+    drop(file);
+    mount.unmount();
+}
+
+fn assert_reads(region: &Cluster, names: &[&str]) {
+    let mount = region.mount(VOLUME);
+    for name in names {
+        assert!(
+            fs::read(mount.join(name)).unwrap() == noise(50_000, 1),
+            "{name}"
+        );
+    }
+    mount.unmount();
+}
+
+fn promote(region: &Cluster, flags: &[&str]) {
+    let url = region.volume_url(VOLUME);
+    region
+        .run(&[&["mirror", "promote", &url], flags].concat())
+        .success();
+}
+
+fn rejoin(old: &Cluster, new: &Cluster, flags: &[&str]) -> Ran {
+    let (old_url, new_url) = (old.volume_url(VOLUME), new.volume_url(VOLUME));
+    let tail = old.directory.join("tail.json");
+    let ask = [
+        "mirror",
+        "rejoin",
+        &old_url,
+        "--of",
+        &new_url,
+        "--export",
+        text(&tail),
+    ];
+    old.run(&[&ask[..], flags].concat())
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+fn wait_doing(region: &Cluster, doing: &str) -> Value {
+    wait_for_status(region, VOLUME, doing, |status| status["doing"] == doing)
+}
+
+fn wait_follows(mirror: &Cluster, source: &Cluster) -> Value {
+    let status = wait_for_status(mirror, VOLUME, "the new source", |status| {
+        status["doing"] == "following" && status["source"] == source.url()
+    });
+    catch_up(source, mirror, VOLUME);
+    status
+}
+
+fn restart(region: &mut Cluster) {
+    region.stop_node(0);
+    region.start_node(0);
+}
+
+#[test]
+fn other_mirrors_move_once_the_new_bucket_is_filled_and_stay_after_a_restart() {
+    let mut a = source();
+    write(&a, "old");
+    let (b, mut shares, copies) = (mirror(&a), mirror(&a), mirror(&a));
+    for region in [&b, &copies] {
+        give_bucket(region, VOLUME, &region.directory.join("own"), &[]).success();
+    }
+    promote(&b, &[]);
+    wait_doing(&shares, "waiting");
+    assert_reads(&shares, &["old"]);
+    b.run(&["mirror", "worker", &b.volume_url(VOLUME), "--once"])
+        .success();
+    for region in [&shares, &copies] {
+        let status = wait_follows(region, &b);
+        assert_eq!(status["load_reason"], "for the first time", "{status}");
+    }
+    a.kill_node(0);
+    fs::remove_dir_all(a.directory.join("bucket").join(VOLUME)).unwrap();
+    restart(&mut shares);
+    write(&b, "new");
+    for region in [&shares, &copies] {
+        wait_follows(region, &b);
+        assert_reads(region, &["old", "new"]);
+    }
+}
+
+#[test]
+fn a_mirror_that_was_down_during_a_forced_promotion_finds_the_new_source() {
+    let mut a = source();
+    let (b, mut c) = (mirror(&a), mirror(&a));
+    c.stop_node(0);
+    catch_up(&a, &b, VOLUME);
+    a.kill_node(0);
+    promote(&b, FORCE);
+    write(&b, "new");
+    c.start_node(0);
+    wait_follows(&c, &b);
+    assert_reads(&c, &["new"]);
+}
+
+#[test]
+fn a_mirror_that_is_ahead_of_the_promoted_one_keeps_its_data_until_it_rejoins() {
+    let mut a = source();
+    let (b, link) = distant_mirror(&a);
+    let c = mirror(&a);
+    link.cut();
+    write(&a, "last-copy");
+    catch_up(&a, &c, VOLUME);
+    a.kill_node(0);
+    promote(&b, FORCE);
+    let status = wait_doing(&c, "refused");
+    assert!(
+        status["detail"].as_str().unwrap().contains("mirror rejoin"),
+        "{status}"
+    );
+    assert_reads(&c, &["last-copy"]);
+    rejoin(&c, &b, &[]).success();
+    let tail = fs::read_to_string(c.directory.join("tail.json")).unwrap();
+    assert!(tail.contains("last-copy"), "{tail}");
+    wait_follows(&c, &b);
+}
+
+#[test]
+fn a_partitioned_source_stops_at_the_bucket_marker_and_learns_its_successor_later() {
+    let a = source();
+    let (b, link) = distant_mirror(&a);
+    let mount = a.mount(VOLUME);
+    link.cut();
+    promote(&b, FORCE);
+    assert_eq!(wait_doing(&a, "handed-over")["source"], "");
+    let rejected = File::create(mount.join("late")).and_then(|file| file.sync_all());
+    assert_eq!(rejected.unwrap_err().raw_os_error(), Some(libc::EROFS));
+    drop(mount);
+    link.heal();
+    wait_for_status(&a, VOLUME, "the successor", |status| {
+        status["source"] == b.volume_url(VOLUME)
+    });
+}
+
+#[test]
+fn a_source_that_cannot_read_its_bucket_stops_when_the_promoted_cluster_reaches_it() {
+    let mut a = source();
+    let mut b = mirror(&a);
+    a.kill_node(0);
+    promote(&b, FORCE);
+    restart(&mut b);
+    fs::remove_dir_all(a.directory.join("bucket")).unwrap();
+    a.start_node(0);
+    assert_eq!(
+        wait_doing(&a, "handed-over")["source"],
+        b.volume_url(VOLUME)
+    );
+}
+
+#[test]
+fn a_clean_rejoin_warns_of_nothing_and_survives_a_restart() {
+    let mut a = source();
+    let b = mirror(&a);
+    // It moves to the new source, so the former one never hears from it again.
+    let mount = support::Mount::of_all(&[(&a, VOLUME), (&b, VOLUME)], &[]);
+    fs::write(mount.join("before"), "x").unwrap();
+    promote(&b, &[]);
+    fs::write(mount.join("after"), "x").unwrap();
+    mount.unmount();
+    let said = rejoin(&a, &b, &[]).success().out;
+    assert!(
+        !said.contains("mount") && !said.contains("--mirror-of"),
+        "{said}"
+    );
+    wait_follows(&a, &b);
+    restart(&mut a);
+    write(&b, "new");
+    wait_follows(&a, &b);
+    assert_reads(&a, &["new"]);
+}
+
+#[test]
+fn three_regions_fail_over_and_back_with_tls_and_replication_tokens() {
+    let keys = scratch();
+    let create = ["cert", "create", "127.0.0.1", "--dir", text(keys.path())];
+    run(Command::new(HELIOFS).args(create)).success();
+    let [ca, cert, seal] = ["ca.pem", "127.0.0.1.pem", "seal"].map(|it| keys.path().join(it));
+    support::token::keep(&seal, &"5".repeat(64));
+    let secure = [
+        "--tls-ca",
+        text(&ca),
+        "--tls-cert",
+        text(&cert),
+        "--tls-required",
+        "--seal-key-file",
+        text(&seal),
+    ];
+    let mut a = cluster(&secure);
+    a.format_file(VOLUME, &[]);
+    write(&a, "first");
+    let (url, shared) = (a.url(), token(&a, "mirrors", &["--for", "replication"]));
+    let follow = ["--mirror-of", &url, "--mirror-token-file", text(&shared)];
+    let [b, c] = [(); 2].map(|()| {
+        let mirror = cluster(&[&secure[..], &follow].concat());
+        wait_follows(&mirror, &a);
+        mirror
+    });
+    promote(&b, &[]);
+    let status = wait_doing(&c, "refused");
+    assert!(
+        status["detail"].as_str().unwrap().contains("token"),
+        "{status}"
+    );
+    b.admin(&format!(
+        "create token --name mirrors --for replication --secret-file {}",
+        text(&shared)
+    ))
+    .success();
+    wait_follows(&c, &b);
+
+    let mounts = token(&b, "mounts", &[VOLUME]);
+    rejoin(&a, &b, &["--of-token-file", text(&mounts)]).failure(1, "token");
+    assert_eq!(mirror_status(&a, VOLUME).unwrap()["doing"], "handed-over");
+    let own = token(&b, "former", &[VOLUME, "--for", "replication"]);
+    rejoin(&a, &b, &["--of-token-file", text(&own)]).success();
+    restart(&mut a);
+    wait_follows(&a, &b);
+    b.admin("delete token former").success();
+    wait_doing(&a, "refused");
+    rejoin(&a, &b, &["--of-token-file", text(&shared)]).success();
+    write(&b, "second");
+    wait_follows(&a, &b);
+
+    promote(&a, &[]);
+    rejoin(&b, &a, &[]).success();
+    write(&a, "third");
+    for region in [&b, &c] {
+        wait_follows(region, &a);
+        assert_reads(region, &["first", "second", "third"]);
+    }
+    wait_for("the release of all slots", WITHIN, || {
+        let slots = b.run(&["mirror", "list", &b.volume_url(VOLUME), "--json"]);
+        slots.success().json().as_array()?.is_empty().then_some(())
+    });
+}

@@ -1,0 +1,252 @@
+//! The Regions service, through which the clusters of a volume find each other after a promotion.
+
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
+use heliofs_proto::v1::regions_server::Regions;
+use heliofs_proto::v1::{self, local_command::Op, slot_change::Change};
+use meta_leader::clock::now;
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, done};
+use super::checks::{Answer, internal};
+use crate::auth::Grant;
+use crate::levels::PRODUCTION_SAFETY;
+use crate::mirrors::Announced;
+use crate::store::objects::DEPLOYMENT;
+
+/// The limit for a URL or token that is stored. It fits fifteen host names of maximum length.
+const TEXT_BYTES_MAX: usize = 4096;
+
+/// Each further meta store numbers its volumes in one of these ranges. The first store has range 0.
+/// All ids stay below 2^31, which mirrors require.
+const ID_RANGES: u32 = 32_000;
+const IDS_PER_RANGE: u32 = 1 << 16;
+
+fn check_address(address: &v1::RegionAddress) -> Result<(), Status> {
+    let url = &address.url;
+    let is_printable = url.bytes().all(|byte| byte.is_ascii_graphic());
+    if address.cluster_id == 0 || url.is_empty() || url.len() > TEXT_BYTES_MAX || !is_printable {
+        return Err(Status::invalid_argument(format!(
+            "a region needs a cluster id and a META-URL of at most {TEXT_BYTES_MAX} printable characters"
+        )));
+    }
+    Ok(())
+}
+
+impl AdminService {
+    /// Makes a further meta store number new volumes differently from the other stores. A volume
+    /// keeps its id in a mirror, so one cluster could not otherwise mirror several stores.
+    pub(super) async fn separate_volume_ids(&self) -> Result<(), Status> {
+        let is_further = self.objects().of_kind(DEPLOYMENT).next().is_some();
+        let Some(cluster) = self.ctx.state.cluster_id().filter(|_| is_further) else {
+            return Ok(());
+        };
+        // Without it the volume still works, and a mirror reports the conflict if there is one.
+        if self.ctx.state.level() < PRODUCTION_SAFETY
+            && (self.ctx.core_levels.ask_nodes(&self.raft).await == 0
+                || self.all_know(PRODUCTION_SAFETY, "id ranges").await.is_err())
+        {
+            return Ok(());
+        }
+        let floor = (1 + cluster.0 % ID_RANGES) * IDS_PER_RANGE;
+        done(self.propose_local(Op::VolumeIdFloor(floor)).await?)
+    }
+
+    async fn seen_by_leader(&self, name: &str, grant: &Grant) -> Result<v1::Volume, Status> {
+        self.ctx.check_lead()?;
+        self.ctx.catch_up().await?;
+        self.ctx.seen(name, grant)
+    }
+
+    /// Whether objects of earlier epochs are still to be copied into this region's bucket.
+    fn bucket_is_filling(&self, volume: VolumeId) -> Result<bool, Status> {
+        let Some(copies) = self.ctx.state.copy_state(volume) else {
+            return Ok(false);
+        };
+        let is_source = !self.ctx.state.is_mirror(volume);
+        let oldest = self.ctx.state.pending(volume, 1).map_err(internal)?;
+        let epoch = self.ctx.position_of(volume).epoch;
+        // A mirror always has recent objects to copy.
+        let lacks = oldest
+            .first()
+            .is_some_and(|(since, _)| is_source || since.epoch < epoch);
+        Ok(lacks || copies.walk != 0 && copies.first_walk)
+    }
+
+    async fn name_successor(&self, volume: &v1::Volume, successor: &str) -> Result<(), Status> {
+        let mirror = volume.mirror.as_ref();
+        if successor.is_empty() || !mirror.is_some_and(|it| it.superseded && it.source.is_empty()) {
+            return Ok(());
+        }
+        self.all_know(PRODUCTION_SAFETY, "changes of source")
+            .await?;
+        let named = Op::VolumeSuccessor(v1::VolumeSuccessor {
+            volume: volume.id,
+            successor: successor.to_owned(),
+        });
+        done(self.change(&volume.name, named).await?)
+    }
+
+    /// Makes the volume read-only, because one of its mirrors accepts writes in a later epoch.
+    async fn yield_to(&self, volume: &v1::Volume, successor: &str) -> Result<(), Status> {
+        if volume.mirror.is_none() {
+            let demote = Op::VolumeDemote(v1::VolumeDemote {
+                volume: volume.id,
+                successor: successor.to_owned(),
+                ..Default::default()
+            });
+            self.change(&volume.name, demote).await?;
+            tracing::error!(
+                volume = volume.name,
+                successor,
+                "a mirror was promoted, so the volume is now read-only here; run `heliofs mirror rejoin`"
+            );
+        }
+        // The bucket's marker may have demoted it first.
+        self.name_successor(&self.named(&volume.name)?, successor)
+            .await
+    }
+}
+
+#[tonic::async_trait]
+impl Regions for AdminService {
+    async fn exchange(&self, ask: Request<v1::ExchangeRequest>) -> Answer<v1::ExchangeResponse> {
+        let grant = Grant::of(&ask)?;
+        let ask = ask.into_inner();
+        let id = VolumeId(self.seen_by_leader(&ask.volume, &grant).await?.id);
+        let mut slots = self.ctx.state.slots(id);
+        slots.retain(|slot| slot.cluster_id != 0);
+        if let Some(caller) = ask.caller {
+            check_address(&caller)?;
+            let announced = Announced {
+                url: caller.url,
+                by_admin: grant.is_admin(),
+            };
+            let board = &self.ctx.mirrors;
+            board.announce(id, caller.cluster_id, announced, &slots);
+        }
+        let mirrors = slots.iter().map(|slot| {
+            let announced = self.ctx.mirrors.announced(id, slot.cluster_id);
+            // The caller presents its token at these addresses. The holder of a replication token
+            // must not be able to collect an admin token in this way.
+            let trusted = announced.filter(|it| it.by_admin || !grant.is_admin());
+            v1::RegionAddress {
+                cluster_id: slot.cluster_id,
+                url: trusted.map(|it| it.url).unwrap_or_default(),
+            }
+        });
+        let heard_since = now() - MIRROR_SILENT_AFTER.as_nanos() as i64;
+        let silent = slots.iter().filter(|slot| slot.reported < heard_since);
+        Ok(Response::new(v1::ExchangeResponse {
+            mirrors: mirrors.collect(),
+            silent: silent.map(|slot| slot.cluster_id).collect(),
+            promoted: self.ctx.state.regions(id).promoted,
+            bucket_filling: self.bucket_is_filling(id)?,
+        }))
+    }
+
+    async fn leave(&self, ask: Request<v1::LeaveRequest>) -> Answer<v1::LeaveResponse> {
+        let grant = Grant::of(&ask)?;
+        let ask = ask.into_inner();
+        let volume = self.seen_by_leader(&ask.volume, &grant).await?;
+        let id = VolumeId(volume.id);
+        let cluster = self.ctx.state.cluster_id().map(|it| it.0);
+        if volume.id != ask.volume_id || cluster != Some(ask.source_cluster) {
+            return Err(Status::not_found(
+                "this is not the volume that the caller mirrored",
+            ));
+        }
+        let Some(successor) = ask.successor else {
+            return Err(Status::invalid_argument("no successor is named"));
+        };
+        check_address(&successor)?;
+        let slots = self.ctx.state.slots(id);
+        // Deleting a mirror's slot detaches it: its promotion no longer affects this cluster.
+        let is_attached = slots.iter().any(|it| it.cluster_id == successor.cluster_id);
+        if is_attached && ask.epoch > self.ctx.position_of(id).epoch.0 {
+            if grant.is_admin() {
+                self.yield_to(&volume, &successor.url).await?;
+            } else if volume.fence.is_none() {
+                // Clients take their tokens to a successor, so a replication token cannot name one.
+                // With a fence store it is not believed at all, because the marker there decides.
+                self.yield_to(&volume, "").await?;
+            }
+        }
+        // The successor's own slot stays, because it may still copy objects from this bucket.
+        let has_moved = ask.caller_cluster != 0 && ask.caller_cluster != successor.cluster_id;
+        if has_moved && self.ctx.state.is_mirror(id) {
+            for slot in slots {
+                if slot.cluster_id == ask.caller_cluster {
+                    let delete = Op::SlotChange(v1::SlotChange {
+                        volume: volume.id,
+                        name: slot.name,
+                        change: Some(Change::Delete(true)),
+                    });
+                    self.change(&volume.name, delete).await?;
+                }
+            }
+        }
+        Ok(Response::new(v1::LeaveResponse {}))
+    }
+
+    async fn set_source(
+        &self,
+        ask: Request<v1::SetSourceRequest>,
+    ) -> Answer<v1::SetSourceResponse> {
+        let grant = Grant::of(&ask)?;
+        let ask = ask.into_inner();
+        let volume = self.seen_by_leader(&ask.volume, &grant).await?;
+        let source = ask.source.unwrap_or_default();
+        let address = source.address.clone().unwrap_or_default();
+        check_address(&address)?;
+        if ask.token.len() > TEXT_BYTES_MAX {
+            return Err(Status::invalid_argument(format!(
+                "the token is longer than {TEXT_BYTES_MAX} bytes"
+            )));
+        }
+        if volume.mirror.is_none() || volume.is_drill() {
+            return Err(Status::invalid_argument(format!(
+                "volume `{}` accepts writes here or is a drill copy, so it cannot follow a source",
+                volume.name
+            )));
+        }
+        if let Err(status) = self.all_know(PRODUCTION_SAFETY, "changes of source").await {
+            return Ok(Response::new(v1::SetSourceResponse {
+                unsupported: status.message().to_owned(),
+            }));
+        }
+        self.name_successor(&volume, &address.url).await?;
+        let put = Op::RegionsPut(v1::RegionsPut {
+            volume: volume.id,
+            record: Some(v1::VolumeRegions {
+                source: Some(source),
+                source_nodes: Vec::new(),
+                mirror_of: String::new(),
+                token: ask.token,
+                ..self.ctx.state.regions(VolumeId(volume.id))
+            }),
+        });
+        match self.change(&volume.name, put).await {
+            // The follower changed the record at the same moment. The client repeats the call.
+            Err(status) if status.code() == tonic::Code::InvalidArgument => {
+                return Err(Status::unavailable(status.message()));
+            }
+            reply => done(reply?)?,
+        }
+        Ok(Response::new(v1::SetSourceResponse::default()))
+    }
+
+    async fn list_placed(
+        &self,
+        ask: Request<v1::ListPlacedRequest>,
+    ) -> Answer<v1::ListPlacedResponse> {
+        let grant = Grant::of(&ask)?;
+        self.ctx.catch_up().await?;
+        let objects = self.objects();
+        let visible = objects
+            .placed()
+            .filter(|(_, placed)| grant.sees(VolumeId(placed.number)));
+        let ids = visible.map(|(object, placed)| (object.name.clone(), placed.id));
+        Ok(Response::new(v1::ListPlacedResponse { ids: ids.collect() }))
+    }
+}

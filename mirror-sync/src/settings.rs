@@ -1,0 +1,132 @@
+//! Keeps a mirror's copy of the source's bucket address, credentials and wrapped keys current.
+//!
+//! A mirror on the source's bucket may have its own address or credentials for it. They stay until
+//! the source changes its own, so the mirror stores what the source said last as a baseline.
+
+use std::sync::Arc;
+
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::v1::{self, MirrorState, StorageConfig, local_command::Op};
+
+use crate::follow::Failed;
+use crate::sources::Link;
+use crate::target::Target;
+use crate::{fence, probe, record};
+
+/// `storage`'s address and credentials, with the object format of `format`.
+fn with_format(storage: &StorageConfig, format: &StorageConfig) -> StorageConfig {
+    StorageConfig {
+        compress: format.compress.clone(),
+        encryption: format.encryption.clone(),
+        segment_bytes: format.segment_bytes,
+        ..storage.clone()
+    }
+}
+
+/// Applies to `own` what the source has changed between `before` and `theirs`.
+fn merge(own: &StorageConfig, before: &StorageConfig, theirs: &StorageConfig) -> StorageConfig {
+    let same_access = with_format(before, theirs) == *theirs;
+    let same_format = with_format(theirs, before) == *theirs;
+    with_format(
+        if same_access { own } else { theirs },
+        if same_format { own } else { theirs },
+    )
+}
+
+/// The storage settings of one mirror.
+pub(crate) struct Settings {
+    target: Arc<dyn Target>,
+    /// The baseline while the cluster cannot store it. The lock keeps an older response of the
+    /// source from being applied after a newer one.
+    unrecorded: tokio::sync::Mutex<Option<StorageConfig>>,
+}
+
+impl Settings {
+    pub(crate) fn new(target: Arc<dyn Target>) -> Self {
+        let unrecorded = tokio::sync::Mutex::default();
+        Self { target, unrecorded }
+    }
+
+    fn local(&self, volume: VolumeId) -> Option<v1::Volume> {
+        let mut mirrors = self.target.mirrors().into_iter();
+        mirrors.find(|it| it.id == volume.0)
+    }
+
+    /// Asks the source for the volume and adopts its changes. Returns the source's response.
+    pub(crate) async fn sync(&self, source: &Link, volume: VolumeId) -> Result<v1::Volume, Failed> {
+        let mut unrecorded = self.unrecorded.lock().await;
+        let mut remote = source.get_volume().await?;
+        remote.restrict_to_reading();
+        let Some((local, theirs)) = self.local(volume).zip(remote.storage.as_ref()) else {
+            return Ok(remote);
+        };
+        let own = local.storage.clone().unwrap_or_default();
+        let state = local.mirror.as_ref().map(v1::MirrorOf::state);
+        let is_same_bucket = local.second.as_ref().unwrap_or(&own).uuid == theirs.uuid;
+        if remote.id != local.id || !is_same_bucket || state != Some(MirrorState::Following) {
+            return Ok(remote);
+        }
+        let baseline = self.target.regions(volume).source_storage;
+        let baseline = baseline.or(unrecorded.clone());
+        let storage = match baseline.filter(|it| it.uuid == theirs.uuid) {
+            _ if local.second.is_some() => with_format(&own, theirs),
+            Some(before) => merge(&own, &before, theirs),
+            None => without_baseline(&own, theirs, fence::prefix(&local)).await,
+        };
+        let second = local.second.as_ref().map(|_| theirs.clone());
+        if storage != own || second != local.second {
+            if self.local(volume).as_ref() != Some(&local) {
+                return Err(Failed::retry("the mirror's settings have just changed"));
+            }
+            let update = v1::VolumeUpdate {
+                volume: volume.0,
+                storage: Some(storage),
+                second,
+            };
+            record::apply(self.target.as_ref(), Op::VolumeUpdate(update)).await?;
+            tracing::info!(
+                volume = local.name,
+                "adopted the source's new storage settings"
+            );
+        }
+        *unrecorded = Some(theirs.clone());
+        self.set_baseline(volume, Some(theirs)).await?;
+        Ok(remote)
+    }
+
+    pub(crate) async fn set_baseline(
+        &self,
+        volume: VolumeId,
+        theirs: Option<&StorageConfig>,
+    ) -> Result<(), Failed> {
+        let set = |it: &mut v1::VolumeRegions| it.source_storage = theirs.cloned();
+        record::edit(self.target.as_ref(), volume, set)
+            .await
+            .map(drop)
+    }
+
+    /// How `local` reaches the bucket `theirs` after a load or a change of source.
+    pub(crate) fn carried_over(&self, local: &v1::Volume, theirs: StorageConfig) -> StorageConfig {
+        let Some(own) = local.storage.as_ref().filter(|it| it.uuid == theirs.uuid) else {
+            return theirs;
+        };
+        match self.target.regions(VolumeId(local.id)).source_storage {
+            Some(before) => merge(own, &before, &theirs),
+            None => theirs,
+        }
+    }
+}
+
+/// A mirror that an earlier release loaded has no baseline, so a difference may be an override or
+/// a missed change. The bucket decides.
+async fn without_baseline(
+    own: &StorageConfig,
+    theirs: &StorageConfig,
+    prefix: &str,
+) -> StorageConfig {
+    let kept = with_format(own, theirs);
+    match kept != *theirs && probe::only_new_works(own, theirs, prefix).await {
+        true => theirs.clone(),
+        false => kept,
+    }
+}

@@ -1,0 +1,71 @@
+//! Demotes a source whose bucket shows a later epoch.
+//!
+//! A promotion writes its epoch into every bucket that it reaches. A source that is partitioned
+//! from the other clusters can often still read that marker.
+
+use std::convert::Infallible;
+use std::time::{Duration, SystemTime};
+
+use futures::future::join_all;
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::limits::MIRROR_SILENT_AFTER;
+use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
+
+use crate::target::Target;
+use crate::{fence, probe};
+
+/// Each check costs two small GETs for each volume that has a silent mirror.
+const CHECK_EVERY: Duration = Duration::from_secs(3);
+
+/// Runs on the leader until dropped.
+pub(crate) async fn watch_buckets(target: &dyn Target) -> Infallible {
+    loop {
+        let mut volumes = target.volumes();
+        // A mirror that still reports has not been promoted.
+        volumes.retain(|it| {
+            it.mirror.is_none() && target.slots(VolumeId(it.id)).iter().any(is_silent)
+        });
+        join_all(volumes.iter().map(|volume| check(target, volume))).await;
+        tokio::time::sleep(CHECK_EVERY).await;
+    }
+}
+
+fn is_silent(slot: &v1::MirrorSlot) -> bool {
+    let reported = SystemTime::UNIX_EPOCH + Duration::from_nanos(slot.reported.unsigned_abs());
+    slot.cluster_id != 0 && reported.elapsed().is_ok_and(|it| it >= MIRROR_SILENT_AFTER)
+}
+
+async fn check(target: &dyn Target, volume: &v1::Volume) {
+    let storage = volume.storage.clone().unwrap_or_default();
+    let Some(opened) = probe::open(&storage, fence::prefix(volume)).await else {
+        return;
+    };
+    let epoch = match async { opened?.epoch().await }.await {
+        Ok(epoch) => epoch,
+        // Nodes are not required to reach the bucket.
+        Err(error) => {
+            return tracing::debug!(volume = volume.name, %error, "cannot read the bucket's epoch");
+        }
+    };
+    // The position is read second, since the marker may be this cluster's own.
+    if target
+        .head(VolumeId(volume.id))
+        .is_none_or(|(head, _)| head.epoch.0 >= epoch)
+    {
+        return;
+    }
+    let op = Some(Op::VolumeDemote(v1::VolumeDemote {
+        volume: volume.id,
+        ..Default::default()
+    }));
+    match target.propose(Item::Local(v1::LocalCommand { op })).await {
+        Ok(_) => tracing::error!(
+            volume = volume.name,
+            epoch,
+            "the bucket shows a later epoch, so the volume is now read-only here; run `heliofs mirror rejoin`"
+        ),
+        Err(error) => {
+            tracing::warn!(volume = volume.name, %error, "the demotion is not logged yet")
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Moves a mirror to another cluster with the same history, without copying the metadata again.
+
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::v1::{self, local_command::Op};
+
+use crate::follow::{Failed, Follower};
+use crate::{fence, probe, record};
+
+impl Follower {
+    /// Makes `local` follow `theirs` of the cluster `source_cluster`. The caller has checked that
+    /// everything applied here is part of that volume's history.
+    ///
+    /// Errors: [`Failed::Load`] when only a copy can make the change.
+    pub(crate) async fn switch(
+        &self,
+        local: &v1::Volume,
+        theirs: v1::Volume,
+        source_cluster: u32,
+    ) -> Result<(), Failed> {
+        let own = self.target.cluster_id().unwrap_or_default();
+        // The slot comes first, so that the new source keeps its log during a wait.
+        let mut slot = self.slot(own, false).await?;
+        if !slot.invalid.is_empty() {
+            slot = self.slot(own, true).await?;
+        }
+        let old = local.second.as_ref().or(local.storage.as_ref());
+        let buckets = old.zip(theirs.storage.as_ref());
+        let changed = buckets.filter(|(old, new)| old.uuid != new.uuid);
+        if let Some((old, new)) = changed {
+            self.expect_filled(local, old, new).await?;
+        }
+        let is_loading = local.mirror.as_ref().is_some_and(|it| it.loading != 0);
+        if is_loading || !self.target.may_record().await {
+            return match changed {
+                Some(_) => Err(Failed::Load("the new source has another bucket".to_owned())),
+                None => Ok(()),
+            };
+        }
+        let (at, _) = self.head(VolumeId(local.id))?;
+        let position = theirs.position.unwrap_or_default().into();
+        let mut begin = self.begin(theirs, position, source_cluster);
+        begin.mirror.get_or_insert_default().kept_from = slot.oldest;
+        let switch = Op::MirrorSwitch(v1::MirrorSwitch {
+            begin: Some(begin),
+            at: Some(at.into()),
+        });
+        record::apply(self.target.as_ref(), switch).await?;
+        tracing::info!(
+            volume = self.names.local, source = self.names.url, position = %at,
+            "the mirror follows a new source"
+        );
+        Ok(())
+    }
+
+    /// A mirror reads from one source bucket only. Leaving the old one while the new source still
+    /// copies from it would make files unreadable here.
+    async fn expect_filled(
+        &self,
+        local: &v1::Volume,
+        old: &v1::StorageConfig,
+        new: &v1::StorageConfig,
+    ) -> Result<(), Failed> {
+        if self
+            .resolved
+            .source
+            .as_ref()
+            .is_some_and(|it| it.by_operator)
+        {
+            return Ok(());
+        }
+        let there = self
+            .source
+            .exchange_regions(&self.names.source, None)
+            .await?;
+        let is_filling = there.is_some_and(|it| it.bucket_filling);
+        if !is_filling || probe::only_new_works(old, new, fence::prefix(local)).await {
+            return Ok(());
+        }
+        Err(Failed::Waiting(format!(
+            "the new source {} is still copying objects from the old bucket, which needs a mount or \
+             `heliofs mirror worker` there; if the old bucket is lost, `heliofs mirror rejoin` switches now",
+            self.names.url
+        )))
+    }
+}

@@ -1,0 +1,247 @@
+//! Decides which cluster a mirror follows, and stays informed about that cluster.
+//!
+//! The source is the cluster of `--mirror-of` until a promotion or `mirror rejoin` records another.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::ids::VolumeId;
+use heliofs_proto::v1::{self, MirrorState};
+use parking_lot::Mutex;
+
+use crate::follow::Failed;
+use crate::record;
+use crate::settings::Settings;
+use crate::sources::{Link, Sources, epoch_of};
+use crate::target::Target;
+
+/// How often the source is asked for its settings and its mirrors.
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// Why a mirror is not current although its changelog stream may look healthy.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Stalled {
+    /// The value for `MirrorStatus.doing`.
+    pub(crate) doing: &'static str,
+    pub(crate) why: String,
+}
+
+/// The source of one mirror.
+pub(crate) struct Upstream {
+    pub(crate) target: Arc<dyn Target>,
+    pub(crate) sources: Sources,
+    pub(crate) settings: Settings,
+    /// The volume's name here.
+    pub(crate) name: String,
+    /// Its name in the cluster of `--mirror-of`. `None`: the flags do not cover this volume.
+    configured_name: Option<String>,
+    stalled: Mutex<Option<Stalled>>,
+}
+
+impl Upstream {
+    pub(crate) fn new(
+        target: Arc<dyn Target>,
+        sources: Sources,
+        name: String,
+        configured_name: Option<String>,
+    ) -> Self {
+        Self {
+            settings: Settings::new(target.clone()),
+            target,
+            sources,
+            name,
+            configured_name,
+            stalled: Mutex::default(),
+        }
+    }
+
+    fn local(&self) -> Option<v1::Volume> {
+        let mut mirrors = self.target.mirrors().into_iter();
+        mirrors.find(|volume| volume.name == self.name)
+    }
+
+    pub(crate) fn regions(&self) -> v1::VolumeRegions {
+        let regions = self.local().map(|it| self.target.regions(VolumeId(it.id)));
+        regions.unwrap_or_default()
+    }
+
+    pub(crate) fn stalled(&self) -> Option<Stalled> {
+        self.stalled.lock().clone()
+    }
+
+    pub(crate) fn flagged(&self) -> Option<Link> {
+        self.sources.configured(self.configured_name.as_ref()?)
+    }
+
+    /// The volume that the flags name, in the meta store that keeps it.
+    async fn configured(&self, regions: &v1::VolumeRegions) -> Result<Option<Link>, Failed> {
+        let Some(first) = self.flagged() else {
+            return Ok(None);
+        };
+        let store = match first.ask(first.cluster.locate(&first.volume)).await {
+            Ok(nodes) if !nodes.is_empty() => format!("helio://{}", nodes.join(",")),
+            // A further meta store works without the first one.
+            Err(_) if !regions.meta_store.is_empty() => regions.meta_store.clone(),
+            // The next call meets the same error and reports it.
+            Ok(_) | Err(_) => return Ok(Some(first)),
+        };
+        let link = self.sources.connect(&store, &first.volume, "");
+        link.map(Some).map_err(Failed::Refused)
+    }
+
+    /// The cluster to follow according to the flags and `regions`.
+    pub(crate) async fn resolve(&self, regions: &v1::VolumeRegions) -> Result<Link, Failed> {
+        let link = match &regions.source {
+            Some(source) => self.recorded(source, regions).await?,
+            None => self.configured(regions).await?.ok_or(Failed::Deposed)?,
+        };
+        if self
+            .sources
+            .current(&self.name)
+            .is_none_or(|it| it.url != link.url)
+        {
+            *self.stalled.lock() = None;
+        }
+        self.sources.set_current(&self.name, link.clone());
+        Ok(link)
+    }
+
+    async fn recorded(
+        &self,
+        source: &v1::RecordedSource,
+        regions: &v1::VolumeRegions,
+    ) -> Result<Link, Failed> {
+        let address = source.address.clone().unwrap_or_default();
+        let link = self
+            .sources
+            .connect(&address.url, &self.name, &regions.token);
+        let link = link.map_err(Failed::Refused)?;
+        link.cluster.learn_peers(&regions.source_nodes);
+        let Some(flagged) = self.flagged() else {
+            return Ok(link);
+        };
+        let is_repointed = !regions.mirror_of.is_empty() && regions.mirror_of != flagged.url;
+        match tokio::try_join!(flagged.cluster_id(), flagged.get_volume()) {
+            // The operator's route to the same cluster may lead through a tunnel.
+            Ok((cluster, _)) if cluster == address.cluster_id => Ok(flagged),
+            Ok((_, theirs)) if is_repointed && epoch_of(&theirs) >= source.epoch => {
+                if let Some(local) = self.local() {
+                    let forget = |it: &mut v1::VolumeRegions| {
+                        it.source = None;
+                        it.token.clear();
+                    };
+                    record::edit(self.target.as_ref(), VolumeId(local.id), forget).await?;
+                }
+                Err(Failed::retry("--mirror-of names another source now"))
+            }
+            // Usually it is the former source, which may be gone.
+            Ok(_) | Err(_) => Ok(link),
+        }
+    }
+
+    /// Announces this mirror at the source and records the source's other mirrors, any of which may
+    /// be promoted once the source is gone. Returns the cluster ids of those that are silent.
+    pub(crate) async fn exchange(
+        &self,
+        source: &Link,
+        volume: VolumeId,
+    ) -> Result<Vec<u32>, Failed> {
+        let own = self.target.cluster_id().unwrap_or_default();
+        let caller = v1::RegionAddress {
+            cluster_id: own,
+            url: format!("{}/{}", self.target.url(), self.name),
+        };
+        let asked = source
+            .cluster
+            .exchange_regions(&source.volume, Some(caller));
+        let response = source.ask(asked).await?.unwrap_or_default();
+        let flagged = self.flagged().map(|it| it.url).unwrap_or_default();
+        if source.url != flagged {
+            source.ask(source.cluster.find_peers()).await?;
+        }
+        let update = |regions: &mut v1::VolumeRegions| {
+            let others = response.mirrors.iter().filter(|it| it.cluster_id != own);
+            // A new leader of the source does not know the address of a mirror that is silent.
+            let addressed = others.filter_map(|mirror| match mirror.url.is_empty() {
+                true => regions
+                    .peers
+                    .iter()
+                    .find(|it| it.cluster_id == mirror.cluster_id),
+                false => Some(mirror),
+            });
+            regions.peers = addressed.cloned().collect();
+            match regions.source.as_ref().and_then(|it| it.address.as_ref()) {
+                None if source.url == flagged => regions.meta_store.clear(),
+                None => regions.meta_store.clone_from(&source.url),
+                Some(address) if address.url == source.volume_url() => {
+                    regions.source_nodes = source.cluster.learned();
+                }
+                Some(_) => {}
+            }
+            if regions.source.is_none() || regions.mirror_of.is_empty() {
+                regions.mirror_of.clone_from(&flagged);
+            }
+        };
+        record::edit(self.target.as_ref(), volume, update).await?;
+        Ok(response.silent)
+    }
+
+    /// Polls the source, and looks for its successor when there may be one. Runs until dropped.
+    pub(crate) async fn watch(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(POLL_EVERY).await;
+            let Some((local, source)) = self.local().zip(self.sources.current(&self.name)) else {
+                continue;
+            };
+            let mirror = local.mirror.clone().unwrap_or_default();
+            if mirror.state() == MirrorState::Stopped && !mirror.reload {
+                continue;
+            }
+            let stalled = self.poll(&local, &source).await;
+            if self
+                .sources
+                .current(&self.name)
+                .is_some_and(|it| it.url != source.url)
+            {
+                continue;
+            }
+            let before = std::mem::replace(&mut *self.stalled.lock(), stalled.clone());
+            if let Some(Stalled { doing, why }) = stalled
+                && before.is_none_or(|it| it.doing != doing)
+            {
+                tracing::warn!(volume = self.name, why, "the mirror is {doing}");
+            }
+        }
+    }
+
+    async fn poll(&self, local: &v1::Volume, source: &Link) -> Option<Stalled> {
+        let volume = VolumeId(local.id);
+        let asked = async {
+            let theirs = self.settings.sync(source, volume).await?;
+            let silent = self.exchange(source, volume).await?;
+            if theirs.mirror.is_none() {
+                let cluster = local.mirror.as_ref().map_or(0, |it| it.source_cluster);
+                record::edit(self.target.as_ref(), volume, |it| {
+                    it.writer_cluster = cluster
+                })
+                .await?;
+            }
+            Ok::<_, Failed>((theirs, silent))
+        };
+        match asked.await {
+            Ok((theirs, silent)) => self.seek_successor(local, Some(&theirs), &silent).await,
+            Err(failed) => {
+                tracing::debug!(volume = self.name, ?failed, "cannot poll the source");
+                let stalled = self.seek_successor(local, None, &[]).await;
+                match failed {
+                    Failed::Refused(why) => Some(Stalled {
+                        doing: "refused",
+                        why,
+                    }),
+                    _ => stalled,
+                }
+            }
+        }
+    }
+}
