@@ -49,6 +49,8 @@ mod fs_sync;
 mod fs_trash;
 mod gateway;
 mod init;
+mod input_limits;
+mod least_privilege;
 mod meta_stores;
 mod mirror_chaos;
 mod mirror_check;

@@ -3,6 +3,7 @@
 //! - [`clock`]: time that counts while the machine sleeps
 //! - [`ids`]: a newtype for every id, and positions
 //! - [`error`]: verdicts of the file system and how they map to errno
+//! - [`input`]: limits on what operators store
 //! - [`limits`]: bounds that both ends of a connection rely on
 //! - [`packing`]: streams of frames, compressed
 //! - [`planted`]: bugs on purpose
@@ -12,6 +13,7 @@ mod access;
 pub mod clock;
 pub mod error;
 pub mod ids;
+pub mod input;
 pub mod limits;
 pub mod packing;
 pub mod planted;

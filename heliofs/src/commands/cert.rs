@@ -62,7 +62,7 @@ pub(crate) struct Create {
     )]
     dir: PathBuf,
     /// How long the certificates are valid.
-    #[arg(long, value_parser = units::parse_duration, default_value = "730d", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
     valid: Duration,
     /// Replaces certificates and keys that exist; never the CA.
     #[arg(long)]
@@ -76,7 +76,7 @@ pub(crate) struct Renew {
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// How long they are valid from now on.
-    #[arg(long, value_parser = units::parse_duration, default_value = "730d", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
     valid: Duration,
 }
 

@@ -126,6 +126,7 @@ fn system_hint(kind: io::ErrorKind) -> Option<&'static str> {
     Some(match kind {
         io::ErrorKind::PermissionDenied => "try again as root, or as the owner",
         io::ErrorKind::NotFound => "is the path right, and does its directory exist?",
+        io::ErrorKind::FileTooLarge => "check that this is the right file",
         io::ErrorKind::StorageFull => "free some space on that disk",
         io::ErrorKind::ReadOnlyFilesystem => "choose a place that can be written to",
         io::ErrorKind::AlreadyExists => "choose another name, or remove what is there",

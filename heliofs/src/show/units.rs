@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use heliofs_proto::input::DURATION_MAX;
+
 const UNITS: [&str; 7] = ["", "K", "M", "G", "T", "P", "E"];
 
 /// `4096`, `64K`, `10G`, `1.5TiB`: powers of 1024, as du and df count. Bytes.
 pub(crate) fn parse_size(text: &str) -> Result<u64, String> {
-    let wrong = || format!("`{text}` is not a size; write 4096, 64K, 10G or 1.5T");
+    let wrong = || format!("`{text:.80}` is not a size; write 4096, 64K, 10G or 1.5T");
     let text_upper = text.trim().to_ascii_uppercase();
     let number_end = text_upper
         .find(|c: char| !c.is_ascii_digit() && c != '.')
@@ -42,14 +44,43 @@ pub(crate) fn parse_large_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// `90` (seconds), `90s`, `5m`, `1h`, `200ms`.
+/// `90` (seconds), `90s`, `5m`, `1h`, `200ms`. The limit makes it safe to add the result to a time.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    if let Ok(seconds) = text.parse::<u64>() {
-        return Ok(Duration::from_secs(seconds));
+    let too_long = || format!("`{text:.80}` exceeds the limit of 100 years");
+    // Such a number is too large in any unit, and the parser can panic when it adds it to another.
+    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
+    if numbers.any(|digits| digits.len() > 19) {
+        return Err(too_long());
     }
-    humantime::parse_duration(text).map_err(|error| {
-        format!("`{text}` is not a duration ({error}); write 200ms, 90s, 5m or 1h")
-    })
+    let seconds = text.trim().parse().map(Duration::from_secs);
+    match seconds.or_else(|_| humantime::parse_duration(text)) {
+        Ok(duration) if duration <= DURATION_MAX => Ok(duration),
+        Ok(_) => Err(too_long()),
+        Err(error) => Err(format!(
+            "`{text:.80}` is not a duration ({}); write 200ms, 90s, 5m or 1h",
+            excerpt(&error.to_string())
+        )),
+    }
+}
+
+/// A duration for which zero makes no sense.
+pub(crate) fn parse_positive_duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text)?;
+    if duration < Duration::from_millis(1) {
+        return Err("the duration must be at least 1ms".to_owned());
+    }
+    Ok(duration)
+}
+
+/// Cuts the middle out of a message that quotes oversized input.
+pub(crate) fn excerpt(message: &str) -> String {
+    const KEPT: usize = 400;
+    let letters: Vec<char> = message.chars().collect();
+    if letters.len() <= 2 * KEPT {
+        return message.to_owned();
+    }
+    let end = &letters[letters.len() - KEPT..];
+    letters[..KEPT].iter().chain(&['…']).chain(end).collect()
 }
 
 /// At most four digits and a unit: `3.2 GiB`.

@@ -35,6 +35,9 @@ pub(crate) struct PassphraseSource {
     pub(crate) encrypt_key: Option<PathBuf>,
 }
 
+/// Earlier releases accepted any file as a passphrase, and their volumes must still open.
+const OPENING_BYTES_MAX: u64 = 64 << 20;
+
 impl PassphraseSource {
     /// Whether anything was given on the command line.
     pub(crate) fn is_given(&self) -> bool {
@@ -43,11 +46,21 @@ impl PassphraseSource {
 
     /// The passphrase or the key, if one is given.
     pub(crate) fn find(&self) -> Outcome<Option<KeyOpener>> {
+        self.find_within(OPENING_BYTES_MAX)
+    }
+
+    /// The passphrase or the key for a new volume.
+    pub(crate) fn for_new_volume(&self) -> Outcome<KeyOpener> {
+        self.find_within(text::FILE_BYTES_MAX)?
+            .map_or_else(|| self.required(), Ok)
+    }
+
+    fn find_within(&self, limit: u64) -> Outcome<Option<KeyOpener>> {
         if let Some(file) = &self.encrypt_key {
             return Ok(Some(read_key(file)?));
         }
         let given = match (&self.passphrase_file, std::env::var(VARIABLE)) {
-            (Some(file), _) => read_private(file, "passphrase")?,
+            (Some(file), _) => read_private_within(file, "passphrase", limit)?,
             (None, Ok(text)) if !text.is_empty() => Zeroizing::new(text),
             (None, _) => return Ok(None),
         };
@@ -110,8 +123,15 @@ pub(crate) fn read_key(file: &Path) -> Outcome<KeyOpener> {
 
 /// The text of a file that nobody else may read; `what` it holds is for the error.
 pub(crate) fn read_private(path: &Path, what: &str) -> Outcome<Zeroizing<String>> {
+    read_private_within(path, what, text::FILE_BYTES_MAX)
+}
+
+fn read_private_within(path: &Path, what: &str, limit: u64) -> Outcome<Zeroizing<String>> {
     use std::os::unix::fs::PermissionsExt;
     let doing = || format!("read the {what} in {}", path.display());
+    // Reading comes first, so that nobody is told to run chmod on a directory or on /dev/zero.
+    let file = std::fs::File::open(path).while_(doing())?;
+    let text = Zeroizing::new(text::read_from(file, limit).while_(doing())?);
     let mode = std::fs::metadata(path)
         .while_(doing())?
         .permissions()
@@ -120,5 +140,5 @@ pub(crate) fn read_private(path: &Path, what: &str) -> Outcome<Zeroizing<String>
         let message = format!("{} can be read by others", path.display());
         return Err(Failure::exposed(message, path));
     }
-    Ok(Zeroizing::new(text::read(path).while_(doing())?))
+    Ok(text)
 }

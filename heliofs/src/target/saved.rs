@@ -1,6 +1,5 @@
 //! Volumes that `heliofs auth` has saved under a name.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -52,12 +51,12 @@ pub(crate) fn find(name: &str) -> Outcome<Option<Saved>> {
         return Ok(None);
     };
     let file = directory.join(format!("{name}.json"));
-    let text = match fs::read(&file) {
+    let text = match meta_client::text::read(&file) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error).while_(format_args!("read {}", file.display())),
     };
-    let saved: Saved = serde_json::from_slice(&text).map_err(|error| {
+    let saved: Saved = serde_json::from_str(&text).map_err(|error| {
         Failure::new(format!("{} can't be read: {error}", file.display()))
             .hint("save it again with `heliofs auth`")
     })?;

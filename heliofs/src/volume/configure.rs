@@ -161,6 +161,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let reader = options.read_only_keys.find(&storage)?;
     let affects_readers = reader.is_some() || options.bucket.is_some();
     storage.read_only_credentials = reader.or(storage.read_only_credentials);
+    heliofs_proto::input::check_storage(&storage, Some(&unchanged)).map_err(Failure::usage)?;
+    heliofs_proto::input::check_settings(&settings, Some(before)).map_err(Failure::usage)?;
     let mut moving = None;
     if options.bucket.is_some() {
         let authority = guard::admin(&target.cluster).await?;

@@ -182,7 +182,7 @@ async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> 
     };
     let reader = options.read_only_keys.find(&place)?;
     let encryption = match options.encrypt {
-        true => Some(VolumeKey::create(&options.passphrase.required()?)?.1),
+        true => Some(VolumeKey::create(&options.passphrase.for_new_volume()?)?.1),
         false if options.passphrase.is_given() => {
             return Err(
                 Failure::usage("a passphrase or a key for a volume that is not encrypted")
@@ -202,6 +202,8 @@ async fn make(first: &Cluster, name: &str, options: Options) -> Outcome<Volume> 
         encryption,
         ..place
     };
+    heliofs_proto::input::check_storage(&storage, None).map_err(Failure::usage)?;
+    heliofs_proto::input::check_settings(&settings, None).map_err(Failure::usage)?;
     let volume = VolumeCreate {
         name: name.to_owned(),
         block_store: options.block_store.unwrap_or_default(),
@@ -241,8 +243,10 @@ fn check_name(name: &str) -> Outcome {
     if is_name(name) {
         return Ok(());
     }
-    Err(Failure::usage(format!("`{name}` can't be a volume's name"))
-        .hint("3 to 63 lower-case letters, digits and dashes, with no dash at either end"))
+    Err(
+        Failure::usage(format!("`{name:.80}` can't be a volume's name"))
+            .hint("3 to 63 lower-case letters, digits and dashes, with no dash at either end"),
+    )
 }
 
 /// 3 to 63 lower-case letters, digits and dashes, with no dash at either end.

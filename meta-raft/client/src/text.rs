@@ -1,13 +1,34 @@
 //! Files with text, as editors, Windows and spreadsheets save them.
 
-use std::io::{Error, ErrorKind, Result};
+use std::fs::File;
+use std::io::{Error, ErrorKind, Read, Result};
 use std::path::Path;
+
+/// The limit for a settings file. It is far above real ones, and ends a read of `/dev/zero` at once.
+pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Reads a file in UTF-8, or in UTF-16 with its mark; the mark is left out.
 ///
-/// Errors: the file's; `InvalidData` for everything else, with what to do.
+/// Errors: the file's; `FileTooLarge` above [`FILE_BYTES_MAX`]; `InvalidData` for everything else, with what to do.
 pub fn read(path: &Path) -> Result<String> {
-    decode(&std::fs::read(path)?)
+    read_from(File::open(path)?, FILE_BYTES_MAX)
+}
+
+/// Like [`read`], from any source and with a limit in bytes that is a multiple of 1 KiB.
+pub fn read_from(source: impl Read, limit: u64) -> Result<String> {
+    let mut bytes = Vec::new();
+    // Pipes and devices report no size, so only reading finds it.
+    source
+        .take(limit.saturating_add(1))
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > limit {
+        let why = match limit % (1 << 20) {
+            0 => format!("it exceeds the limit of {} MiB", limit >> 20),
+            _ => format!("it exceeds the limit of {} KiB", limit >> 10),
+        };
+        return Err(Error::new(ErrorKind::FileTooLarge, why));
+    }
+    decode(&bytes)
 }
 
 fn decode(bytes: &[u8]) -> Result<String> {

@@ -9,6 +9,12 @@ use tonic::metadata::{Ascii, MetadataValue};
 /// Shorter tokens can be guessed.
 const TOKEN_BYTES_MIN: usize = 16;
 
+/// A token travels in a header, and nodes accept 16 KiB of headers in total.
+const TOKEN_BYTES_MAX: usize = 8192;
+
+/// A file may hold the tokens of several clusters.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
 /// What a node or a client says to be let in: the secret that the nodes share, or one that was made for less. `Debug` doesn't show it.
 #[derive(Clone)]
 pub struct Token {
@@ -51,9 +57,9 @@ pub enum TokenError {
         /// Its permission bits.
         mode: u32,
     },
-    /// Fewer than 16 bytes, or characters that don't travel in a header.
+    /// Too short, too long, or characters that don't travel in a header.
     #[error(
-        "the token must be at least {TOKEN_BYTES_MIN} printable ASCII characters without spaces; make one with: openssl rand -hex 32"
+        "the token must be at least {TOKEN_BYTES_MIN} printable ASCII characters without spaces, and at most {TOKEN_BYTES_MAX}; make one with: openssl rand -hex 32"
     )]
     Unusable,
 }
@@ -62,7 +68,9 @@ impl Token {
     /// A token from text (an environment variable, say); white space around it is dropped.
     pub fn new(text: &str) -> Result<Self, TokenError> {
         let secret = text.trim();
-        if secret.len() < TOKEN_BYTES_MIN || !secret.bytes().all(|b| b.is_ascii_graphic()) {
+        if !(TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&secret.len())
+            || !secret.bytes().all(|b| b.is_ascii_graphic())
+        {
             return Err(TokenError::Unusable);
         }
         Ok(Self {
@@ -148,6 +156,9 @@ fn read_private(path: &Path) -> Result<String, TokenError> {
         path: path.to_owned(),
         source,
     };
+    // Reading comes first, so that nobody is told to run chmod on a directory or on /dev/zero.
+    let file = std::fs::File::open(path).map_err(read)?;
+    let text = crate::text::read_from(file, FILE_BYTES_MAX).map_err(read)?;
     let mode = std::fs::metadata(path).map_err(read)?.permissions().mode() & 0o7777;
     if mode & 0o077 != 0 {
         return Err(TokenError::Exposed {
@@ -155,7 +166,7 @@ fn read_private(path: &Path) -> Result<String, TokenError> {
             mode,
         });
     }
-    crate::text::read(path).map_err(read)
+    Ok(text)
 }
 
 impl fmt::Debug for Token {

@@ -4,6 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use heliofs_proto::input::HOST_BYTES_MAX;
+
 /// Where a metadata node listens unless told otherwise.
 pub const PORT_DEFAULT: u16 = 7870;
 
@@ -40,7 +42,7 @@ pub enum UrlError {
     },
     /// A host with characters that no host name or address has.
     #[error(
-        "`{0}` is not a host name or address; IPv6 addresses are written in brackets: [::1]:7870"
+        "`{0:.80}` is not a host name or address (at most {HOST_BYTES_MAX} characters); IPv6 addresses are written in brackets: [::1]:7870"
     )]
     Host(String),
     /// The same peer twice.
@@ -169,6 +171,9 @@ pub fn parse_peer(peer: &str) -> Result<String, UrlError> {
         }
         (host.to_owned(), port)
     };
+    if host.len() > HOST_BYTES_MAX {
+        return Err(bad_host());
+    }
     if host.is_empty() {
         return Err(UrlError::NoHost(peer.to_owned()));
     }

@@ -356,6 +356,14 @@ async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
     let hello = first
         .and_then(|frame| frame.hello)
         .ok_or_else(|| Status::invalid_argument("the first frame must hold a hello"))?;
+    for (what, text) in [
+        ("volume name", &hello.volume),
+        ("host name", &hello.host),
+        ("mount point", &hello.mount_point),
+        ("build", &hello.build),
+    ] {
+        heliofs_proto::input::check_text(what, text, heliofs_proto::input::TEXT_BYTES_MAX)?;
+    }
     if hello.wire_version == WIRE_VERSION {
         Ok(hello)
     } else {

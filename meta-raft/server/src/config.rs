@@ -1,5 +1,7 @@
 //! Settings of a node: values only, read once at start.
 
+mod bounds;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,6 +11,7 @@ use heliofs_proto::ids::NodeId;
 use meta_transport::Tls;
 
 use crate::store::Seal;
+pub use bounds::OutOfBounds;
 pub use meta_leader::hub::SessionTimings;
 
 /// How linearizable reads prove that nobody else leads.

@@ -98,6 +98,9 @@ pub struct Node {
 }
 
 fn raft_config(config: &NodeConfig) -> Result<Config, StartError> {
+    config
+        .check_bounds()
+        .map_err(|error| StartError::Settings(error.to_string()))?;
     let timings = &config.raft;
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let election_max = millis(timings.election_max);

@@ -127,6 +127,8 @@ impl Check<'_> {
             is: Some(is),
             ..AdminObject::default()
         };
+        heliofs_proto::input::check_object(&object, self.there.find(kind, &object.name))
+            .map_err(|why| self.source.wrong(at, "", why))?;
         self.wanted.push((kind, object));
         Ok(())
     }

@@ -92,6 +92,7 @@ fn read_keys(file: &Path) -> Outcome<(String, String)> {
 
 /// Makes the bucket unless it exists, and sees that its server knows the keys. Returns how it wants to be asked for the bucket.
 pub(super) async fn open_new(mut storage: StorageConfig) -> Outcome<StorageConfig> {
+    heliofs_proto::input::check_storage(&storage, None).map_err(Failure::usage)?;
     let mut asked = ask(&storage).await;
     if let Err(error) = &asked
         && error.wants_host_style()

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::{Kind, Place, enclosure, find, store};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
-use crate::show::units::{parse_duration, show_time};
+use crate::show::units::{parse_positive_duration, show_time};
 use crate::target::connect::{Access, meta_store_at};
 use crate::target::{deployment, nodes};
 use crate::volume::gateway_keys;
@@ -71,7 +71,7 @@ pub(crate) struct Create {
     #[arg(long, value_name = "NETWORK", value_delimiter = ',')]
     from: Vec<String>,
     /// It is good for so long, such as 30d [default: until it is deleted].
-    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    #[arg(long, value_parser = parse_positive_duration, value_name = "TIME")]
     expires: Option<Duration>,
     /// For those who read the list.
     #[arg(long)]
@@ -112,7 +112,7 @@ pub(super) enum Expiry {
 fn parse_expiry(text: &str) -> Result<Expiry, String> {
     match text {
         "never" => Ok(Expiry::Never),
-        text => parse_duration(text).map(Expiry::After),
+        text => parse_positive_duration(text).map(Expiry::After),
     }
 }
 

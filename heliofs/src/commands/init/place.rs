@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
+use meta_client::text;
 
 use super::Report;
 use crate::show::failure::{Failure, Outcome, While};
@@ -231,7 +232,7 @@ pub(super) fn read_lines(wanted: &str) -> Outcome<Vec<String>> {
         // Whoever looks at a terminal waits for a word; nobody else is told.
         writeln!(out, "{wanted}, one a line, then Ctrl-D:").while_("write to the terminal")?;
     }
-    let text = io::read_to_string(io::stdin()).while_("read standard input")?;
+    let text = text::read_from(io::stdin(), text::FILE_BYTES_MAX).while_("read standard input")?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     Ok(lines.map(str::to_owned).collect())
 }

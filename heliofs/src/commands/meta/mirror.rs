@@ -88,6 +88,12 @@ impl Options {
             Some(file) => Token::from_file(&file)?,
             None => own.clone(),
         };
+        let slot = self.mirror_name.as_deref().unwrap_or_default();
+        if !slot.is_empty() && !crate::volume::create::is_name(slot) {
+            return Err(Failure::usage(
+                "--mirror-name must have 3 to 63 lower-case letters, digits and dashes",
+            ));
+        }
         let mut volumes: Vec<(String, String)> = self
             .mirror_volume
             .iter()
@@ -105,6 +111,14 @@ impl Options {
             if source.is_empty() || local.is_empty() {
                 return Err(Failure::usage("--mirror-volume needs a name")
                     .hint("write NAME, or NAME-AT-THE-SOURCE=NAME-HERE"));
+            }
+            for name in [source, local] {
+                heliofs_proto::input::check_text(
+                    "name in --mirror-volume",
+                    name,
+                    heliofs_proto::input::NAME_BYTES_MAX,
+                )
+                .map_err(Failure::usage)?;
             }
             let before = &volumes[..at];
             if before.iter().any(|(s, l)| s == source || l == local) {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer};
 use super::mirror;
 use crate::service::tls;
 use crate::show::failure::{Failure, Outcome, While};
-use crate::show::units;
+use crate::show::units::{self, excerpt};
 
 /// What the file may say. Everything is optional; unknown names are errors.
 #[derive(Default, Deserialize)]
@@ -109,6 +109,7 @@ impl FileSettings {
         let text = meta_client::text::read(path)
             .while_(format_args!("read the settings in {}", path.display()))?;
         toml::from_str(&text).map_err(|error| {
+            let error = excerpt(&error.to_string());
             Failure::usage(format!("{}: {error}", path.display())).of_settings(&text)
         })
     }
@@ -119,7 +120,7 @@ impl FileSettings {
             None | Some("read-index") => ReadMode::ReadIndex,
             Some("leader-lease") => ReadMode::LeaderLease,
             Some(other) => {
-                return Err(Failure::usage(format!("reads = \"{other}\" is unknown"))
+                return Err(Failure::usage(format!("reads = \"{other:.80}\" is unknown"))
                     .hint("read-index, or leader-lease, which trusts that all clocks run at about the same rate"));
             }
         };
@@ -158,8 +159,12 @@ impl FileSettings {
 
 /// Relations without which a cluster would not hold still.
 pub(super) fn check(config: &NodeConfig) -> Outcome {
+    config.check_bounds().map_err(Failure::usage)?;
     let raft = &config.raft;
     let wrong = |message: &str| Err(Failure::usage(message));
+    if config.node_id.0 == 0 {
+        return wrong("id must be at least 1");
+    }
     if raft.election_min >= raft.election_max {
         return wrong(
             "election_min must be below election_max: nodes that wait equally long split their votes",

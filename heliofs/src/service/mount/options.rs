@@ -137,7 +137,7 @@ pub(crate) struct Serving {
     #[arg(long)]
     pub(crate) no_bgjob: bool,
     /// Time between two looks for sparse objects to compact.
-    #[arg(long, value_parser = units::parse_duration, default_value = "60s", value_name = "TIME")]
+    #[arg(long, value_parser = units::parse_positive_duration, default_value = "60s", value_name = "TIME")]
     pub(crate) compact_interval: Duration,
     /// Of a mirror with a bucket of its own: shows the latest state, of which objects may have to come from the source's bucket, or
     /// the latest of which its own bucket has all.

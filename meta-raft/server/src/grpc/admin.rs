@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use heliofs_proto::ids::{NodeId, Position, VolumeId};
+use heliofs_proto::input::{self, ADDRESS_BYTES_MAX, TEXT_BYTES_MAX};
 use heliofs_proto::v1::admin_server::Admin;
 use heliofs_proto::v1::{self, FsError, command, local_command::Op, log_item::Item};
 use meta_core::{limits::core_level_known, query};
@@ -58,7 +59,7 @@ pub(super) fn check_name_as(name: &str, what: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "`{name}` can't be {what}: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end"
+        "`{name:.80}` can't be {what}: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end"
     )))
 }
 
@@ -257,6 +258,7 @@ impl Admin for AdminService {
         if ask.node == 0 {
             return Err(Status::invalid_argument("a node's id is not 0"));
         }
+        input::check_text("node address", &ask.address, ADDRESS_BYTES_MAX)?;
         let added = match ask.moved {
             true => self.raft.move_node(NodeId(ask.node), &ask.address).await,
             false => self.raft.add_node(NodeId(ask.node), &ask.address).await,
@@ -306,13 +308,15 @@ impl Admin for AdminService {
         let Some(storage) = &mut create.storage else {
             return Err(Status::invalid_argument("a volume needs a storage"));
         };
+        input::check_storage(storage, None)?;
+        input::check_settings(&create.settings.unwrap_or_default(), None)?;
         self.settle_credentials(storage, &v1::StorageConfig::default())
             .await?;
         let store = &create.block_store;
         // Also because nodes that know no block stores would stop at this volume. They are gone once there is one.
         if !store.is_empty() && self.objects().block_store(store).is_none() {
             return Err(Status::invalid_argument(format!(
-                "there is no block-store `{store}`: see `heliofs admin list block-store`"
+                "there is no block-store `{store:.80}`: see `heliofs admin list block-store`"
             )));
         }
         if storage.segment_bytes == 0 {
@@ -356,7 +360,14 @@ impl Admin for AdminService {
                 "volume `{name}` is a mirror: its settings are changed at the source"
             )));
         }
+        if let Some(settings) = &settings {
+            input::check_settings(settings, self.describe(record.clone())?.settings)?;
+        }
+        if let Some(store) = fence.as_ref().and_then(|fence| fence.store.as_ref()) {
+            input::check_storage(store, record.fence.and_then(|it| it.store).as_ref())?;
+        }
         if let Some(mut storage) = storage {
+            input::check_storage(&storage, record.storage.as_ref())?;
             let before = record.storage.unwrap_or_default();
             self.settle_credentials(&mut storage, &before).await?;
             check_storage(&mut storage, before)?;
@@ -539,6 +550,7 @@ impl Admin for AdminService {
 
     async fn report_slot(&self, ask: Request<v1::SlotReport>) -> Answer<v1::MirrorSlot> {
         let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
+        check_name_as(&ask.name, "a slot's name")?;
         self.check_slot_access(&grant, VolumeId(ask.volume), &ask.name, ask.cluster_id)
             .await?;
         let mut slot = self.slot_reported(ask).await?;
@@ -575,6 +587,7 @@ impl Admin for AdminService {
         &self,
         ask: Request<v1::DemoteVolumeRequest>,
     ) -> Answer<v1::DemoteVolumeResponse> {
+        input::check_text("successor's URL", &ask.get_ref().successor, TEXT_BYTES_MAX)?;
         self.demoted(ask.into_inner()).await
     }
 
@@ -592,6 +605,7 @@ impl Admin for AdminService {
         let mut ask = ask.into_inner();
         if let Some(replica) = &mut ask.own {
             self.ctx.catch_up().await?;
+            input::check_storage(replica, None)?;
             credentials::settle_replica(replica, self.named(&ask.volume)?.storage);
         }
         self.bucket_set(ask).await

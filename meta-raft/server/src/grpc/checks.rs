@@ -14,7 +14,8 @@ use crate::sessions::Context;
 pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
 pub(crate) fn no_volume(what: impl Display) -> Status {
-    Status::not_found(format!("no volume `{what}` in this cluster"))
+    // A status travels in a header, which has no space for an oversized name.
+    Status::not_found(format!("no volume `{what:.80}` in this cluster"))
 }
 
 pub(crate) fn internal(error: impl Display) -> Status {

@@ -30,7 +30,7 @@ pub(super) const CLUSTER_SECRET: &str = "cluster-secret";
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 fn no_object(kind: &str, name: &str) -> Status {
-    Status::not_found(format!("there is no {kind} `{name}`"))
+    Status::not_found(format!("there is no {kind:.80} `{name:.80}`"))
 }
 
 /// Bytes that nobody guesses, in hex.
@@ -138,6 +138,7 @@ impl AdminService {
         };
         self.all_know(levels::of_object(&object), &kinds).await?;
         let before = self.objects().get(kind, &object.name).cloned();
+        heliofs_proto::input::check_object(&object, before.as_deref())?;
         let was = before.as_ref().and_then(|it| it.is.as_ref());
         object.created = before.as_ref().map_or_else(now, |before| before.created);
         let mut secret = String::new();

@@ -8,6 +8,11 @@ use serde_saphyr::{Error, MessageFormatter, Spanned, UserMessageFormatter};
 
 use super::super::input;
 use crate::show::failure::{Failure, Outcome, While};
+use crate::show::units::excerpt;
+
+/// Aliases let a small file describe a huge document, so the expanded form has limits too.
+const EXPANDED_BYTES_MAX: usize = 4 << 20;
+const EXPANDED_VALUES_MAX: usize = 100_000;
 
 /// A value, and where it stands.
 pub(super) type Text = Spanned<String>;
@@ -115,7 +120,13 @@ impl Source<'_> {
         // JSON is YAML, but for tabs between its values.
         let is_json = text.trim_start().starts_with('{');
         let untabbed = is_json.then(|| text.replace('\t', " "));
-        let options = serde_saphyr::options! { with_snippet: false };
+        let options = serde_saphyr::options! {
+            with_snippet: false,
+            budget: serde_saphyr::budget! {
+                max_nodes: EXPANDED_VALUES_MAX,
+                max_total_scalar_bytes: EXPANDED_BYTES_MAX,
+            },
+        };
         serde_saphyr::from_str_with_options(untabbed.as_deref().unwrap_or(text), options).map_err(
             |error| {
                 let line = error.location().map_or(1, |place| place.line());
@@ -141,8 +152,9 @@ impl Source<'_> {
     fn wrong_at(&self, line: u64, field: &str, why: impl Display) -> Failure {
         let field = match field.is_empty() {
             true => String::new(),
-            false => format!(", `{field}`"),
+            false => format!(", `{field:.80}`"),
         };
+        let why = excerpt(&why.to_string());
         Failure::new(format!("{}, line {line}{field}: {why}", self.0.display()))
             .hint("nothing was changed: correct the file and apply it again")
     }
