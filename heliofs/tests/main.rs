@@ -48,6 +48,7 @@ mod fs_snapshot;
 mod fs_sync;
 mod fs_trash;
 mod gateway;
+mod guard;
 mod init;
 mod input_limits;
 mod least_privilege;

@@ -3,6 +3,7 @@
 pub mod checksum;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use heliofs_proto::planted::Bug;
 use object_store::PutPayload;
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ impl Bucket {
     ///
     /// Errors: the store's; `Invalid` for an object that is not what it should be.
     pub async fn epoch(&self) -> Result<u32, StoreError> {
-        let Some(found) = self.get_optional(EPOCH_NAME, MARKER_BYTES).await? else {
+        let Some(found) = Box::pin(self.get_optional(EPOCH_NAME, MARKER_BYTES)).await? else {
             return Ok(0);
         };
         checksum::decode::<Written>(&found)
@@ -99,11 +100,13 @@ impl Bucket {
     /// bucket that was opened without a uuid has no owner to compare.
     ///
     /// Errors: as for [`Bucket::check_marker`].
-    pub async fn check_owner(&self) -> Result<(), StoreError> {
-        match self.uuid() {
-            "" => Ok(()),
-            uuid => self.check_marker(uuid).await,
-        }
+    pub fn check_owner(&self) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            match self.uuid() {
+                "" => Ok(()),
+                uuid => self.check_marker(uuid).await,
+            }
+        })
     }
 
     /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker.

@@ -27,10 +27,10 @@ pub(crate) struct FenceAccess {
     #[arg(long, value_name = "BUCKET")]
     fence_store: Option<String>,
     /// Its access key, or HELIOFS_ACCESS_KEY_FENCE; else as for --access-key.
-    #[arg(long, value_name = "KEY", requires = "fence_store")]
+    #[arg(long, value_name = "KEY")]
     fence_access_key: Option<String>,
     /// Its secret key; better HELIOFS_SECRET_KEY_FENCE.
-    #[arg(long, value_name = "KEY", requires = "fence_store")]
+    #[arg(long, value_name = "KEY")]
     fence_secret_key: Option<String>,
     /// Its region, when the URL does not say.
     #[arg(
@@ -51,8 +51,44 @@ impl FenceAccess {
         self.fence_store.as_deref() == Some(NONE)
     }
 
+    fn credentials(&self) -> Outcome<(String, String)> {
+        match find_keys(&self.fence_access_key, &self.fence_secret_key, "_FENCE")? {
+            Some(keys) => Ok(keys),
+            None => Keys::default().find(),
+        }
+    }
+
+    fn has_credentials(&self) -> bool {
+        self.fence_access_key.is_some() || self.fence_secret_key.is_some()
+    }
+
+    /// The store that is named, or else the `known` one with credentials that can write its marker.
+    pub(crate) fn or_known(&self, mut known: Option<FenceStore>) -> Outcome<Option<FenceStore>> {
+        let store = known.as_mut().and_then(|fence| fence.store.as_mut());
+        let Some(store) = store.filter(|_| self.fence_store.is_none()) else {
+            return self.resolve();
+        };
+        if store.write_withheld || self.has_credentials() {
+            (store.access_key, store.secret_key) = self.credentials()?;
+            store.write_withheld = false;
+            if store.secret_key.is_empty() {
+                return Err(Failure::new(format!(
+                    "the mirror has no credentials for the fence store {}",
+                    store.bucket
+                ))
+                .hint("set HELIOFS_ACCESS_KEY_FENCE and HELIOFS_SECRET_KEY_FENCE"));
+            }
+        }
+        Ok(known)
+    }
+
     /// The store that is named; `None`: none is.
     pub(crate) fn resolve(&self) -> Outcome<Option<FenceStore>> {
+        if self.fence_store.is_none() && self.has_credentials() {
+            return Err(Failure::usage(
+                "--fence-access-key and --fence-secret-key need --fence-store",
+            ));
+        }
         let Some(bucket) = self.fence_store.as_ref().filter(|_| !self.is_none()) else {
             return Ok(None);
         };
@@ -61,11 +97,7 @@ impl FenceAccess {
                 Failure::usage("--fence-lease is out of bounds").hint("choose from 1s to 10m")
             );
         }
-        let keys = find_keys(&self.fence_access_key, &self.fence_secret_key, "_FENCE")?;
-        let (access_key, secret_key) = match keys {
-            Some(keys) => keys,
-            None => Keys::default().find()?,
-        };
+        let (access_key, secret_key) = self.credentials()?;
         Ok(Some(FenceStore {
             store: Some(StorageConfig {
                 storage: "s3".to_owned(),

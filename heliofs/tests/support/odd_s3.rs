@@ -28,6 +28,8 @@ pub enum Habit {
     Versions,
     /// Others than this access key are refused.
     Keys(String),
+    /// This access key may only read.
+    ReadOnly(String),
     /// Object Lock: a put needs a checksum.
     Lock,
 }
@@ -186,6 +188,10 @@ impl State {
         };
         if !habits.iter().all(known) {
             return Answer::refusal(403, "InvalidAccessKeyId");
+        }
+        let only_reads = |habit: &Habit| matches!(habit, Habit::ReadOnly(key) if request.head.contains(&format!("Credential={key}/")));
+        if request.method != "GET" && request.method != "HEAD" && habits.iter().any(only_reads) {
+            return Answer::refusal(403, "AccessDenied");
         }
         if has(Habit::HostStyle) {
             return Answer::refusal(403, "PathStyleDomainForbidden");

@@ -500,6 +500,9 @@ impl Soft {
             locks: self.locks.held(*id) as u64,
             silent_ms: now.saturating_duration_since(known.heard).as_millis() as u64,
             connected: known.stream.is_some(),
+            // A writing mount declines directory delegations only in order to follow.
+            follows_promotion: (known.facts.takes_leases || known.facts.takes_directories)
+                .then_some(!known.facts.takes_directories),
             token: known.facts.token.clone(),
             proxies: known.facts.proxies.clone(),
         };

@@ -4,6 +4,11 @@
 //! source is dead; what it had acknowledged and the mirror has not is lost, and is counted as far as it is known. With a fence
 //! store its lease there is waited out, so that it writes no more, dead or not.
 
+mod checks;
+mod credentials;
+mod dry_run;
+mod impact;
+
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -13,23 +18,18 @@ use futures::StreamExt;
 use futures::future::join_all;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
-use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl};
+use meta_client::{ClusterError, MetaUrl};
 use mirror_sync::fence::{self, How, TakeError, marker::Me};
 use serde_json::json;
 
-use super::handover::{REPEAT, expect_dead, hand_over, other_side, seal, take_back, way_back};
+use super::handover::{REPEAT, expect_dead, hand_over, seal, take_back, way_back};
 use super::promoted::{Begun, Loss, Promoted, row};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, units};
 use crate::target::connect::{Access, Connected, Target};
 use crate::target::lookup;
+use crate::target::storage::Keys;
 use crate::volume::fencing::{self, FenceAccess};
-
-/// A source that does not answer within this time counts as dead, if that is what was said.
-const ALIVE_WITHIN: Duration = Duration::from_secs(3);
-
-/// For one that is to hand over.
-const PATIENT: Duration = Duration::from_secs(30);
 
 /// A bucket that does not answer within this time is not told of an epoch.
 const BUCKET_WITHIN: Duration = Duration::from_secs(5);
@@ -47,7 +47,7 @@ pub(crate) struct Options {
     /// The source, if it is reached under another address than the mirror's nodes use.
     #[arg(long, value_name = "META-URL")]
     source: Option<String>,
-    /// File with the source's cluster token. Else: where the mirror's nodes look for it, the mirror's own.
+    /// File with an admin token of the source; a replication token cannot hand a volume over. Else: where the mirror's nodes look for it, the mirror's own.
     #[arg(long, visible_alias = "mirror-token-file", value_name = "FILE")]
     source_token_file: Option<PathBuf>,
     /// Planned: gives up when the mirror has not reached the source's last position within this time.
@@ -65,6 +65,18 @@ pub(crate) struct Options {
     /// With --force, also a mirror that stopped because its records are not the source's.
     #[arg(long, requires = "force")]
     even_if_stopped: bool,
+    /// With --force, also when another region was already promoted. Its changes are lost.
+    #[arg(long, requires = "force")]
+    even_if_superseded: bool,
+    /// Report what would be lost and what would stop working, and change nothing. Exits with
+    /// status 1 if the promotion would be rejected.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(
+        flatten,
+        next_help_heading = "Bucket credentials, if the mirror's are read-only"
+    )]
+    keys: Keys,
 }
 
 /// Files that are not complete are looked for this long: the volume is written here by then, and people wait for what it came to.
@@ -79,6 +91,9 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         .access
         .target(&options.url, options.name.as_deref())?;
     let status = status_of(&target).await?;
+    if options.dry_run {
+        return dry_run::one(&options, &target, &status, json).await;
+    }
     let mut promoted = promote(&options, &target, status).await?;
     if !json {
         promoted.print()?;
@@ -104,9 +119,9 @@ async fn run_all(options: &Options, connected: Connected, json: bool) -> Outcome
     // What was handed over is written elsewhere, or is to be taken back by name.
     let mirrors = all.into_iter().filter(|status| {
         let mirror = status.mirror.as_ref();
-        mirror.is_some_and(|mirror| !mirror.was_handed_over())
+        mirror.is_some_and(|mirror| !mirror.was_handed_over() && !mirror.drill)
     });
-    let each = mirrors.map(|status| {
+    let mirrors = mirrors.map(|status| {
         let target = Target {
             cluster: connected.cluster.clone(),
             url: MetaUrl {
@@ -115,6 +130,18 @@ async fn run_all(options: &Options, connected: Connected, json: bool) -> Outcome
             },
             volume: status.name.clone(),
         };
+        (target, status)
+    });
+    let mirrors: Vec<_> = mirrors.collect();
+    if mirrors.is_empty() {
+        return Err(Failure::new("this cluster mirrors no volume").hint(
+            "give the META-URL of the mirror's cluster: `heliofs mirror status` lists its mirrors",
+        ));
+    }
+    if options.dry_run {
+        return dry_run::all(options, &mirrors, json).await;
+    }
+    let each = mirrors.into_iter().map(|(target, status)| {
         async move {
             let promoted = promote(options, &target, status).await;
             // What is known of the source goes with the promotion: at once.
@@ -129,11 +156,6 @@ async fn run_all(options: &Options, connected: Connected, json: bool) -> Outcome
         true => join_all(each).await,
         false => futures::stream::iter(each).then(|one| one).collect().await,
     };
-    if promoted.is_empty() {
-        return Err(Failure::new("this cluster mirrors no volume").hint(
-            "give the META-URL of the mirror's cluster: `heliofs mirror status` lists its mirrors",
-        ));
-    }
     let until = Instant::now() + LOOK_WITHIN;
     for (target, outcome) in &mut promoted {
         if let Ok(promoted) = outcome {
@@ -191,82 +213,51 @@ async fn promote(
 ) -> Outcome<Promoted> {
     let begun = Instant::now();
     let mirror = status.mirror.clone().unwrap_or_default();
-    let access = options.access.for_source(options.source_token_file.clone());
-    let (url, volume) = other_side(&mirror, options.source.as_deref())?;
-    let source = |within| {
-        let patience = ClusterOptions {
-            deadline: within,
-            ..access.options()?
-        };
-        let cluster = Cluster::new(url.peers.clone(), access.token()?, patience);
-        // A source that has moved is not dead.
-        cluster.learn_peers(&status.source_nodes);
-        Ok::<_, Failure>(Target {
-            cluster,
-            url: MetaUrl {
-                volume: Some(volume.clone()),
-                ..url.clone()
-            },
-            volume: volume.clone(),
-        })
-    };
+    let here = checks::mirror(target).await?;
+    let source = checks::source(options, &status).await?;
     let known = status.applied.map(Position::from).unwrap_or_default();
-    let here = target.cluster.get_volume(&target.volume).await?;
-    let fence = options.fence.resolve()?.or(here.fence.clone());
-    // An operator's word stands for the store's.
-    let mut fence =
-        fence.filter(|_| !options.i_know_the_source_is_dead && !options.fence.is_none());
     let handed_over = mirror.was_handed_over();
     // Who handed over: it can take the volume back if the rest fails.
     let mut giver: Option<Target> = None;
-    let mut buckets = Vec::new();
-    let (mut at, forced) = if options.force {
-        if !options.i_know_the_source_is_dead && fence.is_none() {
-            return Err(Failure::usage("--force needs --fence-store, or --i-know-the-source-is-dead")
-                .hint("without a fence store a source that is only cut off from here would be written to as well: two histories"));
-        }
-        if mirror.state() == v1::MirrorState::Loading {
-            return Err(Failure::new(
-                "the mirror is being loaded: it does not have the volume yet",
-            )
-            .hint("another mirror of this source, if there is one"));
-        }
-        let wrong = mirror.state() == v1::MirrorState::Stopped && !handed_over && !mirror.followed;
-        if wrong && !options.even_if_stopped {
-            return Err(Failure::new(format!("the mirror stopped: {}", mirror.reason)).hint(
-                "what it shows may be wrong; another mirror of this source is the better one, or --even-if-stopped",
-            ));
-        }
+    let forced = options.force;
+    let (mut at, mut epoch_min) = (None, 0);
+    let (fence, writable, buckets);
+    if forced {
+        fence = checks::forced(options, &here)?;
+        writable = credentials::choose(options, &here, None)?;
         // What is dead takes its time to be found so. Nothing is told before the source is.
-        let source = source(ALIVE_WITHIN)?.cluster;
-        let (dead, reached) =
-            tokio::join!(expect_dead(&source, &volume, &mirror), reach_buckets(&here));
+        let (dead, reached) = tokio::join!(
+            expect_dead(&source.cluster, &source.volume, &mirror),
+            reach_buckets(&writable)
+        );
         dead?;
         buckets = reached;
-        (None, true)
+        epoch_min = checks::free_epoch(options, &status, &buckets, fence.is_some()).await?;
+        credentials::verify(&here, &writable, &buckets).await?;
     } else if handed_over {
-        let successor = source(PATIENT)?;
-        take_back(target, &successor, &mirror.source, known, fence).await?;
+        let fence = options.fence.or_known(here.fence)?;
+        take_back(target, &source, &mirror.source, known, fence).await?;
         return Ok(Promoted::TakenBack {
             volume: target.volume.clone(),
             at: known,
         });
     } else {
-        let source = source(PATIENT)?;
-        let at = hand_over(&source, target, options.timeout).await?;
-        // The source may have got another one, or none, after the mirror was loaded.
-        fence = match options.fence.resolve()? {
-            None if !options.fence.is_none() => {
-                let theirs = source.cluster.get_volume(&volume).await;
-                theirs
-                    .map_err(|error| Failure::from(error).hint(way_back(&source)))?
-                    .fence
-            }
-            given => given,
+        let theirs = checks::planned(&source, &here).await?;
+        options.fence.or_known(theirs.fence.clone())?;
+        writable = credentials::choose(options, &here, Some(&theirs))?;
+        buckets = reach_buckets(&writable).await;
+        credentials::verify(&here, &writable, &buckets).await?;
+        at = Some(hand_over(&source, target, options.timeout).await?);
+        // The source may have got another fence store, or none, until it stopped writing.
+        let current = async {
+            let theirs = source.cluster.get_volume(&source.volume).await?;
+            options.fence.or_known(theirs.fence)
         };
+        fence = current
+            .await
+            .map_err(|failure| failure.hint(way_back(&source)))?;
         giver = Some(source);
-        (Some(at), false)
-    };
+    }
     let or_back = |failure: Failure, sealed| match &giver {
         Some(_) if sealed => failure.hint(REPEAT),
         Some(source) => failure.hint(way_back(source)),
@@ -276,7 +267,7 @@ async fn promote(
     // and goes on without its successor leaves out the one that this may have begun.
     let heard = status.source_head.map_or(0, |head| head.epoch);
     let last_epoch = at.unwrap_or(known).epoch.0.max(heard);
-    let mut epoch = last_epoch + if handed_over { 2 } else { 1 };
+    let mut epoch = epoch_min.max(last_epoch + if handed_over { 2 } else { 1 });
     let mut waited = Duration::ZERO;
     if let Some(store) = &fence {
         let how = match options.force {
@@ -309,6 +300,9 @@ async fn promote(
         true => status_of(target).await?,
         false => status,
     };
+    // Before the promotion, so that the first mounts to arrive can write.
+    let stored = credentials::store(target, &here, &writable).await;
+    stored.map_err(|failure| or_back(failure, sealed))?;
     let promoted = target.cluster.promote_mirror(v1::PromoteMirrorRequest {
         volume: target.volume.clone(),
         at: at.map(Into::into),
@@ -324,13 +318,28 @@ async fn promote(
     // Until here nothing of the old epoch may be kept from deleting: had this come to nothing, it would never be told otherwise. A
     // source that is alive after all keeps for its slot what the mirror refers to.
     if first.is_ok() {
-        let buckets = match forced {
-            true => buckets,
-            false => reach_buckets(&here).await,
+        // The hand-over may have brought a new address or new credentials.
+        let buckets = match target.cluster.get_volume(&target.volume).await {
+            Ok(now) if !forced && now.storage != writable.storage => {
+                let mut buckets = buckets;
+                buckets.extend(
+                    reach_buckets(&v1::Volume {
+                        second: None,
+                        ..now
+                    })
+                    .await,
+                );
+                buckets
+            }
+            _ => buckets,
         };
         tell(buckets, epoch).await;
     }
     let first = first.map_err(|error| or_back(error.into(), sealed))?;
+    // Until the promotion, the mirror may have fetched its read-only credentials again.
+    credentials::store(target, &here, &writable).await.map_err(|failure| {
+failure.hint("the volume was promoted; if mounts cannot write, set credentials with `heliofs config --access-key`")
+})?;
     let last = Position {
         epoch: at.unwrap_or(known).epoch,
         seq: first.seq - 1,

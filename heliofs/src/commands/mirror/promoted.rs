@@ -200,7 +200,7 @@ impl Loss {
         }
     }
 
-    fn put(&self, shown: &mut serde_json::Value) {
+    pub(super) fn put(&self, shown: &mut serde_json::Value) {
         let (entries, head, silent) = match self {
             Self::None => (Some(0), None, None),
             Self::Known {

@@ -1,0 +1,141 @@
+//! The conditions that a promotion and its dry run share. Nothing here changes anything.
+
+use std::time::Duration;
+
+use heliofs_proto::v1;
+use meta_client::{Cluster, ClusterOptions, MetaUrl};
+
+use super::{Options, Reached};
+use crate::commands::mirror::handover::other_side;
+use crate::show::failure::{Failure, Outcome};
+use crate::target::connect::Target;
+use crate::volume::guard::{self, Presence};
+
+/// A source that does not answer within this time counts as dead, if that is what was said.
+const ALIVE_WITHIN: Duration = Duration::from_secs(3);
+
+/// For one that is to hand over.
+const PATIENT: Duration = Duration::from_secs(30);
+
+/// The mirror's volume, if the caller may promote it.
+pub(super) async fn mirror(target: &Target) -> Outcome<v1::Volume> {
+    guard::admin(&target.cluster).await?;
+    let here = target.cluster.get_volume(&target.volume).await?;
+    guard::not_a_drill(&here)?;
+    Ok(here)
+}
+
+/// How the source is reached.
+pub(super) async fn source(options: &Options, status: &v1::MirrorStatus) -> Outcome<Target> {
+    let mirror = status.mirror.clone().unwrap_or_default();
+    let (url, volume) = other_side(&mirror, options.source.as_deref())?;
+    let access = options.access.for_source(options.source_token_file.clone());
+    let patience = ClusterOptions {
+        deadline: if options.force { ALIVE_WITHIN } else { PATIENT },
+        ..access.options()?
+    };
+    let cluster = Cluster::new(url.peers.clone(), access.token()?, patience);
+    // A source that has moved is not dead.
+    cluster.learn_peers(&status.source_nodes);
+    let source = Target {
+        cluster,
+        url: MetaUrl {
+            volume: Some(volume.clone()),
+            ..url
+        },
+        volume,
+    };
+    // Looking for a dead source's meta store would only delay a forced promotion.
+    Ok(match options.force {
+        true => source,
+        false => source.located().await,
+    })
+}
+
+/// The source's volume, if the caller may hand it over to `here`.
+pub(super) async fn planned(source: &Target, here: &v1::Volume) -> Outcome<v1::Volume> {
+    let theirs = match guard::presence(&source.cluster, &source.volume).await {
+        Presence::Present(theirs) => *theirs,
+        Presence::Absent => return Err(Failure::no_volume(&source.volume)),
+        Presence::Rejected(error) => return Err(error.into()),
+        Presence::Unreachable(error) => {
+            return Err(Failure::from(error)
+                .hint("if the source is dead: --force --i-know-the-source-is-dead"));
+        }
+    };
+    guard::admin(&source.cluster).await.map_err(|failure| {
+        failure.hint("nothing was changed; pass the source's admin token with --source-token-file")
+    })?;
+    guard::same_volume(&theirs, here)?;
+    Ok(theirs)
+}
+
+/// Checks the consent for a forced promotion, and returns the fence store that it uses.
+pub(super) fn forced(options: &Options, here: &v1::Volume) -> Outcome<Option<v1::FenceStore>> {
+    let mirror = here.mirror.clone().unwrap_or_default();
+    // An operator's word stands for the store's.
+    let fence = match options.i_know_the_source_is_dead {
+        true => None,
+        false => options.fence.or_known(here.fence.clone())?,
+    };
+    if !options.i_know_the_source_is_dead && fence.is_none() {
+        return Err(Failure::usage("--force needs --fence-store, or --i-know-the-source-is-dead")
+                .hint("without a fence store a source that is only cut off from here would be written to as well: two histories"));
+    }
+    if mirror.state() == v1::MirrorState::Loading {
+        return Err(
+            Failure::new("the mirror is being loaded: it does not have the volume yet")
+                .hint("another mirror of this source, if there is one"),
+        );
+    }
+    let wrong =
+        mirror.state() == v1::MirrorState::Stopped && !mirror.was_handed_over() && !mirror.followed;
+    if wrong && !options.even_if_stopped {
+        return Err(Failure::new(format!("the mirror stopped: {}", mirror.reason)).hint(
+                "what it shows may be wrong; another mirror of this source is the better one, or --even-if-stopped",
+            ));
+    }
+    Ok(fence)
+}
+
+/// The first epoch that no reachable bucket has seen. Two regions in one epoch would both delete.
+///
+/// Errors: another region was promoted, and neither a fence store nor the operator says it is dead.
+pub(super) async fn free_epoch(
+    options: &Options,
+    status: &v1::MirrorStatus,
+    buckets: &[Reached],
+    is_fenced: bool,
+) -> Outcome<u32> {
+    let epoch = |position: Option<v1::Position>| position.unwrap_or_default().epoch;
+    let handed_over = status
+        .mirror
+        .as_ref()
+        .is_some_and(v1::MirrorOf::was_handed_over);
+    let expected = epoch(status.applied).max(epoch(status.source_head)) + u32::from(handed_over);
+    let mut latest = 0;
+    for bucket in buckets
+        .iter()
+        .filter_map(|(_, reached)| reached.as_ref().ok())
+    {
+        match bucket.epoch().await {
+            Ok(epoch) => latest = latest.max(epoch),
+            Err(error) if is_fenced || options.even_if_superseded => {
+                tracing::warn!(%error, "a bucket's epoch cannot be read");
+            }
+            Err(error) => {
+                return Err(Failure::new(format!(
+                    "cannot tell whether another region was promoted: {error}"
+                ))
+                .hint("nothing was changed; try again, or use --even-if-superseded"));
+            }
+        }
+    }
+    if latest > expected && !is_fenced && !options.even_if_superseded {
+        return Err(Failure::new(format!(
+            "another region has already continued the volume in epoch {latest}"
+        ))
+        .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
+    }
+    Ok(latest + 1)
+}

@@ -1,0 +1,280 @@
+//! Finds what would stop working after a promotion, by comparing the two regions.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
+use meta_client::Cluster;
+use meta_server::auth::authority::hash;
+use serde::Serialize;
+
+use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::target::connect::Target;
+use crate::target::nodes;
+use crate::volume::dump_file::HAS_ALL_LOG;
+
+/// The name under which the nodes list their own secret.
+const CLUSTER_SECRET: &str = "cluster-secret";
+
+/// One thing that needs the operator's attention.
+#[derive(Serialize)]
+pub(super) struct Finding {
+    kind: &'static str,
+    name: String,
+    detail: String,
+}
+
+/// The findings, and the questions that stayed open.
+#[derive(Default)]
+pub(super) struct Impact {
+    pub(super) affected: Vec<Finding>,
+    pub(super) not_checked: Vec<String>,
+}
+
+impl Impact {
+    pub(super) fn add(&mut self, kind: &'static str, name: &str, detail: impl Into<String>) {
+        self.affected.push(Finding {
+            kind,
+            name: name.to_owned(),
+            detail: detail.into(),
+        });
+    }
+
+    /// Records a failed check, so that the report does not read as "nothing is affected".
+    pub(super) fn unknown(&mut self, what: &str, why: &Failure) {
+        self.not_checked.push(format!("{what}: {}", why.message()));
+    }
+
+    /// Checks everything that uses `volume` at the source.
+    pub(super) async fn compare(
+        &mut self,
+        source: &Target,
+        volume: &v1::Volume,
+        mirror: &Target,
+        forced: bool,
+    ) {
+        let mut invalid = BTreeSet::new();
+        let checks = [
+            (
+                "tokens",
+                self.tokens(source, volume.id, mirror, &mut invalid).await,
+            ),
+            (
+                "clients",
+                self.clients(source, volume.id, &invalid, forced).await,
+            ),
+            ("proxy groups", self.proxy_groups(source, mirror).await),
+            ("other mirrors", self.slots(source, mirror).await),
+        ];
+        for (what, checked) in checks {
+            if let Err(failure) = checked {
+                self.unknown(what, &failure);
+            }
+        }
+        if volume.dirty_segments > 0 {
+            self.add(
+                "writeback",
+                &volume.name,
+                format!(
+                    "proxies have yet to upload {} objects",
+                    volume.dirty_segments
+                ),
+            );
+        }
+    }
+
+    /// Collects in `invalid` the names of the tokens that the mirror would reject.
+    async fn tokens(
+        &mut self,
+        source: &Target,
+        volume: u32,
+        mirror: &Target,
+        invalid: &mut BTreeSet<String>,
+    ) -> Outcome {
+        let ours = usable_tokens(&mirror.cluster, volume).await?;
+        let theirs = usable_tokens(&source.cluster, volume).await?;
+        for (name, token) in theirs {
+            match ours.iter().find(|(_, it)| it.hash == token.hash) {
+                Some((_, it)) if rights(it) == rights(&token) => {}
+                Some(_) => self.add("token", &name, "has different rights at the mirror"),
+                None => {
+                    self.add("token", &name, "is not valid at the mirror; register it with `heliofs admin create token --secret-file`");
+                    if name == CLUSTER_SECRET {
+                        // Its sessions carry no name while it is the only token.
+                        invalid.insert(String::new());
+                    }
+                    invalid.insert(name);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn clients(
+        &mut self,
+        source: &Target,
+        volume: u32,
+        invalid: &BTreeSet<String>,
+        forced: bool,
+    ) -> Outcome {
+        let answers = nodes::ask_all(&source.cluster).await?;
+        let leader =
+            nodes::leader(&answers).ok_or_else(|| Failure::new("the source has no leader"))?;
+        for session in leader.sessions.iter().filter(|it| it.volume == volume) {
+            if session.host.is_empty() {
+                self.not_checked.push(format!(
+                    "session {}: it has not reconnected yet",
+                    session.session
+                ));
+            }
+            if session.mount_point.is_empty() {
+                continue;
+            }
+            let name = format!("{}:{}", session.host, session.mount_point);
+            let is_mount = session.mount_point.starts_with('/');
+            let detail = match session.follows_promotion {
+                Some(false) => {
+                    "would not follow; mount it with both clusters or with --follow-promotion"
+                }
+                _ if !session.connected => "is disconnected and may have unflushed data",
+                _ if invalid.contains(&session.token) => {
+                    "would not follow, unless it has a second token for the mirror"
+                }
+                _ if forced => "follows only if it was started with both clusters",
+                None if is_mount => {
+                    "follows only if it was started with both clusters or with --follow-promotion"
+                }
+                Some(true) | None => continue,
+            };
+            self.add(if is_mount { "mount" } else { "service" }, &name, detail);
+        }
+        Ok(())
+    }
+
+    async fn proxy_groups(&mut self, source: &Target, mirror: &Target) -> Outcome {
+        let addresses = |it: &v1::NamedProxyGroup| {
+            BTreeSet::from_iter(it.group.clone().unwrap_or_default().addresses)
+        };
+        let ours = mirror.cluster.list_proxy_groups(&mirror.volume).await?;
+        for group in source.cluster.list_proxy_groups(&source.volume).await? {
+            let detail = match ours.iter().find(|it| addresses(it) == addresses(&group)) {
+                None => {
+                    "is not assigned to the volume at the mirror; see `heliofs admin create volume-proxy-group`"
+                }
+                Some(_) if group.writeback => {
+                    "uses writeback, and clients that write through it do not follow"
+                }
+                Some(_) => continue,
+            };
+            self.add("proxy-group", &group.name, detail);
+        }
+        Ok(())
+    }
+
+    async fn slots(&mut self, source: &Target, mirror: &Target) -> Outcome {
+        let here = mirror.cluster.get_volume(&mirror.volume).await?;
+        let own = here.mirror.unwrap_or_default().slot;
+        let applied = here.position.unwrap_or_default().seq;
+        let slots = source.cluster.list_slots(Some(&source.volume)).await?;
+        for slot in slots
+            .into_iter()
+            .filter_map(|it| it.slot)
+            .filter(|it| it.name != own)
+        {
+            if slot.applied == Some(HAS_ALL_LOG) {
+                self.add(
+                    "dump-hold",
+                    &slot.name,
+                    "would no longer protect the dump's objects; take a new dump afterwards",
+                );
+                continue;
+            }
+            let follows =
+                "follows only if it can reach the new source and its token is valid there";
+            match slot.applied.unwrap_or_default().seq.saturating_sub(applied) {
+                0 => self.add("mirror", &slot.name, follows),
+                ahead => self.add(
+                    "mirror",
+                    &slot.name,
+                    format!("is {ahead} entries ahead of this one, and {follows}"),
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes how the mirror `here` depends on the source bucket.
+    pub(super) fn buckets(&mut self, here: &v1::Volume, copies: &v1::CopyState, forced: bool) {
+        let own = here.storage.clone().unwrap_or_default();
+        if own.write_withheld {
+            self.add(
+                "credentials",
+                &own.bucket,
+                match forced {
+                    true => "are read-only; the promotion needs --access-key",
+                    false => "are read-only; the promotion replaces them with the source's",
+                },
+            );
+        }
+        match &here.second {
+            None => self.add(
+                "bucket",
+                &own.bucket,
+                "is shared with the source and must stay available",
+            ),
+            Some(second) if forced && second.write_withheld => self.add(
+                "credentials",
+                &second.bucket,
+                "are read-only, so the new epoch cannot be recorded in the source bucket",
+            ),
+            Some(_) => {}
+        }
+        if copies.first_walk {
+            self.not_checked
+                .push("missing objects: the mirror is still counting them".to_owned());
+        }
+    }
+
+    pub(super) fn print(&self) -> Outcome {
+        for Finding { kind, name, detail } in &self.affected {
+            output::line(format_args!("{kind} {name}: {detail}"))?;
+        }
+        self.not_checked
+            .iter()
+            .try_for_each(|what| output::line(format_args!("not checked: {what}")))
+    }
+}
+
+fn rights(token: &v1::AccessToken) -> (TokenKind, bool, u64, &[String]) {
+    (
+        token.purpose(),
+        token.read_only,
+        token.directory,
+        &token.networks,
+    )
+}
+
+/// The unexpired tokens that give access to `volume`, with their names.
+async fn usable_tokens(cluster: &Cluster, volume: u32) -> Outcome<Vec<(String, v1::AccessToken)>> {
+    let listed = cluster.tokens().await?;
+    if listed.is_empty() {
+        // The nodes' secret is listed only beside other tokens, and it is what this call used.
+        let secret = v1::AccessToken {
+            kind: TokenKind::Admin.into(),
+            hash: hash(cluster.token().secret()),
+            ..v1::AccessToken::default()
+        };
+        return Ok(vec![(CLUSTER_SECRET.to_owned(), secret)]);
+    }
+    let usable = listed.into_iter().filter_map(|object| {
+        let Some(Is::Token(token)) = object.is else {
+            return None;
+        };
+        let expiry = UNIX_EPOCH + Duration::from_nanos(token.expires.unsigned_abs());
+        let is_current = token.expires == 0 || expiry > SystemTime::now();
+        let applies = token.purpose() != TokenKind::Metrics && [0, volume].contains(&token.volume);
+        (is_current && applies).then_some((object.name, token))
+    });
+    Ok(usable.collect())
+}
