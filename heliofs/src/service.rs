@@ -13,3 +13,4 @@ pub(crate) mod service_manager;
 pub(crate) mod signals;
 pub(crate) mod tls;
 pub(crate) mod tls_metrics;
+pub(crate) mod verify_mirrors;

@@ -22,6 +22,7 @@ use crate::service::node::seal_key::SealKey;
 use crate::service::node::{form, hint, keep_private, regions, start};
 use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
+use crate::service::verify_mirrors::{self, Verifier};
 use crate::service::{service_manager, tls};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
@@ -84,6 +85,9 @@ pub(crate) struct Options {
     seal: SealKey,
     #[command(flatten)]
     mirror: mirror::Options,
+    /// How often each mirrored volume is compared with its source, as by `mirror verify`. 0s disables it [default: 1d].
+    #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
+    mirror_verify_interval: Option<Duration>,
 }
 
 /// What a node is started with.
@@ -92,6 +96,7 @@ struct Resolved {
     token: Token,
     metrics: Option<SocketAddr>,
     mirror: Option<mirror::Source>,
+    verify_interval: Duration,
 }
 
 impl Options {
@@ -136,6 +141,9 @@ impl Options {
         let metrics = self.metrics.or(file.metrics);
         let mirror = self.mirror.or_file(std::mem::take(&mut file.mirror));
         config.raises_core_levels = !(self.keep_core_level || file.keep_core_level);
+        let verify_interval = self
+            .mirror_verify_interval
+            .or(file.mirror_verify_interval());
         file.apply(&mut config)?;
         let raft = &mut config.raft;
         for (flag, setting) in [
@@ -151,6 +159,7 @@ impl Options {
         }
         settings::check(&config)?;
         Ok(Resolved {
+            verify_interval: verify_interval.unwrap_or(verify_mirrors::INTERVAL_DEFAULT),
             mirror: mirror.resolve(&token, Dial::new(config.tls.clone()))?,
             config,
             token,
@@ -193,27 +202,33 @@ async fn serve(
         token,
         metrics,
         mirror,
+        verify_interval,
     } = resolved;
     let (id, tls) = (config.node_id, config.tls.clone());
     let node = start(config).await?;
     let address = node.local_addr();
     let cancel = CancellationToken::new();
+    let sources = match mirror {
+        Some(source) => source.follow(&node),
+        None => regions::stand_by(&node, &token),
+    };
+    let verifier = Verifier::start(node.context(), sources, token.clone(), verify_interval);
     let metrics = match metrics {
         Some(listen) => {
             let (shown, asked) = (node.shown().clone(), node.shown().clone());
             let exposed = Exposed {
                 metrics: Box::new(move || {
-                    shown.text().unwrap_or_else(|error| format!("# {error}\n"))
+                    let parts = std::iter::once(shown.text())
+                        .chain(verifier.as_deref().map(Verifier::metrics));
+                    parts
+                        .map(|part| part.unwrap_or_else(|error| format!("# {error}\n")))
+                        .collect()
                 }),
                 unready: Box::new(move || asked.not_ready()),
             };
             Some(serve_metrics::start(listen, tls, exposed, cancel.clone()).await?)
         }
         None => None,
-    };
-    match mirror {
-        Some(source) => source.follow(&node),
-        None => regions::stand_by(&node, &token),
     };
     if init {
         form(&node).await?;
@@ -291,6 +306,7 @@ mod tests {
             tls: tls::Options::default(),
             seal: SealKey::default(),
             mirror: mirror::Options::default(),
+            mirror_verify_interval: None,
         }
     }
 

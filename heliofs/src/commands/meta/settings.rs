@@ -27,6 +27,7 @@ pub(super) struct FileSettings {
     /// `read-index` or `leader-lease`
     reads: Option<String>,
     scrub_interval: Option<Time>,
+    mirror_verify_interval: Option<Time>,
     pub(super) keep_core_level: bool,
     raft: Raft,
     sessions: Sessions,
@@ -104,6 +105,10 @@ fn set<T>(target: &mut T, value: Option<T>) {
 }
 
 impl FileSettings {
+    pub(super) fn mirror_verify_interval(&self) -> Option<Duration> {
+        self.mirror_verify_interval.as_ref().map(|time| time.0)
+    }
+
     /// Reads the file; an error names the line.
     pub(super) fn read(path: &Path) -> Outcome<Self> {
         let text = meta_client::text::read(path)
