@@ -1,8 +1,7 @@
-//! What operators look at: `heliofs lsof`, `heliofs stats`, metrics, and the files that watch these.
+//! What operators look at: `heliofs lsof`, `heliofs stats` and metrics.
 
 use crate::support;
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
@@ -174,14 +173,8 @@ fn value(served: &str, start: &str) -> Option<f64> {
     line.rsplit(' ').next()?.parse().ok()
 }
 
-/// The names of metrics in a text.
-fn names(text: &str) -> BTreeSet<&str> {
-    let words = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    words.filter(|word| word.starts_with("heliofs_")).collect()
-}
-
 #[test]
-fn what_is_installed_to_watch_finds_its_metrics() {
+fn free_space_and_the_lag_of_a_mirror_are_exported() {
     let addresses: Vec<String> = free_ports(3)
         .into_iter()
         .map(|port| format!("127.0.0.1:{port}"))
@@ -193,27 +186,8 @@ fn what_is_installed_to_watch_finds_its_metrics() {
     let mounted = Mount::of(&regions.source, VOLUME, &["--metrics", mount]);
     store(&mounted.join("file"), b"x");
 
-    let (of_source, of_mirror) = (served(source), served(mirror));
+    let of_source = served(source);
     let of_mount = served(mount);
-    let cache = regions.source.directory.join("proxy");
-    let of_proxy = support::Proxy::of(&regions.source, VOLUME, &cache, &[])
-        .ask("/metrics", &[])
-        .1;
-    let known: BTreeSet<&str> = [&of_source, &of_mirror, &of_mount, &of_proxy]
-        .into_iter()
-        .flat_map(|served| served.lines().filter(|line| !line.starts_with('#')))
-        .flat_map(names)
-        .collect();
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/monitoring");
-    for file in ["alerts.yml", "dashboard.json"] {
-        let text = fs::read_to_string(folder.join(file)).unwrap();
-        let used = names(&text);
-        assert!(used.len() > 5, "{file} uses {used:?} alone");
-        let unknown: Vec<_> = used.difference(&known).collect();
-        assert!(unknown.is_empty(), "{file} uses {unknown:?}");
-    }
-    let dashboard = fs::read(folder.join("dashboard.json")).unwrap();
-    serde_json::from_slice::<Value>(&dashboard).unwrap();
 
     // The disks are this machine's.
     let disk = nix::sys::statvfs::statvfs(&regions.source.directory).unwrap();

@@ -71,6 +71,7 @@ mod mirror_repack;
 mod mirror_rot;
 mod mirror_settings;
 mod mirror_views;
+mod monitoring;
 mod mount_life;
 mod mount_posix;
 mod packaging;

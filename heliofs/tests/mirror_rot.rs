@@ -16,7 +16,7 @@ use support::{Cluster, Relay, wait_for};
 const MARKER: &[u8] = b"there is one record that holds these bytes";
 
 /// Flips one bit of one record of a node that does not run.
-fn flip(node: &Node) {
+pub(crate) fn flip(node: &Node) {
     let live = fs::read_to_string(node.data_dir.join("CURRENT_STATE")).unwrap();
     let options = rocksdb::Options::default();
     let families = ["replicated", "local", "default"];
@@ -85,7 +85,7 @@ fn a_flipped_bit_on_a_follower_is_found_by_itself_and_shown() {
 }
 
 /// A volume with the record that will rot; the inode that it is of.
-fn with_marker(source: &Cluster, volume: &str) -> (support::Mount, u64) {
+pub(crate) fn with_marker(source: &Cluster, volume: &str) -> (support::Mount, u64) {
     source.format_file(volume, &[]);
     let mount = source.mount(volume);
     let mut file = File::create(mount.join("file")).unwrap();

@@ -10,6 +10,35 @@ groups:
         annotations:
           summary: "Metadata node {{ $labels.instance }} does not answer"
           description: "Start it again, or replace it if its disk is lost. `heliofs raft status` says why a node stopped."
+      - alert: HeliofsAllNodesDown
+        expr: max by (job) (up{job=~"heliofs-meta.*"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "All metadata nodes of {{ $labels.job }} are down"
+          description: "Start the nodes. If the region is lost, promote a mirror."
+      - alert: HeliofsNodesMissing
+        # Service discovery removes dead targets, and then there is no `up` that could be 0.
+        expr: max by (job) (max_over_time(up{job=~"heliofs-meta.*"}[1d])) unless max by (job) (up)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Prometheus has no targets left for {{ $labels.job }}"
+          description: "Check the nodes and service discovery. If you removed the cluster, silence this alert for a day."
+      - alert: HeliofsQuorumLost
+        expr: max by (job) (heliofs_meta_quorum_bool) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} has lost its quorum"
+          description: "Start the missing nodes or repair the network. The nodes log why their vote requests fail."
+      - alert: HeliofsNodeNotReady
+        expr: heliofs_meta_ready_bool == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Metadata node {{ $labels.instance }} runs but cannot serve"
+          description: "Its /ready endpoint gives the reason."
       - alert: HeliofsNoLeader
         expr: max by (job) (heliofs_meta_leader_bool) == 0
         for: 30s
@@ -38,8 +67,101 @@ groups:
         annotations:
           summary: "The mirror of {{ $labels.volume }} is {{ $value | humanizeDuration }} behind"
           description: "`heliofs mirror status` at the mirror says what it waits for."
+  # The leader exports these metrics. The rules drop `instance`, so that an alert survives a change of leader.
+  - name: heliofs-volumes
+    rules:
+      - alert: HeliofsMirrorStalled
+        expr: max by (job, volume) (heliofs_meta_mirror_stalled_bool) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The mirror of {{ $labels.volume }} does not follow its source"
+          description: "`heliofs mirror status` at the mirror gives the reason."
+      - alert: HeliofsCopyBacklogStalled
+        expr: >-
+          max by (job, volume) (heliofs_meta_copy_pending_segments) > 0
+          unless on (job, volume) increase(heliofs_meta_copied_segments_total[10m]) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "Objects of {{ $labels.volume }} are not being copied into the replica bucket"
+          description: "Check that a worker or mount runs copy tasks, and read its log."
+      - alert: HeliofsCopiesQuarantined
+        expr: max by (job, volume) (heliofs_meta_copy_quarantined_segments) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "Some objects of {{ $labels.volume }} cannot be copied into the replica bucket"
+          description: "See `heliofs mirror status`, and run `heliofs fsck` at the source."
+      - alert: HeliofsMirrorDiffers
+        expr: max by (job, volume) (heliofs_meta_mirror_verify_differing_records) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The mirror of {{ $labels.volume }} differs from its source"
+          description: "`heliofs mirror verify` lists the records, and `heliofs mirror reload` replaces them."
+      - alert: HeliofsMirrorVerifyFailed
+        # Two retries fit into this time.
+        expr: max by (job, volume) (heliofs_meta_mirror_verify_failed_bool) == 1
+        for: 45m
+        labels: { severity: warning }
+        annotations:
+          summary: "The mirror of {{ $labels.volume }} cannot be compared with its source"
+          description: "The log of the mirror's leader gives the reason."
+      - alert: HeliofsMirrorVerifyOverdue
+        expr: time() - max by (job, volume) (heliofs_meta_mirror_verify_due_timestamp_seconds) > 0
+        for: 6h
+        labels: { severity: warning }
+        annotations:
+          summary: "The comparison of {{ $labels.volume }} with its source is overdue"
+          description: "See `heliofs mirror status` and the log of the mirror's leader."
+      - alert: HeliofsQuotaNearlyFull
+        expr: max by (job, volume, kind, resource) (heliofs_meta_quota_used_ratio) > 0.9
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "A {{ $labels.kind }} quota of {{ $labels.volume }} has used {{ $value | humanizePercentage }} of its {{ $labels.resource }}"
+          description: "See `heliofs quota list` and `heliofs status`. Remove files or raise the limit."
+      - alert: HeliofsQuotaFull
+        # The write that would exceed a quota is rejected, so its use rarely reaches 100%.
+        expr: max by (job, volume, kind, resource) (heliofs_meta_quota_used_ratio) >= 0.99
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A {{ $labels.kind }} quota of {{ $labels.volume }} has run out of {{ $labels.resource }}"
+          description: "Writes fail with EDQUOT or ENOSPC. Remove files or raise the limit."
+  - name: heliofs-credentials
+    rules:
+      - alert: HeliofsCertificateExpiring
+        expr: heliofs_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.kind }} certificate {{ $labels.subject }} of {{ $labels.instance }} has less than 14 days left"
+          description: "Replace the file. The process loads it without a restart."
+      - alert: HeliofsCertificateRejected
+        expr: heliofs_tls_reload_failed_bool == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has rejected its changed certificate files"
+          description: "It keeps the previous ones until it restarts. Its log says what to correct."
+      - alert: HeliofsTokenExpiring
+        # Expired tokens stay in the list, so the alert ends a day after the expiry.
+        expr: max by (job, token) (heliofs_meta_token_expiry_timestamp_seconds) - time() < 7 * 86400 > -86400
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "The access token {{ $labels.token }} expires within 7 days or has just expired"
+          description: "Give its users a new token, and then delete this one."
   - name: heliofs-mounts
     rules:
+      - alert: HeliofsClientNotReady
+        expr: heliofs_client_ready == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve {{ $labels.volume }}"
+          description: "The /ready endpoint of this mount, gateway, proxy or worker gives the reason."
       - alert: HeliofsDataNotStored
         # Longer than --flush-age may be. Where --upload-delay is longer, raise it.
         expr: heliofs_fuse_unsaved_oldest_seconds > 120

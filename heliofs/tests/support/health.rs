@@ -23,7 +23,9 @@ impl Monitor {
     }
 
     pub fn text(&self) -> String {
-        ask(&self.0, "/metrics", &[]).1
+        // A proxy demands the token of the test cluster. The others ignore it.
+        let token = "authorization: Bearer 0123456789abcdef0123456789abcdef";
+        ask(&self.0, "/metrics", &["-H", token]).1
     }
 
     /// The value of the first series that starts with `series`.

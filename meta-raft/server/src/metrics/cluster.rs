@@ -38,7 +38,7 @@ fn mirrors(registry: &Registry, board: &MirrorBoard, volumes: &[v1::Volume]) {
         &["volume"],
     );
     for volume in volumes {
-        if volume.mirror.as_ref().is_none_or(|it| it.was_handed_over()) {
+        if volume.is_drill() || volume.mirror.as_ref().is_none_or(|it| it.was_handed_over()) {
             continue;
         }
         // A mirror that nothing follows has no status, and no lag to alert on.
@@ -47,6 +47,11 @@ fn mirrors(registry: &Registry, board: &MirrorBoard, volumes: &[v1::Volume]) {
         });
         let series = stalled.with_label_values(&[&volume.name]);
         series.set(f64::from(!advances));
+    }
+    for wanted in board.unmirrored() {
+        // The name is empty when the source's volumes cannot be listed.
+        let name = Some(wanted.name.as_str()).filter(|name| !name.is_empty());
+        stalled.with_label_values(&[name.unwrap_or("*")]).set(1.0);
     }
 }
 
