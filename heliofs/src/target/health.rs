@@ -92,7 +92,10 @@ fn judge(volume: &Volume, bucket_epoch: Result<u32, StoreError>) -> Result<(), F
     match (&volume.mirror, bucket_epoch) {
         (Some(mirror), _) if mirror.was_handed_over() => Err(Cause::Superseded.with(format!(
             "the volume is written at {}; use that cluster, or run `heliofs mirror rejoin`",
-            mirror.source
+            match mirror.source.as_str() {
+                "" => "the promoted mirror",
+                source => source,
+            }
         ))),
         (None, Ok(later)) if later > epoch => Err(Cause::Superseded.with(format!(
             "the cluster is in epoch {epoch}, but its bucket records epoch {later}"

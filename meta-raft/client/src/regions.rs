@@ -52,8 +52,6 @@ pub(crate) struct Standing {
     source: Option<MetaUrl>,
     /// The cluster is a former source that has not rejoined.
     handed_over: bool,
-    /// Another cluster told it of the promotion, so no administrator has vouched for `source`.
-    superseded: bool,
 }
 
 impl From<v1::Volume> for Standing {
@@ -69,7 +67,6 @@ impl From<v1::Volume> for Standing {
         Self {
             volume_id: volume.id,
             source,
-            superseded: mirror.is_some_and(|mirror| mirror.superseded),
             handed_over: mirror.is_some_and(v1::MirrorOf::was_handed_over),
             reign: Reign {
                 epoch: position.epoch,

@@ -23,6 +23,9 @@ pub struct RegionSet(Arc<Inner>);
 struct Inner {
     known: Mutex<Vec<Arc<Region>>>,
     discovers: AtomicBool,
+    /// The client has used a source or a former source. This is remembered because a former
+    /// source may learn its successor's address only when it rejoins as an ordinary mirror.
+    wants_source: AtomicBool,
     /// The last reason why a new source was unusable, so that it is logged once.
     logged: Mutex<String>,
 }
@@ -34,6 +37,7 @@ impl RegionSet {
         Self(Arc::new(Inner {
             known: Mutex::new(known.collect()),
             discovers: AtomicBool::new(false),
+            wants_source: AtomicBool::new(false),
             logged: Mutex::default(),
         }))
     }
@@ -121,8 +125,12 @@ impl RegionSet {
             let regions = self.all();
             let reports = look_at_all(&regions).await;
             let mut has_grown = false;
-            if self.discovers() {
-                for (index, report) in leads(&reports, wrote) {
+            if wrote || reports.iter().flatten().any(|it| it.handed_over) {
+                self.0.wants_source.store(true, Ordering::Relaxed);
+            }
+            // A client of an ordinary mirror stays in its region.
+            if self.discovers() && self.0.wants_source.load(Ordering::Relaxed) {
+                for (index, report) in leads(&reports) {
                     has_grown |= self.add(&regions[index], report).await;
                 }
             }
@@ -149,20 +157,14 @@ impl RegionSet {
             cluster: Cluster::new(source.peers.clone(), token, options),
             volume: source.volume.as_ref().unwrap_or(&former.volume).clone(),
         };
-        // Whoever has a replication token can announce a promotion. Our token may be worth more
-        // than that, so it goes to such an address only if a certificate proves who is there.
-        let why = if report.superseded && region.cluster.options().dial.ca().is_none() {
-            "without TLS, a forced promotion is followed only to a cluster that is named".to_owned()
-        } else {
-            match look(&region).await {
-                Ok(found) if found.volume_id == report.volume_id => {
-                    tracing::info!(%source, "discovered the volume's new source");
-                    self.0.known.lock().push(Arc::new(region));
-                    return true;
-                }
-                Ok(_) => "it has a different volume of that name".to_owned(),
-                Err(error) => format!("the token and the CA file must be valid there: {error}"),
+        let why = match look(&region).await {
+            Ok(found) if found.volume_id == report.volume_id => {
+                tracing::info!(%source, "discovered the volume's new source");
+                self.0.known.lock().push(Arc::new(region));
+                return true;
             }
+            Ok(_) => "it has a different volume of that name".to_owned(),
+            Err(error) => format!("the token and the CA file must be valid there: {error}"),
         };
         if std::mem::replace(&mut *self.0.logged.lock(), why.clone()) != why {
             tracing::error!(
@@ -176,13 +178,9 @@ impl RegionSet {
 }
 
 /// The reports whose sources are worth contacting, each with the index of its region.
-///
-/// A client of an ordinary mirror stays in its region. Only a client whose source has stepped
-/// down looks further, and only while no known region writes the latest epoch.
-fn leads<E>(reports: &[Result<Standing, E>], wrote: bool) -> Vec<(usize, &Standing)> {
-    let lost_source = wrote || reports.iter().flatten().any(|it| it.handed_over);
-    let has_source = greatest(reports).is_some_and(|(_, best)| best.reign.writes);
-    if has_source || !lost_source {
+/// There are none while a known region writes the latest epoch.
+fn leads<E>(reports: &[Result<Standing, E>]) -> Vec<(usize, &Standing)> {
+    if greatest(reports).is_some_and(|(_, best)| best.reign.writes) {
         return Vec::new();
     }
     let reports = reports.iter().enumerate();
