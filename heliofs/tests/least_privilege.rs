@@ -178,6 +178,7 @@ fn tokens_registered_at_a_mirror_work_before_and_after_its_promotion() {
     mirror
         .admin("create token photos --directory /bob")
         .failure(1, "at the source first");
+    mirror.admin("show token cluster-secret").success();
     for file in [writer, ann, reader] {
         let position = run_as(&source, file, "mirror token META/photos")
             .success()
