@@ -61,7 +61,6 @@ impl Production {
         cluster.format_file("vol", &["--deletion-grace", "0s"]);
         let mount = cluster.mount("vol");
         store(&mount.join("kept"));
-        fs::create_dir(mount.join("team")).unwrap();
         mount.unmount();
         let directory = cluster.directory.display();
         let (bucket, dump) = (

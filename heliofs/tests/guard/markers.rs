@@ -87,3 +87,18 @@ fn a_prefix_without_a_sound_marker_is_neither_adopted_nor_emptied() {
     run(cluster, format!("destroy {url} --yes")).success();
     assert!(production.objects() == before);
 }
+
+#[test]
+fn a_bucket_that_cannot_be_read_is_abandoned_only_on_request() {
+    let Production {
+        cluster,
+        url,
+        bucket,
+        ..
+    } = &Production::start();
+    fs::rename(bucket, format!("{bucket}-unmounted")).unwrap();
+    let config = format!("config {url} --bucket {bucket}-new");
+    run(cluster, &config).failure(1, "cannot copy");
+    assert!(!fs::exists(format!("{bucket}-new")).unwrap());
+    run(cluster, config + " --abandon-bucket").success();
+}

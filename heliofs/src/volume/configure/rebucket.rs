@@ -42,48 +42,47 @@ impl Move {
         json: bool,
     ) -> Outcome<Self> {
         let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
-        let from = Bucket::open(
-            &volume.storage.clone().unwrap_or_default(),
-            prefix,
-            &options,
-        )?;
-        let mut buckets = Self {
+        // Opening fails for a directory that does not exist.
+        let open_marked = async |storage: &StorageConfig| {
+            let bucket = Bucket::open(storage, prefix, &options)?;
+            bucket.check_owner().await?;
+            Ok::<_, StoreError>(bucket)
+        };
+        let without_copy = |bucket| Self {
             old: None,
-            new: Bucket::open(new, prefix, &options)?,
+            new: bucket,
             storage: new.clone(),
         };
+        let marked = open_marked(new).await;
         if volume.mirror.is_some() && volume.second.is_none() {
             // The objects are the source's, so only the address by which they are read may change.
-            buckets.new.check_owner().await.map_err(|error| {
+            return marked.map(without_copy).map_err(|error| {
                 Failure::new(format!(
                     "{} does not own its objects and cannot move them: {error}",
                     volume.name
                 ))
                 .hint("give another address of the same bucket, or use `heliofs mirror bucket`")
-            })?;
-            return Ok(buckets);
+            });
         }
-        let is_marked = buckets.new.check_owner().await.is_ok();
-        if is_marked {
-            guard::ownership(authority, volume, &buckets.new)
+        let from = open_marked(&volume.storage.clone().unwrap_or_default()).await;
+        for bucket in from.iter().chain(&marked) {
+            guard::ownership(authority, volume, bucket)
                 .await?
                 .required()?;
         }
-        let readable = from.check_owner().await;
-        match &readable {
-            Ok(()) => {
-                guard::ownership(authority, volume, &from)
-                    .await?
-                    .required()?;
-            }
-            // The same bucket has a new address, or the operator has given up the old one.
-            Err(_) if is_marked || abandon => {}
-            Err(error) => {
-                return Err(Failure::new(format!("cannot copy from the current bucket: {error}"))
-.hint("nothing was changed; if it is lost, --abandon-bucket switches without copying"));
-            }
+        // With the marker in place, it is the same bucket at a new address, or a copy of it.
+        if let Err(error) = &from
+            && marked.is_err()
+            && !abandon
+        {
+            return Err(
+                Failure::new(format!("cannot copy from the current bucket: {error}")).hint(
+                    "nothing was changed; if it is lost, --abandon-bucket switches without copying",
+                ),
+            );
         }
         create_bucket(new, &options).await?;
+        let mut buckets = without_copy(Bucket::open(new, prefix, &options)?);
         match buckets.new.claim_marker(&new.uuid).await {
             Err(StoreError::AlreadyExists { .. }) => {
                 return Err(Failure::new(format!(
@@ -94,11 +93,16 @@ impl Move {
             }
             claimed => claimed?,
         }
-        if let Err(error) = readable {
-            // Gone, perhaps: what was copied before is all that there is.
-            eprintln!("note: nothing is copied, since the bucket until now can't be read: {error}");
-            return Ok(buckets);
-        }
+        let from = match from {
+            Ok(from) => from,
+            Err(error) => {
+                // Gone, perhaps: what was copied before is all that there is.
+                eprintln!(
+                    "note: nothing is copied, since the bucket until now can't be read: {error}"
+                );
+                return Ok(buckets);
+            }
+        };
         if buckets.new.is_same_as(&from, &new.uuid).await? {
             return Ok(buckets);
         }
