@@ -15,7 +15,7 @@ const KEYS: [&str; 2] = [
     "7d793037a0760186574b0282f2f435e7",
 ];
 
-fn holds(path: &Path, secret: &[u8]) -> bool {
+pub(crate) fn holds(path: &Path, secret: &[u8]) -> bool {
     match fs::read_dir(path) {
         Ok(entries) => entries
             .into_iter()

@@ -110,7 +110,11 @@ fn settings_and_durations_outside_their_range_are_rejected() {
         ("mirror wait META/vol 0:0 --timeout", true),
         ("config META/vol --deletion-grace", true),
     ] {
-        for time in ["101y", "9223372036854775807", "18446744073709551615s1000ms"] {
+        for time in [
+            "101y",
+            "9223372036854775807",
+            "9223372036854775807s9223372036854775808s1000ms",
+        ] {
             assert_rejected(run(&cluster, &format!("{command} {time}")), "100 years");
         }
         if takes_zero {

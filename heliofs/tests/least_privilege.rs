@@ -6,10 +6,11 @@ use std::path::Path;
 use heliofs_proto::v1;
 use meta_client::Token;
 
+use crate::cluster_seal::holds;
 use crate::support::mirror::{self, catch_up};
 use crate::support::s3::{ACCESS_KEY, SECRET_KEY};
 use crate::support::token::{keep, token};
-use crate::support::{Cluster, Mount, Ran, S3, noise};
+use crate::support::{Cluster, Mount, Ran, S3, noise, scratch};
 
 const READER: &str = "--read-only-access-key test-reader --read-only-secret-key-file reader.key";
 
@@ -300,4 +301,36 @@ async fn readers_and_mirrors_never_get_credentials_that_write() {
     assert_only_reads(&told(&mirror, &reader).await);
     run(&mirror, "config META/photos --read-only-access-key none").success();
     assert!(told(&mirror, &reader).await.contains(SECRET_KEY));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sealed_read_only_credentials_survive_a_restart_and_a_forced_promotion() {
+    let (s3, files) = (S3::start(), scratch());
+    let seal = files.path().join("seal");
+    keep(&seal, "5d41402abc4b2a76b9719d911017c592");
+    let mut source = one_node(&["--seal-key-file", seal.to_str().unwrap()]);
+    source.format_s3(
+        "photos",
+        &s3,
+        &[
+            "--fence-store",
+            &s3.bucket_url("fence"),
+            "--fence-lease",
+            "2s",
+        ],
+    );
+    keep(&source.directory.join("reader.key"), "test-reader-key");
+    run(&source, &format!("config META/photos {READER}")).success();
+    let replication = token(&source, "west", &["photos", "--for", "replication"]);
+    source.stop_node(0);
+    assert!(!holds(&source.nodes[0].data_dir, b"test-reader"));
+    source.start_node(0);
+    let mirror = mirror_with(&source, &replication);
+    catch_up(&source, &mirror, "photos");
+    source.kill_node(0);
+
+    run(&mirror, "mirror promote META/photos --force").success();
+    store(&mirror.mount("photos"), "file");
+    let reader = token(&mirror, "reader", &["photos", "--read-only"]);
+    assert_only_reads(&told(&mirror, &reader).await);
 }

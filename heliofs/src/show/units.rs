@@ -47,9 +47,13 @@ pub(crate) fn parse_large_size(text: &str) -> Result<u64, String> {
 /// `90` (seconds), `90s`, `5m`, `1h`, `200ms`. The limit makes it safe to add the result to a time.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let too_long = || format!("`{text:.80}` exceeds the limit of 100 years");
-    // Such a number is too large in any unit, and the parser can panic when it adds it to another.
-    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
-    if numbers.any(|digits| digits.len() > 19) {
+    // The parser can panic when it adds huge terms, so each term is checked alone first.
+    let same_term = |a: &u8, b: &u8| !a.is_ascii_alphabetic() || b.is_ascii_alphabetic();
+    let terms = text.as_bytes().chunk_by(same_term);
+    let mut terms = terms
+        .flat_map(str::from_utf8)
+        .flat_map(humantime::parse_duration);
+    if terms.any(|term| term > DURATION_MAX) {
         return Err(too_long());
     }
     let seconds = text.trim().parse().map(Duration::from_secs);

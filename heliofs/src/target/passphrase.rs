@@ -127,18 +127,17 @@ pub(crate) fn read_private(path: &Path, what: &str) -> Outcome<Zeroizing<String>
 }
 
 fn read_private_within(path: &Path, what: &str, limit: u64) -> Outcome<Zeroizing<String>> {
-    use std::os::unix::fs::PermissionsExt;
+    use std::os::unix::fs::{FileTypeExt, PermissionsExt};
     let doing = || format!("read the {what} in {}", path.display());
-    // Reading comes first, so that nobody is told to run chmod on a directory or on /dev/zero.
-    let file = std::fs::File::open(path).while_(doing())?;
-    let text = Zeroizing::new(text::read_from(file, limit).while_(doing())?);
-    let mode = std::fs::metadata(path)
-        .while_(doing())?
-        .permissions()
-        .mode();
-    if mode & 0o077 != 0 {
+    let metadata = std::fs::metadata(path).while_(doing())?;
+    let mode = metadata.permissions().mode();
+    // The mode of a device says nothing about its content, and nobody should chmod /dev/zero.
+    if mode & 0o077 != 0 && !metadata.file_type().is_char_device() {
         let message = format!("{} can be read by others", path.display());
         return Err(Failure::exposed(message, path));
     }
-    Ok(text)
+    let file = std::fs::File::open(path).while_(doing())?;
+    Ok(Zeroizing::new(
+        text::read_from(file, limit).while_(doing())?,
+    ))
 }

@@ -1,7 +1,7 @@
 //! Tokens: what every connection proves.
 
 use std::fmt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use tonic::metadata::{Ascii, MetadataValue};
@@ -156,17 +156,17 @@ fn read_private(path: &Path) -> Result<String, TokenError> {
         path: path.to_owned(),
         source,
     };
-    // Reading comes first, so that nobody is told to run chmod on a directory or on /dev/zero.
-    let file = std::fs::File::open(path).map_err(read)?;
-    let text = crate::text::read_from(file, FILE_BYTES_MAX).map_err(read)?;
-    let mode = std::fs::metadata(path).map_err(read)?.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    let metadata = std::fs::metadata(path).map_err(read)?;
+    let mode = metadata.permissions().mode() & 0o7777;
+    // The mode of a device says nothing about its content, and nobody should chmod /dev/zero.
+    if mode & 0o077 != 0 && !metadata.file_type().is_char_device() {
         return Err(TokenError::Exposed {
             path: path.to_owned(),
             mode,
         });
     }
-    Ok(text)
+    let file = std::fs::File::open(path).map_err(read)?;
+    crate::text::read_from(file, FILE_BYTES_MAX).map_err(read)
 }
 
 impl fmt::Debug for Token {

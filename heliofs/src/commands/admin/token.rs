@@ -208,6 +208,9 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         options.volume.clone().or(connected.url.volume),
     );
     let volumes = deployment::volumes(&cluster).await?;
+    if replication || given.is_some() {
+        check_support(&cluster).await?;
+    }
     let id_of = |name: &str| {
         let found = volumes.iter().find(|volume| volume.name == name);
         found
@@ -274,10 +277,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         cluster
             .delete_object(Kind::Token.name(), &object.name)
             .await?;
-        return Err(Failure::new(
-            "the cluster's release supports neither --secret-file nor --for replication",
-        )
-        .hint("upgrade all metadata nodes first"));
+        return Err(unsupported());
     }
     if replication {
         warn_of_writing_credentials(volume, &volumes);
@@ -307,6 +307,22 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         );
     }
     output::line(made.secret)
+}
+
+/// The log item level of the first release that has these kinds of token.
+const ITEM_LEVEL: u32 = 7;
+
+fn unsupported() -> Failure {
+    Failure::new("the cluster's release supports neither --secret-file nor --for replication")
+        .hint("upgrade all metadata nodes first")
+}
+
+/// Asks one node. The leader may still be older, which shows in its response.
+async fn check_support(cluster: &Cluster) -> Outcome {
+    if cluster.status().await?.item_level_max < ITEM_LEVEL {
+        return Err(unsupported());
+    }
+    Ok(())
 }
 
 /// `only` is the volume of a replication token, or 0 for all volumes.
