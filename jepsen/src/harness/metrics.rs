@@ -1,4 +1,4 @@
-//! Asks nodes and mounts for their metrics each second. Keeps the last answer of each, and the mirror's lag over time.
+//! Asks nodes and mounts for their metrics periodically. Keeps the last answer of each, and the mirror's lag over time.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -17,6 +17,9 @@ use super::secrets::curl;
 pub(crate) const METRICS_PORT: u16 = 9100;
 
 const EACH: Duration = Duration::from_secs(1);
+
+/// A scrape over TLS starts a process, which takes CPU time from the site.
+const EACH_WITH_TLS: Duration = Duration::from_secs(5);
 
 /// A process that serves metrics.
 pub(crate) struct Target {
@@ -37,7 +40,9 @@ impl Scrapers {
             let (file, (stop, stopped)) = (folder.join(name + ".prom"), mpsc::channel());
             let thread = spawn(move || {
                 let mut lag = Lag::new();
-                while stopped.recv_timeout(EACH) == Err(RecvTimeoutError::Timeout) {
+                let mut pause = EACH;
+                while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                    pause = if ca.is_some() { EACH_WITH_TLS } else { EACH };
                     // It may be the one that is broken just now.
                     if let Ok(page) = scrape(address, ca.as_deref()) {
                         lag.extend(lag_ms(&page).map(|ms| (began.elapsed().as_secs(), ms)));
@@ -65,7 +70,7 @@ impl Scrapers {
 fn scrape(address: SocketAddr, ca: Option<&Path>) -> io::Result<String> {
     if ca.is_some() {
         let mut request = curl(ca, &format!("{address}/metrics"));
-        return fetch(request.args(["--max-time", "1"])).map_err(io::Error::other);
+        return fetch(request.args(["--max-time", "5"])).map_err(io::Error::other);
     }
     let mut connection = TcpStream::connect_timeout(&address, EACH)?;
     connection.set_read_timeout(Some(EACH))?;
