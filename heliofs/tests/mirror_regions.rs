@@ -12,7 +12,7 @@ use serde_json::Value;
 use support::cluster::{HELIOFS, run};
 use support::mirror::{VOLUME, catch_up, give_bucket, mirror_of, mirror_status, wait_for_status};
 use support::token::token;
-use support::{Cluster, Ran, Relay, noise, scratch, wait_for};
+use support::{Cluster, Mount, Ran, Relay, noise, scratch, wait_for};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const FORCE: &[&str] = &["--force", "--i-know-the-source-is-dead"];
@@ -42,8 +42,15 @@ fn distant_mirror(source: &Cluster) -> (Cluster, Relay) {
     (mirror, link)
 }
 
+fn mount(region: &Cluster) -> Mount {
+    match &region.tls_ca {
+        Some(ca) => Mount::of(region, VOLUME, &["--tls-ca", text(ca)]),
+        None => region.mount(VOLUME),
+    }
+}
+
 fn write(region: &Cluster, name: &str) {
-    let mount = region.mount(VOLUME);
+    let mount = mount(region);
     let mut file = File::create(mount.join(name)).unwrap();
     file.write_all(&noise(50_000, 1)).unwrap();
     file.sync_all().unwrap();
@@ -52,7 +59,7 @@ fn write(region: &Cluster, name: &str) {
 }
 
 fn assert_reads(region: &Cluster, names: &[&str]) {
-    let mount = region.mount(VOLUME);
+    let mount = mount(region);
     for name in names {
         assert!(
             fs::read(mount.join(name)).unwrap() == noise(50_000, 1),
@@ -205,7 +212,7 @@ fn a_clean_rejoin_warns_of_nothing_and_survives_a_restart() {
     let mut a = source();
     let b = mirror(&a);
     // It moves to the new source, so the former one never hears from it again.
-    let mount = support::Mount::of_all(&[(&a, VOLUME), (&b, VOLUME)], &[]);
+    let mount = Mount::of_all(&[(&a, VOLUME), (&b, VOLUME)], &[]);
     fs::write(mount.join("before"), "x").unwrap();
     promote(&b, &[]);
     fs::write(mount.join("after"), "x").unwrap();
@@ -285,4 +292,38 @@ fn three_regions_fail_over_and_back_with_tls_and_replication_tokens() {
         let slots = b.run(&["mirror", "list", &b.volume_url(VOLUME), "--json"]);
         slots.success().json().as_array()?.is_empty().then_some(())
     });
+}
+
+#[test]
+fn a_replication_token_stops_the_former_source_but_cannot_redirect_its_clients() {
+    let mut a = source();
+    let file = token(&a, "mirrors", &["--for", "replication"]);
+    let b = cluster(&["--mirror-of", &a.url(), "--mirror-token-file", text(&file)]);
+    wait_follows(&b, &a);
+    a.kill_node(0);
+    promote(&b, FORCE);
+    fs::remove_dir_all(a.directory.join("bucket")).unwrap();
+    a.start_node(0);
+    assert_eq!(wait_doing(&a, "handed-over")["source"], "");
+    rejoin(&a, &b, &[]).success();
+    wait_follows(&a, &b);
+}
+
+#[test]
+fn mounts_of_the_other_regions_read_from_the_new_bucket_without_a_remount() {
+    let a = source();
+    let (b, c) = (mirror(&a), mirror(&a));
+    give_bucket(&b, VOLUME, &b.directory.join("own"), &[]).success();
+    b.run(&["mirror", "worker", &b.volume_url(VOLUME), "--once"])
+        .success();
+    let mounts = [mount(&a), mount(&c)];
+    promote(&b, &[]);
+    rejoin(&a, &b, &[]).success();
+    write(&b, "new");
+    for mount in mounts {
+        wait_for("the new file", WITHIN, || {
+            (fs::read(mount.join("new")).ok()? == noise(50_000, 1)).then_some(())
+        });
+        mount.unmount();
+    }
 }

@@ -35,6 +35,19 @@ fn is_silent(slot: &v1::MirrorSlot) -> bool {
     slot.cluster_id != 0 && reported.elapsed().is_ok_and(|it| it >= MIRROR_SILENT_AFTER)
 }
 
+/// Whether a fence store stops this cluster already. Its marker also names the successor, so the
+/// demotion is left to the marker's keeper. A promotion can bypass the fence store, though.
+async fn is_fenced_off(target: &dyn Target, volume: &v1::Volume) -> bool {
+    let Some(store) = &volume.fence else {
+        return false;
+    };
+    let Ok(register) = fence::open(store, fence::prefix(volume)) else {
+        return true;
+    };
+    let holder = fence::holder(&register, volume.id).await;
+    !matches!(holder, Ok(Some(marker)) if Some(marker.cluster) == target.cluster_id())
+}
+
 async fn check(target: &dyn Target, volume: &v1::Volume) {
     let storage = volume.storage.clone().unwrap_or_default();
     let Some(opened) = probe::open(&storage, fence::prefix(volume)).await else {
@@ -47,11 +60,13 @@ async fn check(target: &dyn Target, volume: &v1::Volume) {
             return tracing::debug!(volume = volume.name, %error, "cannot read the bucket's epoch");
         }
     };
-    // The position is read second, since the marker may be this cluster's own.
-    if target
-        .head(VolumeId(volume.id))
-        .is_none_or(|(head, _)| head.epoch.0 >= epoch)
-    {
+    let is_behind = || {
+        target
+            .head(VolumeId(volume.id))
+            .is_some_and(|(head, _)| head.epoch.0 < epoch)
+    };
+    // The position is read last, since the epoch may be this cluster's own by now.
+    if !is_behind() || is_fenced_off(target, volume).await || !is_behind() {
         return;
     }
     let op = Some(Op::VolumeDemote(v1::VolumeDemote {

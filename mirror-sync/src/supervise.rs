@@ -162,6 +162,14 @@ impl Supervisor {
                 continue;
             };
             let needed = self.needed(wanted.borrow().clone());
+            let mirrors = self.target.mirrors();
+            for (name, task) in &running {
+                // The volume was promoted or destroyed, or left the source before it was loaded.
+                if !needed.contains_key(name) && !mirrors.iter().any(|it| it.name == *name) {
+                    task.abort();
+                    self.target.publish_unmirrored(name, None);
+                }
+            }
             for (local, source) in needed {
                 running.entry(local).or_insert_with_key(|local| {
                     followers.spawn(self.follower(cluster, local, source).run())

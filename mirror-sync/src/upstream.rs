@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, MirrorState};
+use meta_client::ClusterError;
 use parking_lot::Mutex;
 
 use crate::follow::Failed;
@@ -18,6 +19,10 @@ use crate::target::Target;
 
 /// How often the source is asked for its settings and its mirrors.
 const POLL_EVERY: Duration = Duration::from_secs(1);
+
+/// How much longer than the recorded source the cluster of `--mirror-of` may take to respond. If it
+/// is gone, every election at the mirror pauses replication for this long.
+const FLAGGED_GRACE: Duration = Duration::from_secs(1);
 
 /// Why a mirror is not current although its changelog stream may look healthy.
 #[derive(Clone, PartialEq)]
@@ -122,7 +127,17 @@ impl Upstream {
             return Ok(link);
         };
         let is_repointed = !regions.mirror_of.is_empty() && regions.mirror_of != flagged.url;
-        match tokio::try_join!(flagged.cluster_id(), flagged.get_volume()) {
+        let asked = async { tokio::try_join!(flagged.cluster_id(), flagged.get_volume()) };
+        let recorded_responds = async {
+            link.get_volume().await?;
+            tokio::time::sleep(FLAGGED_GRACE).await;
+            Ok::<_, ClusterError>(())
+        };
+        let response = tokio::select! {
+            response = asked => response,
+            Ok(()) = recorded_responds, if !is_repointed => return Ok(link.clone()),
+        };
+        match response {
             // The operator's route to the same cluster may lead through a tunnel.
             Ok((cluster, _)) if cluster == address.cluster_id => Ok(flagged),
             Ok((_, theirs)) if is_repointed && epoch_of(&theirs) >= source.epoch => {
@@ -210,7 +225,7 @@ impl Upstream {
             if let Some(Stalled { doing, why }) = stalled
                 && before.is_none_or(|it| it.doing != doing)
             {
-                tracing::warn!(volume = self.name, why, "the mirror is {doing}");
+                tracing::warn!(volume = self.name, why, "the mirror is not current");
             }
         }
     }
