@@ -247,6 +247,7 @@ impl Tls {
         };
         match combine(cas.clone(), identity.clone()) {
             Ok(next) => (Some(next), None),
+            Err(why) if !files.has_separate_ca() => (None, Some(why)),
             // A bad certificate must not hold back a new CA, nor a bad CA file a renewal.
             Err(why) => {
                 let partial = combine(cas, Ok(current.identity.clone()))
