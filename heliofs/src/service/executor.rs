@@ -2,10 +2,15 @@
 
 use crate::show::failure::{Outcome, While};
 
+/// The same as a main thread has. An unoptimized build, such as that of `make demo`, overflows the
+/// default of 2 MiB while it polls an S3 request. Only the pages that are used cost memory.
+const STACK_BYTES: usize = 8 << 20;
+
 /// An executor with `threads` workers.
 pub(crate) fn runtime(threads: usize) -> Outcome<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads)
+        .thread_stack_size(STACK_BYTES)
         .enable_all()
         .build()
         .while_("start the executor")
