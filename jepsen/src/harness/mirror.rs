@@ -1,6 +1,7 @@
 //! Another region: nodes that follow the site's, and a mount, each on a host of its own. The first
 //! mirror takes over at the end of a run.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::hosts::Hosts;
@@ -10,8 +11,9 @@ use super::secrets::operate;
 use super::site::{Site, VOLUME};
 use super::tokens::Role;
 use super::volume::fence_flags;
+use crate::HELIOFS;
 use crate::support::mirror::{catch_up, give_s3_bucket, mirror_status, token};
-use crate::support::{Cluster, Lan, Mount, wait_for};
+use crate::support::{Cluster, Lan, Mount, Process, wait_for};
 
 /// The name and node count of each mirror. No nemesis kills nodes of the second one.
 const REGIONS: [(&str, usize); 2] = [("mirror", 3), ("second-mirror", 1)];
@@ -20,9 +22,11 @@ const REGIONS: [(&str, usize); 2] = [("mirror", 3), ("second-mirror", 1)];
 pub(crate) struct Mirror {
     pub(crate) name: &'static str,
     pub(crate) mount: Mount,
+    /// Fills the replica bucket if the mount cannot, because its token is read-only.
+    _worker: Option<Process>,
     pub(crate) cluster: Cluster,
     pub(crate) nodes: Lan,
-    /// The mount's.
+    /// The host of the mount and the worker.
     clients: Lan,
     /// Otherwise it reads the source's.
     has_bucket: bool,
@@ -57,9 +61,17 @@ impl Mirror {
         let mount = clients
             .host(0)
             .runs(|| secrets.mount(&url, &token, "--cache-size 0"));
+        let worker = (has_bucket && secrets.tokens.is_some()).then(|| {
+            let url = match site.may_fail_over && number == 0 {
+                true => format!("{},{url}", site.cluster.volume_url(VOLUME)),
+                false => url,
+            };
+            clients.host(0).runs(|| start_worker(site, &cluster, &url))
+        });
         Self {
             name,
             mount,
+            _worker: worker,
             cluster,
             nodes,
             clients,
@@ -143,6 +155,16 @@ impl Mirror {
         }
         site.secrets.fsck(&self.cluster, "data")
     }
+}
+
+fn start_worker(site: &Site, mirror: &Cluster, url: &str) -> Process {
+    let log = mirror.directory.join("worker.log");
+    Process::start("worker", &log, Path::new(HELIOFS), |command| {
+        command
+            .args(["mirror", "worker", url, "--token-file"])
+            .arg(site.secrets.token_file(Role::Writer, mirror))
+            .envs(site.secrets.ca().map(|ca| ("HELIOFS_TLS_CA", ca)));
+    })
 }
 
 fn source_token(site: &Site) -> String {

@@ -10,7 +10,7 @@ use crate::support::{Cluster, scratch};
 /// Who uses a token.
 #[derive(Clone, Copy)]
 pub(crate) enum Role {
-    /// Writable mounts, the gateway and the harness's own clients.
+    /// Writable mounts, mirror workers, the gateway and the harness's own clients.
     Writer,
     /// Mounts of mirrors, and `mirror wait`.
     Reader,

@@ -60,7 +60,7 @@ impl Limited {
         let (url, bytes) = (site.cluster.volume_url(VOLUME), files * FILE_BYTES);
         must(
             &site.cluster,
-            &format!("quota set {url} /work/{} --capacity {bytes}", self.0),
+            &format!("quota set {url} /work/{} --capacity {bytes}B", self.0),
         );
         eventually("counting the quota", || {
             let listed = operate(&site.cluster, &format!("quota list {url}"))?.out;
