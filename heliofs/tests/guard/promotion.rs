@@ -6,7 +6,7 @@ use super::{Production, one_node, run, store};
 use crate::support::mirror::{catch_up, give_bucket, mirror_of, wait_for_status};
 use crate::support::odd_s3::{Habit, OddS3};
 use crate::support::token::{keep, token};
-use crate::support::{Cluster, Mount};
+use crate::support::{Cluster, Mount, S3};
 
 const FORCED: &str = "--force --i-know-the-source-is-dead";
 
@@ -173,4 +173,50 @@ fn a_forced_promotion_needs_credentials_that_can_write() {
     run(&mirror, format!("{promote} --access-key auditor")).failure(1, "could not write");
     run(&mirror, format!("{promote} --access-key writer")).success();
     assert_writable(&s3, &mirror);
+}
+
+#[test]
+fn a_mirror_with_a_replication_token_needs_credentials_for_the_fence_store() {
+    let (s3, mut source) = (S3::start(), one_node());
+    source.format_s3(
+        "vol",
+        &s3,
+        &[
+            "--fence-store",
+            &s3.bucket_url("fence"),
+            "--fence-lease",
+            "3s",
+        ],
+    );
+    let replication = token(&source, "replication", &["--for", "replication"]);
+    let flags = [
+        "--mirror-of",
+        &source.url(),
+        "--mirror-token-file",
+        replication.to_str().unwrap(),
+    ];
+    let mirror = Cluster::with_dirs(1, |_, _| None, &flags);
+    catch_up(&source, &mirror, "vol");
+    source.kill_node(0);
+    let promote = [
+        "mirror",
+        "promote",
+        &mirror.volume_url("vol"),
+        "--force",
+        "--json",
+    ];
+    let rejected = mirror.run(&promote);
+    assert!(
+        rejected.code == 1 && rejected.err.contains("fence store"),
+        "{rejected:?}"
+    );
+    let dry_run = [&promote[..], &["--dry-run"]].concat();
+    mirror
+        .run_with(&dry_run, |command| s3.keys(command))
+        .success();
+    let promoted = mirror.run_with(&promote, |command| s3.keys(command));
+    assert_eq!(promoted.success().json()["fenced"], true);
+    let mount = mirror.mount("vol");
+    store(&mount.join("new"));
+    mount.unmount();
 }
