@@ -45,8 +45,17 @@ fn info(at: &Cluster, volume: &str, token: &Path) -> Ran {
 fn a_volume_of_a_further_store_is_used_through_the_first_and_outlives_it() {
     let (mut first, mut second) = (of_one_node(), Cluster::start());
     first.format_file("near", &[]);
+    // Only a volume that is older than its store's membership can repeat an id.
+    let bucket = first.directory.join("bucket");
+    second
+        .run(&[
+            "format",
+            &second.volume_url("far"),
+            "--bucket",
+            bucket.to_str().unwrap(),
+        ])
+        .success();
     join(&first, "second", &second).success();
-    first.format_file("far", &["--meta-store", "second"]);
     assert_eq!(first.volume("near")["id"], second.volume("far")["id"]);
     let listed = first.admin("list volume --json").success().json();
     assert_eq!(

@@ -327,3 +327,84 @@ fn mounts_of_the_other_regions_read_from_the_new_bucket_without_a_remount() {
         mount.unmount();
     }
 }
+
+/// Two mirrors that were both promoted by force, each while the other was down. The first has the
+/// file `only-b` and the second `only-c`.
+fn rivals(is_c_ahead: bool, same_epoch: bool) -> [Cluster; 3] {
+    let mut a = source();
+    let (mut b, mut c) = (mirror(&a), mirror(&a));
+    b.stop_node(0);
+    if is_c_ahead {
+        (0..3).for_each(|number| write(&a, &format!("ahead-{number}")));
+        catch_up(&a, &c, VOLUME);
+    }
+    c.stop_node(0);
+    a.kill_node(0);
+    for (region, name) in [(&mut b, "only-b"), (&mut c, "only-c")] {
+        region.start_node(0);
+        if same_epoch {
+            give_bucket(region, VOLUME, &region.directory.join("own"), &[]).success();
+        }
+        promote(region, &[FORCE, &["--even-if-superseded"]].concat());
+        write(region, name);
+        region.stop_node(0);
+        if same_epoch {
+            // As if the promotion had not reached the old bucket.
+            fs::remove_file(
+                a.directory
+                    .join("bucket")
+                    .join(VOLUME)
+                    .join(".heliofs-epoch"),
+            )
+            .unwrap();
+        }
+    }
+    b.start_node(0);
+    c.start_node(0);
+    [a, b, c]
+}
+
+fn assert_gave_way(b: &Cluster, c: &Cluster) {
+    let tail = fs::read_to_string(b.directory.join("tail.json")).unwrap();
+    assert!(tail.contains("only-b"), "{tail}");
+    wait_follows(b, c);
+    support::mirror::assert_mirror_equal(c, b, VOLUME);
+    assert_reads(b, &["only-c"]);
+}
+
+#[test]
+fn a_promoted_region_that_is_superseded_stops_and_exports_its_whole_epoch() {
+    let [_a, b, c] = rivals(true, false);
+    wait_doing(&b, "handed-over");
+    rejoin(&b, &c, &[]).success();
+    assert_gave_way(&b, &c);
+}
+
+#[test]
+fn the_operator_chooses_between_two_regions_in_the_same_epoch() {
+    let [_a, b, c] = rivals(false, true);
+    rejoin(&b, &b, &["--force"]).failure(1, "no later epoch");
+    rejoin(&b, &c, &[]).failure(1, "both regions were promoted");
+    rejoin(&b, &c, &["--force"]).success();
+    assert_gave_way(&b, &c);
+}
+
+#[test]
+fn a_promoted_region_learns_the_new_address_of_the_bucket_that_it_copies_from() {
+    let a = source();
+    write(&a, "old");
+    let b = mirror(&a);
+    give_bucket(&b, VOLUME, &b.directory.join("own"), &[]).success();
+    promote(&b, &[]);
+    rejoin(&a, &b, &[]).success();
+    wait_follows(&a, &b);
+    let moved = a.directory.join("moved");
+    fs::rename(a.directory.join("bucket"), &moved).unwrap();
+    give_bucket(&a, VOLUME, &moved, &[]).success();
+    wait_for("the new address", WITHIN, || {
+        let log = b.nodes[0].process.as_ref()?.log();
+        log.contains("former source's new storage settings")
+            .then_some(())
+    });
+    assert_reads(&b, &["old"]);
+}

@@ -13,11 +13,12 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::unexpected;
+use crate::history;
 use crate::lag::Lag;
 use crate::overruns::Overruns;
 use crate::plan::{Plan, UpgradeMe};
 use crate::report::{self, SlotNews};
-use crate::sources::{Link, explain};
+use crate::sources::{Link, epoch_of, explain};
 use crate::target::{Answered, Target, TargetError};
 use crate::upstream::{Stalled, Upstream};
 
@@ -159,6 +160,11 @@ impl Follower {
             volume: self.names.source.clone(),
             cluster: self.source.clone(),
         }
+    }
+
+    /// Whether `mirror rejoin` found an epoch here that the source never had.
+    pub(crate) fn is_forked(&self) -> bool {
+        self.resolved.source.as_ref().is_some_and(|it| it.forked)
     }
 
     async fn choose_source(&mut self) -> Result<(), Failed> {
@@ -330,7 +336,18 @@ impl Follower {
             let (ours, _) = self.head(VolumeId(local.id))?;
             let begun = theirs.epochs.iter().copied().map(Position::from);
             let mut later = begun.filter(|begun| begun.epoch > ours.epoch && begun.seq <= ours.seq);
-            if let Some(other) = later.next() {
+            // A source in an earlier epoch may only be behind.
+            let epochs = self.target.epochs(VolumeId(local.id));
+            let forked = epochs
+                .filter(|_| epoch_of(&theirs) >= ours.epoch.0)
+                .and_then(|epochs| history::parting(&epochs, &theirs.epochs))
+                .filter(|parting| parting.seq <= ours.seq);
+            let reported = theirs.epochs.last().filter(|_| self.is_forked());
+            if let Some(other) = later
+                .next()
+                .or(forked)
+                .or(reported.copied().map(Position::from))
+            {
                 // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
                 return Err(Failed::Refused(format!(
                     "source: the volume `{}` of {} has gone on from {other} without what is here up to {ours}; \
@@ -351,6 +368,7 @@ impl Follower {
                 .resolved
                 .source
                 .as_ref()
+                .filter(|it| it.by_operator)
                 .and_then(|it| it.address.as_ref());
             let is_recorded = recorded.is_some_and(|it| it.cluster_id == cluster);
             let was_promoted = epoch > mirror.source_epoch || epoch > ours.epoch.0;

@@ -11,6 +11,7 @@
 //! - [`fence`]: the marker that names who may write a volume: kept, and taken over
 //! - [`copy`]: objects into the region's own bucket, in a mount or a worker; `repack`: what compaction wrote, from what it was
 //!   made of
+//! - [`history`]: where two regions' histories part, pure
 //! - [`check`]: both buckets against the records, now and then
 //! - [`plan`]: frames of the changelog to proposals, pure; [`lag`]: how old what is applied is, pure
 
@@ -20,6 +21,7 @@ pub mod copy;
 pub mod fence;
 pub mod follow;
 mod former;
+pub mod history;
 pub mod lag;
 mod overruns;
 pub mod plan;

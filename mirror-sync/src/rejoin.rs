@@ -16,7 +16,7 @@ impl Follower {
         let theirs = self.source.get_volume(&self.names.source).await?;
         let ours = self.head(VolumeId(local.id))?.0.epoch.0;
         let epoch = theirs.position.map_or(0, |position| position.epoch);
-        if theirs.id == local.id && epoch > ours {
+        if theirs.id == local.id && (epoch > ours || epoch == ours && self.is_forked()) {
             return Ok(theirs);
         }
         Err(Failed::Refused(format!(
@@ -37,6 +37,11 @@ impl Follower {
     ) -> Result<v1::MirrorSlot, Failed> {
         let volume = VolumeId(local.id);
         let (at, _) = self.head(volume)?;
+        if self.is_forked() {
+            return Err(Failed::Load(
+                "both regions were promoted independently".to_owned(),
+            ));
+        }
         if let Some(since) = self.target.diverged(volume) {
             return Err(Failed::Load(format!(
                 "records of this cluster's leader are not what was applied, since {since} at the latest"

@@ -3,15 +3,21 @@
 //! A mirror on the source's bucket may have its own address or credentials for it. They stay until
 //! the source changes its own, so the mirror stores what the source said last as a baseline.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, MirrorState, StorageConfig, local_command::Op};
 
 use crate::follow::Failed;
-use crate::sources::Link;
+use crate::sources::{Link, Sources};
 use crate::target::Target;
 use crate::{fence, probe, record};
+
+/// How often a promoted volume asks its former source about that region's bucket.
+const FORMER_POLL_EVERY: Duration = Duration::from_secs(2);
 
 /// `storage`'s address and credentials, with the object format of `format`.
 fn with_format(storage: &StorageConfig, format: &StorageConfig) -> StorageConfig {
@@ -129,4 +135,69 @@ async fn without_baseline(
         true => theirs.clone(),
         false => kept,
     }
+}
+
+/// A promoted volume reads the objects that it has not copied yet from its former source's bucket.
+/// This keeps that bucket's address and credentials current. Runs on the leader until dropped.
+pub(crate) async fn watch_former_buckets(target: &dyn Target, sources: &Sources) -> Infallible {
+    loop {
+        let mut volumes = target.volumes();
+        volumes.retain(|it| it.mirror.is_none() && it.second.is_some());
+        let synced = volumes.iter().map(|volume| async {
+            // The former source may be gone for good. Copy tasks report an unreadable bucket.
+            if let Err(failed) = sync_former_bucket(target, sources, volume).await {
+                tracing::debug!(
+                    volume = volume.name,
+                    ?failed,
+                    "cannot poll the former source"
+                );
+            }
+        });
+        join_all(synced).await;
+        tokio::time::sleep(FORMER_POLL_EVERY).await;
+    }
+}
+
+async fn sync_former_bucket(
+    target: &dyn Target,
+    sources: &Sources,
+    volume: &v1::Volume,
+) -> Result<(), Failed> {
+    let regions = target.regions(VolumeId(volume.id));
+    let former = match regions.promoted_from.as_str() {
+        // It was promoted by an earlier release.
+        "" => sources.configured(&volume.name),
+        url => Some(
+            sources
+                .connect(url, &volume.name, &regions.token)
+                .map_err(Failed::Refused)?,
+        ),
+    };
+    let Some((former, second)) = former.zip(volume.second.as_ref()) else {
+        return Ok(());
+    };
+    let mut remote = former.get_volume().await?;
+    remote.restrict_to_reading();
+    let is_drill = remote.is_drill();
+    let theirs = remote
+        .storage
+        .filter(|it| it.uuid == second.uuid && !is_drill);
+    let changed = theirs
+        .map(|it| with_format(&it, second))
+        .filter(|it| it != second);
+    // The update replaces both buckets, so the volume must not have changed during the call.
+    if changed.is_none() || !target.volumes().contains(volume) {
+        return Ok(());
+    }
+    let update = v1::VolumeUpdate {
+        volume: volume.id,
+        storage: volume.storage.clone(),
+        second: changed,
+    };
+    record::apply(target, Op::VolumeUpdate(update)).await?;
+    tracing::info!(
+        volume = volume.name,
+        "adopted the former source's new storage settings"
+    );
+    Ok(())
 }

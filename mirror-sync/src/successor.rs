@@ -178,7 +178,7 @@ impl Upstream {
             let found = v1::RecordedSource {
                 address: Some(v1::RegionAddress { cluster_id, url }),
                 epoch,
-                by_operator: false,
+                ..Default::default()
             };
             return Ok((Some(cluster_id) != self.target.cluster_id()).then_some(found));
         }

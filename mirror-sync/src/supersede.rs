@@ -17,14 +17,22 @@ use crate::{fence, probe};
 /// Each check costs two small GETs for each volume that has a silent mirror.
 const CHECK_EVERY: Duration = Duration::from_secs(3);
 
+/// A promoted volume can be superseded by regions that have no slot here, so it is always checked,
+/// though only in one of this many rounds.
+const PROMOTED_ROUNDS: u32 = 3;
+
 /// Runs on the leader until dropped.
 pub(crate) async fn watch_buckets(target: &dyn Target) -> Infallible {
+    let mut round = 0;
     loop {
         let mut volumes = target.volumes();
-        // A mirror that still reports has not been promoted.
-        volumes.retain(|it| {
-            it.mirror.is_none() && target.slots(VolumeId(it.id)).iter().any(is_silent)
+        volumes.retain(|volume| {
+            let id = VolumeId(volume.id);
+            let is_due = round == 0 && target.head(id).is_some_and(|(head, _)| head.epoch.0 > 0);
+            // A mirror that still reports has not been promoted.
+            volume.mirror.is_none() && (is_due || target.slots(id).iter().any(is_silent))
         });
+        round = (round + 1) % PROMOTED_ROUNDS;
         join_all(volumes.iter().map(|volume| check(target, volume))).await;
         tokio::time::sleep(CHECK_EVERY).await;
     }

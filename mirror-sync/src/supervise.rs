@@ -16,7 +16,7 @@ use crate::sources::{FindToken, Sources};
 use crate::target::Target;
 use crate::upstream::Upstream;
 use crate::wanted::{self, Wanted};
-use crate::{former, supersede};
+use crate::{former, settings, supersede};
 
 /// How often the local records are checked for a volume that needs a follower.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -113,6 +113,7 @@ impl Supervisor {
         tokio::select! {
             never = list => match never {},
             never = former::notify_all(target, &self.sources) => match never {},
+            never = settings::watch_former_buckets(target, &self.sources) => match never {},
             never = supersede::watch_buckets(target) => match never {},
             () = self.run_followers(wanted) => {}
         }

@@ -122,6 +122,11 @@ pub trait Target: Send + Sync + 'static {
         self.mirrors()
     }
 
+    /// The first position of each of the volume's epochs. `None`: they are not known.
+    fn epochs(&self, _volume: VolumeId) -> Option<Vec<v1::Position>> {
+        None
+    }
+
     /// The slots of the volume's own mirrors.
     fn slots(&self, _volume: VolumeId) -> Vec<v1::MirrorSlot> {
         Vec::new()

@@ -1,6 +1,8 @@
 //! `heliofs mirror rejoin`: an old source comes back as a mirror of the one that was promoted, and what it acknowledged and
 //! nobody else has is written down.
 
+mod fork;
+
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -8,10 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use heliofs_proto::ids::{Epoch, Position};
+use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use meta_client::changelog::ChangelogItem;
 use meta_client::{ClusterError, MetaUrl};
+use mirror_sync::history;
 use serde_json::json;
 
 use super::At;
@@ -43,19 +46,10 @@ pub(crate) struct Options {
     /// Where to write the divergent tail, one JSON object a line [default: VOLUME-divergent-EPOCH.json].
     #[arg(long, value_name = "FILE")]
     export: Option<PathBuf>,
-    /// Goes on although the log no longer has all of the tail, or a mount can't store what was written there.
+    /// Goes on although the log no longer has all of the tail, or a mount can't store what was written there, or
+    /// both regions were promoted into the same epoch.
     #[arg(long)]
     force: bool,
-}
-
-/// Where the histories part: the first position of the epoch that follows the last one that both know.
-fn parting(old: &v1::Volume, new: &v1::Volume) -> Option<Position> {
-    let old_epoch = old.position.map_or(0, |position| position.epoch);
-    let next = new.epochs.iter().find(|begun| begun.epoch > old_epoch)?;
-    Some(Position {
-        epoch: Epoch(next.epoch),
-        seq: next.seq,
-    })
 }
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
@@ -72,23 +66,8 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     )?;
     guard::same_volume(&old, &new)?;
     let is_mirror = old.mirror.as_ref().is_some_and(|it| !it.was_handed_over());
-    // A mirror that is in the new epoch already only gets the address and the token.
-    let current = new
-        .epochs
-        .last()
-        .copied()
-        .map(Position::from)
-        .filter(|begun| {
-            is_mirror && new.mirror.is_none() && begun.epoch.0 > 0 && old.epochs == new.epochs
-        });
-    let parting = parting(&old, &new).or(current).ok_or_else(|| {
-        Failure::new(format!(
-            "{promoted} has no later epoch than {}: it was not promoted",
-            target.volume
-        ))
-        .hint("`heliofs mirror promote` there comes first")
-    })?;
-    let source = new_source(&options, &target, &successor, &new).await?;
+    let fork = fork::find((&target, &old), (&successor, &new), options.force).await?;
+    let source = new_source(&options, &target, &successor, &new, fork.has_own_epoch).await?;
     if is_mirror {
         // It stops following a former source that still accepts writes.
         target.cluster.set_source(source.clone()).await?;
@@ -106,7 +85,11 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         false => STORE_WITHIN,
     };
     let demoted = target.cluster.demote_volume_within(demote, within);
-    let demoted = demoted.await?;
+    let mut demoted = demoted.await?;
+    if old.mirror.as_ref().is_some_and(|it| !it.superseded) {
+        // Nodes of earlier releases also list the mounts that left with a planned promotion.
+        demoted.unstored.retain(|mount| mount.files > 0);
+    }
     let unstored = unstored::show(&demoted.unstored);
     let Some(last) = demoted.position.map(Position::from) else {
         return Err(
@@ -120,13 +103,16 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         PathBuf::from(format!("{}-divergent-{}.json", target.volume, last.epoch.0))
     });
     // How many there are, whether or not the log has them still.
-    let divergent = match last.epoch < parting.epoch {
-        true => (last.seq + 1).saturating_sub(parting.seq),
-        false => 0,
+    let parting = fork.parting.unwrap_or(last.next());
+    let divergent = match is_mirror && !fork.has_own_epoch && last.epoch >= parting.epoch {
+        // It has followed the new source past that position, perhaps just now.
+        true => 0,
+        false => (last.seq + 1).saturating_sub(parting.seq),
     };
+    let shared = history::before(&old.epochs, parting.seq);
     let exported = match divergent {
         0 => 0,
-        _ => export(&target, parting, last, &file, options.force).await?,
+        _ => export(&target, shared, &file, options.force).await?,
     };
     let repointed = async {
         let unsupported = target.cluster.set_source(source).await?.unsupported;
@@ -194,6 +180,7 @@ async fn new_source(
     target: &Target,
     successor: &Target,
     new: &v1::Volume,
+    forked: bool,
 ) -> Outcome<v1::SetSourceRequest> {
     let cluster = &successor.cluster;
     // A token that can look the volume up but not replicate it fails here, before any change.
@@ -207,6 +194,7 @@ async fn new_source(
             }),
             epoch: new.position.map_or(0, |position| position.epoch),
             by_operator: true,
+            forked,
         }),
         // A stored token would hide later changes of the nodes' token files.
         token: match options.of_token_file.is_some() {
@@ -217,13 +205,7 @@ async fn new_source(
 }
 
 /// Writes down the entries from where the histories part to the last one, with the paths that inodes have at its end; how many.
-async fn export(
-    target: &Target,
-    parting: Position,
-    last: Position,
-    file: &Path,
-    force: bool,
-) -> Outcome<u64> {
+async fn export(target: &Target, after: Position, file: &Path, force: bool) -> Outcome<u64> {
     let doing = || format!("write the divergent tail to {}", file.display());
     let out = OpenOptions::new()
         .write(true)
@@ -232,10 +214,6 @@ async fn export(
         .open(file)
         .while_(doing())?;
     let mut out = BufWriter::new(out);
-    let after = Position {
-        epoch: last.epoch,
-        seq: parting.seq - 1,
-    };
     let mut exported = 0;
     let unfinished = |failure: Failure| {
         // One that is there is never overwritten: try again.
@@ -285,28 +263,4 @@ async fn export(
         .map_err(|error| Failure::new(error.error()))?;
     out.sync_all().while_(doing())?;
     Ok(exported)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn histories_part_where_the_next_epoch_begins() {
-        let volume = |epoch, epochs: &[(u32, u64)]| v1::Volume {
-            position: Some(v1::Position { epoch, seq: 50 }),
-            epochs: epochs
-                .iter()
-                .map(|(epoch, seq)| v1::Position {
-                    epoch: *epoch,
-                    seq: *seq,
-                })
-                .collect(),
-            ..v1::Volume::default()
-        };
-        let old = volume(1, &[(0, 1), (1, 30)]);
-        let parts = parting(&old, &volume(3, &[(0, 1), (1, 30), (2, 45), (3, 90)])).unwrap();
-        assert_eq!((parts.epoch.0, parts.seq), (2, 45));
-        assert!(parting(&old, &volume(1, &[(0, 1), (1, 30)])).is_none());
-    }
 }

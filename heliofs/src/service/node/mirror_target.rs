@@ -158,6 +158,20 @@ impl Target for NodeTarget {
         self.0.state.volumes()
     }
 
+    fn epochs(&self, volume: VolumeId) -> Option<Vec<v1::Position>> {
+        let head = self
+            .0
+            .state
+            .snapshot_view(|view| meta_core::query::head(view, volume));
+        let head = head.inspect_err(|found| self.0.damage.report("a volume's head", found));
+        let epochs = head.ok()??.epochs.into_iter();
+        Some(
+            epochs
+                .map(|(epoch, seq)| Position { epoch, seq }.into())
+                .collect(),
+        )
+    }
+
     fn slots(&self, volume: VolumeId) -> Vec<v1::MirrorSlot> {
         self.0.state.slots(volume)
     }

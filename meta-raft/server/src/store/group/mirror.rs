@@ -422,10 +422,12 @@ impl<'e> Group<'_, 'e> {
         if let Some(other) = self.named_so(&begin) {
             return Err(Refused(LocalReply::VolumeExists(other)));
         }
+        let forked = self.take_fork(volume)?;
         let before = self.memory.volumes.remove(&volume).ok_or(NO_SUCH_VOLUME)?;
         // What was shown before is a part of what is shown now.
         let at = before.digest.position;
-        let goes_on = at <= head.position && query::other_epoch(&head.epochs, at).is_none();
+        let goes_on =
+            !forked && at <= head.position && query::other_epoch(&head.epochs, at).is_none();
         let record = follows(&before.record, &begin, end.load, goes_on);
         let mut slots = before.slots;
         for slot in slots.values_mut() {

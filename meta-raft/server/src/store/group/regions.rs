@@ -4,7 +4,7 @@ use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, MirrorState};
 use prost::Message;
 
-use super::{Answer, Group, invalid, mirror};
+use super::{Answer, Group, Halt, invalid, mirror};
 use crate::replies::LocalReply;
 use crate::store::local;
 
@@ -29,6 +29,17 @@ impl Group<'_, '_> {
         self.put_sealed(&local::regions(volume), &record.encode_to_vec());
         self.memory.known(volume)?.regions = record;
         Ok(LocalReply::Done)
+    }
+
+    /// Whether the records that a copy replaces now are of a forked history. Clears the flag.
+    pub(super) fn take_fork(&mut self, volume: VolumeId) -> Result<bool, Halt> {
+        let mut record = self.memory.known(volume)?.regions.clone();
+        let source = record.source.as_mut();
+        let forked = source.is_some_and(|it| std::mem::take(&mut it.forked));
+        if forked {
+            self.put_regions(volume, record)?;
+        }
+        Ok(forked)
     }
 
     /// Notes that the volume no longer follows `before`, so that the leader notifies that cluster.
@@ -58,6 +69,10 @@ impl Group<'_, '_> {
                 former_sources: record.former_sources,
                 token: record.token,
                 promoted: true,
+                promoted_from: match before.was_handed_over() {
+                    true => record.promoted_from,
+                    false => format!("{}/{}", before.source, before.volume),
+                },
                 ..Default::default()
             };
         }
