@@ -2,6 +2,7 @@
 
 mod markers;
 mod promotion;
+mod regions;
 mod restore;
 mod table;
 

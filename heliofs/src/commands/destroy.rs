@@ -1,12 +1,13 @@
 //! `heliofs destroy`: removes a volume and its objects for good.
 
+mod regions;
+
 use std::io::{BufRead, IsTerminal, Write};
 use std::path::PathBuf;
 
 use blockstore::{Bucket, StoreOptions};
 use clap::Args;
 use heliofs_proto::v1;
-use meta_client::{Cluster, ClusterError, MetaUrl};
 use mirror_sync::fence;
 use serde_json::json;
 
@@ -14,7 +15,7 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::{Access, Target};
 use crate::target::{deployment, lookup, nodes};
-use crate::volume::guard::{self, Ownership, Presence, takeover};
+use crate::volume::guard::{self, Ownership, takeover};
 
 const FORCE_KEEPS: &str = "nothing was changed; --force destroys the volume and keeps its objects";
 
@@ -146,7 +147,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         {
             return Err(takeover.rejection());
         }
-        expect_unneeded(&options, &volume, &storage).await
+        expect_unneeded(&options, &target, &volume).await
     };
     match unneeded.await {
         Ok(()) => {}
@@ -214,11 +215,7 @@ async fn expect_no_mirrors(target: &Target) -> Outcome {
 
 /// Fails if another region needs the objects, or may. A promotion during a partition cannot mark
 /// this region's bucket, so the markers alone do not rule that out.
-async fn expect_unneeded(
-    options: &Options,
-    volume: &v1::Volume,
-    storage: &v1::StorageConfig,
-) -> Outcome {
+async fn expect_unneeded(options: &Options, target: &Target, volume: &v1::Volume) -> Outcome {
     if let Some(store) = volume.fence.as_ref().filter(|_| volume.mirror.is_none()) {
         let register = fence::open(store, fence::prefix(volume))?;
         let holder = fence::holder(&register, volume.id).await.map_err(|error| {
@@ -233,68 +230,8 @@ async fn expect_unneeded(
             return Err(Failure::new(why).hint(FORCE_KEEPS));
         }
     }
-    match read_elsewhere(options, volume, storage).await? {
-        None => Ok(()),
-        Some(why) => Err(Failure::new(why).hint(
-            "nothing was changed; `heliofs mirror status` there shows when all of them are copied",
-        )),
-    }
-}
-
-/// What the region that this one follows still reads from this one's bucket: after a promotion there, what was written here and is not
-/// copied yet.
-async fn read_elsewhere(
-    options: &Options,
-    volume: &v1::Volume,
-    storage: &v1::StorageConfig,
-) -> Outcome<Option<String>> {
-    let Some(mirror) = &volume.mirror else {
-        return Ok(None);
-    };
-    if mirror.source.is_empty() {
-        return Err(Failure::new("an unknown cluster has taken the volume over").hint(FORCE_KEEPS));
-    }
-    let url: MetaUrl = mirror.source.parse()?;
     let access = options.access.for_source(options.source_token_file.clone());
-    let source = Cluster::new(url.peers, access.token()?, access.options()?);
-    let unknown = |error: ClusterError| {
-        Failure::new(format!(
-            "{} can't be asked whether it needs objects of this region: {error}",
-            mirror.source
-        ))
-        .hint("nothing was changed; --source-token-file FILE if its token is another one; --force destroys the volume and keeps its objects")
-    };
-    let name = url.volume.as_ref().unwrap_or(&mirror.volume);
-    let theirs = match guard::presence(&source, name).await {
-        Presence::Present(theirs) => theirs,
-        Presence::Absent => return Ok(None),
-        Presence::Unreachable(error) | Presence::Rejected(error) => return Err(unknown(error)),
-    };
-    if theirs.storage.is_some_and(|own| own.uuid == storage.uuid) {
-        return Ok(Some(format!(
-            "{} stores its objects in this bucket",
-            mirror.source
-        )));
-    }
-    if theirs
-        .second
-        .is_none_or(|second| second.uuid != storage.uuid)
-    {
-        return Ok(None);
-    }
-    let all = source.mirror_status(Some(name)).await;
-    let copies = all.map_err(unknown)?.into_iter().find_map(|it| it.copies);
-    let copies = copies.unwrap_or_default();
-    let missing = copies.pending_segments + copies.quarantined_segments;
-    let what = match missing {
-        0 if copies.first_walk => "it is still finding out which are not copied".to_owned(),
-        0 => return Ok(None),
-        missing => format!("{missing} are not copied yet"),
-    };
-    Ok(Some(format!(
-        "{} still reads objects of this region's bucket: {what}",
-        mirror.source
-    )))
+    regions::expect_independent(&access, target, volume).await
 }
 
 fn confirm(name: &str, inodes: u64, bytes: u64) -> Outcome {

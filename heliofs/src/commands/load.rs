@@ -104,7 +104,12 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     };
     let bucket = Bucket::open(&storage, &header.prefix, &store_options)?;
     bucket.check_marker(&storage.uuid).await?;
-    let epoch = (header.position.0 + EPOCHS_SKIPPED).max(bucket.epoch().await?) + 1;
+    let is_unconfirmed = !(options.drill || options.force || options.i_know_the_source_is_dead);
+    let latest = bucket.epoch().await?;
+    if is_unconfirmed && latest > header.position.0 {
+        expect_successor_gone(&bucket, latest, &target.cluster).await?;
+    }
+    let epoch = (header.position.0 + EPOCHS_SKIPPED).max(latest) + 1;
     let begin = v1::LoadBegin {
         volume: header.id,
         name: target.volume.clone(),
@@ -147,13 +152,16 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             Err(error) => return Err(error.into()),
         }
     };
-    if !(options.drill || options.force || options.i_know_the_source_is_dead) {
+    if is_unconfirmed {
         eprintln!(
             "warning: helio://{} is not serving the volume, so this cluster takes over its objects \
              and the volume must not be used there again. For a restore drill, use --drill instead",
             header.nodes.join(",")
         );
-        if let Err(error) = takeover::record(authority, &bucket, &header.nodes).await {
+        if let Err(failure) =
+            takeover::record(authority, &bucket, &header.nodes, &target.cluster, epoch).await
+        {
+            let error = failure.message();
             // Without the record, `destroy` would delete the objects without asking.
             target.cluster.destroy_volume(VolumeId(header.id)).await?;
             return Err(
@@ -210,6 +218,20 @@ async fn loaded_before(
     }
     let first = Position::from(*volume.epochs.last()?);
     (volume.mirror.is_none() && first.epoch.0 == epoch).then_some(first)
+}
+
+/// The dump's nodes say nothing about a cluster that continued the volume in the later `epoch`.
+async fn expect_successor_gone(bucket: &Bucket, epoch: u32, own: &Cluster) -> Outcome {
+    if let Some(takeover) = takeover::unconfirmed(bucket).await?
+        && takeover.has_ended(epoch, own).await?
+    {
+        return Ok(());
+    }
+    let why = format!("another cluster has continued the volume in epoch {epoch} since the dump");
+    Err(Failure::new(why).hint(
+        "nothing was changed. To test the dump, use --drill. If that cluster is dead too, use \
+         --i-know-the-source-is-dead",
+    ))
 }
 
 /// The volume must have one cluster that writes it.

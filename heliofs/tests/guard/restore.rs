@@ -52,6 +52,8 @@ fn a_drill_copy_is_read_checked_and_destroyed_without_touching_the_bucket() {
     )
     .failure(1, "uses as `drill`");
 
+    run(&test, format!("config {url} --bucket {bucket}/../bucket")).failure(1, "drill copy");
+
     // Commands of earlier releases do not know drill copies, so the nodes must reject them.
     let promoted = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let token = Token::list_from_file(&test.token_file).unwrap().remove(0);
@@ -113,6 +115,12 @@ fn a_volume_taken_from_a_stopped_cluster_keeps_its_objects_until_that_is_confirm
     production.cluster.stop_node(0);
     assert!(run(&test, &load).success().err.contains("--drill"));
     let before = production.objects();
+    let third = one_node();
+    run(
+        &third,
+        format!("load {}/vol {}", third.url(), production.dump),
+    )
+    .failure(1, "continued");
     run(&test, format!("gc {url} --delete")).success();
     run(&test, format!("destroy {url} --yes")).failure(1, "may still need");
     production.cluster.start_node(0);

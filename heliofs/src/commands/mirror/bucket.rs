@@ -107,17 +107,19 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
                 uuid: String::new(),
                 ..source.clone()
             };
-            blockstore::object::create_bucket(&own, &store_options()).await?;
-            let there = Bucket::open(&own, &prefix, &store_options())?;
             // The one that it has, perhaps under another address or with other keys.
             let known = volume.second.as_ref().and(volume.storage.as_ref());
+            // The same whenever this bucket is asked for, and never the source's or another bucket's.
+            let place = crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
+            let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
+            if let Some(known) = known.filter(|it| volume.mirror.is_none() && it.uuid != uuid) {
+                expect_same_bucket(&own, &prefix, &known.uuid).await?;
+            }
+            blockstore::object::create_bucket(&own, &store_options()).await?;
+            let there = Bucket::open(&own, &prefix, &store_options())?;
             let uuid = match known {
                 Some(known) if is_marked(&there, &known.uuid).await? => known.uuid.clone(),
                 _ => {
-                    // The same whenever this bucket is asked for, and never the source's or another bucket's.
-                    let place =
-                        crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
-                    let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
                     // It is known, and its marker is gone: so may be the rest.
                     emptied = known.is_some_and(|known| known.uuid == uuid);
                     claim(
@@ -159,6 +161,19 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         )),
         None => output::line(format_args!("{} is changed", target.volume)),
     }
+}
+
+/// The nodes give a promoted volume no other bucket, so none may be claimed or emptied for it.
+async fn expect_same_bucket(place: &StorageConfig, prefix: &str, uuid: &str) -> Outcome {
+    let checked = async {
+        Bucket::open(place, prefix, &store_options())?
+            .check_marker(uuid)
+            .await
+    };
+    checked.await.map_err(|error| {
+        let why = "the volume is written here: its objects can't move to another bucket";
+        Failure::new(format!("{why} ({error})")).hint("use `heliofs config --bucket`")
+    })
 }
 
 /// Whether the marker names `uuid`. A bucket that does not respond is an error, not a "no".

@@ -68,6 +68,10 @@ pub(crate) struct Options {
     /// With --force, also when another region was already promoted. Its changes are lost.
     #[arg(long, requires = "force")]
     even_if_superseded: bool,
+    /// Promote although files would be unreadable, because the mirror's bucket was emptied or the
+    /// source still lacks objects of an earlier source.
+    #[arg(long)]
+    even_if_incomplete: bool,
     /// Report what would be lost and what would stop working, and change nothing. Exits with
     /// status 1 if the promotion would be rejected.
     #[arg(long)]
@@ -232,7 +236,8 @@ async fn promote(
         );
         dead?;
         buckets = reached;
-        epoch_min = checks::free_epoch(options, &status, &buckets, fence.is_some()).await?;
+        epoch_min = checks::free_epoch(options, &here, &status, &buckets, fence.as_ref()).await?;
+        checks::own_bucket(options, &buckets)?;
         credentials::verify(&here, &writable, &buckets).await?;
     } else if handed_over {
         let fence = options.fence.or_known(here.fence)?;
@@ -246,6 +251,8 @@ async fn promote(
         options.fence.or_known(theirs.fence.clone())?;
         writable = credentials::choose(options, &here, Some(&theirs))?;
         buckets = reach_buckets(&writable).await;
+        checks::own_bucket(options, &buckets)?;
+        checks::no_third_bucket(options, &source, &theirs, &here, &status).await?;
         credentials::verify(&here, &writable, &buckets).await?;
         at = Some(hand_over(&source, target, options.timeout).await?);
         // The source may have got another fence store, or none, until it stopped writing.
@@ -337,9 +344,16 @@ async fn promote(
     }
     let first = first.map_err(|error| or_back(error.into(), sealed))?;
     // Until the promotion, the mirror may have fetched its read-only credentials again.
-    credentials::store(target, &here, &writable).await.map_err(|failure| {
-failure.hint("the volume was promoted; if mounts cannot write, set credentials with `heliofs config --access-key`")
-})?;
+    let stored = credentials::store(target, &here, &writable).await;
+    stored.map_err(|failure| {
+        failure.hint(
+            "the volume was promoted; if mounts cannot write, set credentials with \
+             `heliofs config --access-key`",
+        )
+    })?;
+    if forced && !fenced {
+        tracing::warn!("the former source {}", impact::SUPERSEDED);
+    }
     let last = Position {
         epoch: at.unwrap_or(known).epoch,
         seq: first.seq - 1,

@@ -220,8 +220,13 @@ async fn expect_not_superseded(survivor: &Survivor) -> Outcome<Vec<String>> {
         let name = &volume.record.name;
         match epoch {
             Ok(epoch) if epoch > volume.position.epoch.0 => {
-                return Err(Failure::new(format!("another cluster has continued {name} in epoch {epoch}"))
-.hint("use the volume there; after --force, mounting or destroying it here can delete that cluster's data"));
+                return Err(Failure::new(format!(
+                    "another cluster has continued {name} in epoch {epoch}"
+                ))
+                .hint(
+                    "use the volume there; after --force, mounting or destroying it here can \
+                     delete that cluster's data",
+                ));
             }
             Ok(_) => {}
             Err(error) => doubts.push(format!("the bucket of {name} cannot be read ({error})")),

@@ -23,6 +23,9 @@ pub(crate) struct Takeover {
     format: u32,
     /// The former cluster's nodes, as `host:port`.
     nodes: Vec<String>,
+    /// The nodes of the cluster that took over, and the epoch that it began.
+    successor: Vec<String>,
+    epoch: u32,
 }
 
 /// Records that the prefix was taken from the cluster of `nodes`.
@@ -30,12 +33,16 @@ pub(crate) async fn record(
     _: Authority,
     bucket: &Bucket,
     nodes: &[String],
-) -> Result<(), StoreError> {
+    successor: &Cluster,
+    epoch: u32,
+) -> Outcome {
     let takeover = Takeover {
         format: 1,
         nodes: nodes.to_vec(),
+        successor: addresses(successor).await?,
+        epoch,
     };
-    bucket.put(NAME, checksum::encode(&takeover)).await
+    Ok(bucket.put(NAME, checksum::encode(&takeover)).await?)
 }
 
 /// Removes the record, because the operator has confirmed the takeover.
@@ -53,14 +60,29 @@ pub(crate) async fn unconfirmed(bucket: &Bucket) -> Outcome<Option<Takeover>> {
     }
 }
 
+async fn addresses(cluster: &Cluster) -> Outcome<Vec<String>> {
+    let nodes = cluster.status().await?.nodes;
+    Ok(nodes.into_iter().map(|node| node.address).collect())
+}
+
+/// Whether nothing but `own` listens at these addresses. They come from the bucket, which any mount
+/// can write, so they are never sent a token.
+async fn are_stopped(nodes: &[String], own: &Cluster) -> Outcome<bool> {
+    let own = addresses(own).await?;
+    let mut others = nodes.to_vec();
+    others.retain(|address| !own.contains(address));
+    Ok(all_refuse(&others).await)
+}
+
 impl Takeover {
-    /// Whether nothing but `successor` listens at the former cluster's addresses. They come from
-    /// the bucket, which any mount can write, so they are never sent a token.
-    pub(crate) async fn is_still_stopped(&self, successor: &Cluster) -> Outcome<bool> {
-        let own = successor.status().await?.nodes;
-        let mut former = self.nodes.clone();
-        former.retain(|address| own.iter().all(|node| node.address != *address));
-        Ok(all_refuse(&former).await)
+    /// Whether the former cluster still looks stopped from the cluster `own`.
+    pub(crate) async fn is_still_stopped(&self, own: &Cluster) -> Outcome<bool> {
+        are_stopped(&self.nodes, own).await
+    }
+
+    /// Whether this takeover began `epoch`, and the cluster that made it looks stopped too.
+    pub(crate) async fn has_ended(&self, epoch: u32, own: &Cluster) -> Outcome<bool> {
+        Ok(self.epoch == epoch && are_stopped(&self.successor, own).await?)
     }
 
     /// The error for a command that would delete objects.

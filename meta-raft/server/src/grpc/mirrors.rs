@@ -223,6 +223,7 @@ impl AdminService {
                 copies: self.ctx.state.copy_state(id),
                 copies_leased: leased as u64,
                 copiers: copiers as u64,
+                successor_epoch: self.ctx.state.regions(id).source.map_or(0, |it| it.epoch),
                 copy_clients,
                 digests_agreed: self.ctx.state.beats_agreed(id),
                 diverged: self.ctx.state.diverged(id).map(Into::into),

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use blockstore::StoreError;
 use heliofs_proto::v1;
 use meta_client::{Cluster, ClusterOptions, MetaUrl};
+use mirror_sync::fence;
 
 use super::{Options, Reached};
 use crate::commands::mirror::handover::other_side;
@@ -98,14 +100,16 @@ pub(super) fn forced(options: &Options, here: &v1::Volume) -> Outcome<Option<v1:
     Ok(fence)
 }
 
-/// The first epoch that no reachable bucket has seen. Two regions in one epoch would both delete.
+/// The first epoch that neither the mirror nor a reachable bucket has heard of. Two regions in one
+/// epoch would both delete.
 ///
 /// Errors: another region was promoted, and neither a fence store nor the operator says it is dead.
 pub(super) async fn free_epoch(
     options: &Options,
+    here: &v1::Volume,
     status: &v1::MirrorStatus,
     buckets: &[Reached],
-    is_fenced: bool,
+    store: Option<&v1::FenceStore>,
 ) -> Outcome<u32> {
     let epoch = |position: Option<v1::Position>| position.unwrap_or_default().epoch;
     let handed_over = status
@@ -113,14 +117,14 @@ pub(super) async fn free_epoch(
         .as_ref()
         .is_some_and(v1::MirrorOf::was_handed_over);
     let expected = epoch(status.applied).max(epoch(status.source_head)) + u32::from(handed_over);
-    let mut latest = 0;
+    let mut latest = status.successor_epoch;
     for bucket in buckets
         .iter()
         .filter_map(|(_, reached)| reached.as_ref().ok())
     {
         match bucket.epoch().await {
             Ok(epoch) => latest = latest.max(epoch),
-            Err(error) if is_fenced || options.even_if_superseded => {
+            Err(error) if store.is_some() || options.even_if_superseded => {
                 tracing::warn!(%error, "a bucket's epoch cannot be read");
             }
             Err(error) => {
@@ -131,11 +135,77 @@ pub(super) async fn free_epoch(
             }
         }
     }
-    if latest > expected && !is_fenced && !options.even_if_superseded {
+    if latest > expected
+        && !options.even_if_superseded
+        && latest > fenced_epoch(store, here).await?
+    {
         return Err(Failure::new(format!(
             "another region has already continued the volume in epoch {latest}"
         ))
         .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
     }
     Ok(latest + 1)
+}
+
+/// The latest epoch whose writer the fence store can stop. A promotion may have bypassed it.
+async fn fenced_epoch(store: Option<&v1::FenceStore>, here: &v1::Volume) -> Outcome<u32> {
+    let Some(store) = store else {
+        return Ok(0);
+    };
+    let register = fence::open(store, fence::prefix(here))?;
+    let holder = fence::holder(&register, here.id).await;
+    Ok(holder
+        .map_err(Failure::new)?
+        .map_or(0, |marker| marker.epoch))
+}
+
+/// Fails if the mirror's own bucket, the first of `buckets`, is known not to hold the volume.
+pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Outcome {
+    match buckets.first().filter(|_| !options.even_if_incomplete) {
+        Some((
+            name,
+            Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. })),
+        )) => {
+            let why = format!("the bucket {name} no longer holds the volume: {error}");
+            Err(Failure::new(why).hint(
+                "nothing was changed; fill it again with `heliofs mirror bucket`, or use \
+                 --even-if-incomplete",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A volume reads from two buckets at most. Fails if objects may exist only in a third one, from
+/// which the source is still copying.
+pub(super) async fn no_third_bucket(
+    options: &Options,
+    source: &Target,
+    theirs: &v1::Volume,
+    here: &v1::Volume,
+    status: &v1::MirrorStatus,
+) -> Outcome {
+    let is_filling = |copies: &v1::CopyState| copies.pending_segments > 0 || copies.first_walk;
+    let lacks = status
+        .copies
+        .as_ref()
+        .is_none_or(|it| is_filling(it) || it.quarantined_segments > 0);
+    let own = here.storage.clone().unwrap_or_default();
+    let third = theirs.second.as_ref().filter(|it| it.uuid != own.uuid);
+    let Some(third) = third.filter(|_| lacks && !options.even_if_incomplete) else {
+        return Ok(());
+    };
+    let all = source.cluster.mirror_status(Some(&source.volume)).await?;
+    if all
+        .iter()
+        .filter_map(|it| it.copies.as_ref())
+        .any(is_filling)
+    {
+        let why = format!("the source is still copying objects from {}", third.bucket);
+        return Err(Failure::new(why).hint(
+            "nothing was changed; run `heliofs mirror worker --once` at the source first. If that \
+             bucket is lost, use --even-if-incomplete",
+        ));
+    }
+    Ok(())
 }

@@ -156,6 +156,7 @@ impl Report {
             let Some(theirs) = self.require(theirs) else {
                 return;
             };
+            self.require(checks::no_third_bucket(options, source, &theirs, here, status).await);
             match &theirs.mirror {
                 None => {
                     self.require(expect_close(target).await);
@@ -174,6 +175,7 @@ impl Report {
         }
         let chosen = self.require(credentials::choose(options, here, theirs.as_ref()));
         let buckets = reach_buckets(chosen.as_ref().unwrap_or(here)).await;
+        self.require(checks::own_bucket(options, &buckets));
         for (name, reached) in &buckets {
             if let Err(error) = reached {
                 self.impact
@@ -181,7 +183,7 @@ impl Report {
             }
         }
         if options.force {
-            self.require(checks::free_epoch(options, status, &buckets, fence.is_some()).await);
+            self.require(checks::free_epoch(options, here, status, &buckets, fence.as_ref()).await);
         }
     }
 

@@ -17,6 +17,10 @@ use crate::volume::dump_file::HAS_ALL_LOG;
 /// The name under which the nodes list their own secret.
 const CLUSTER_SECRET: &str = "cluster-secret";
 
+/// What a forced promotion does to a source that is alive after all.
+pub(super) const SUPERSEDED: &str = "becomes read-only once it learns of the new epoch, even if \
+    this mirror's slot was deleted; for a test copy, use `heliofs load --drill`";
+
 /// One thing that needs the operator's attention.
 #[derive(Serialize)]
 pub(super) struct Finding {
@@ -216,6 +220,9 @@ impl Impact {
                     false => "are read-only; the promotion replaces them with the source's",
                 },
             );
+        }
+        if let Some(mirror) = here.mirror.as_ref().filter(|_| forced) {
+            self.add("source", &mirror.source, SUPERSEDED);
         }
         match &here.second {
             None => self.add(
