@@ -1,5 +1,6 @@
 //! A volume's buckets may get another address or other keys (`heliofs config`) while mounts and workers run, which take them up here.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,17 @@ pub(crate) fn of(welcome: &Welcome) -> Buckets {
         welcome.storage.clone().unwrap_or_default(),
         welcome.second.clone(),
     )
+}
+
+/// Leaves out the bucket of a promoted volume's former source if it is a directory that is gone.
+/// Unlike a remote bucket, it cannot even be opened, and its loss may be why the mirror was promoted.
+/// `is_required` keeps it regardless, as a mirror must.
+pub(crate) fn without_lost_source((own, second): Buckets, is_required: bool) -> Buckets {
+    (own, second.filter(|second| is_required || !is_lost(second)))
+}
+
+fn is_lost(storage: &StorageConfig) -> bool {
+    storage.storage == "file" && !Path::new(storage.bucket.trim_start_matches("file://")).is_dir()
 }
 
 /// How they are reached; other settings are no reason to do anything.
@@ -100,6 +112,13 @@ pub(crate) async fn follow(
         }
         access = access.reloaded();
         let wanted = access.apply(now.0.clone(), now.1.clone());
+        let lacks_source = open.second.is_empty();
+        let wanted = wanted.map(|wanted| without_lost_source(wanted, !lacks_source));
+        if lacks_source && wanted.as_ref().is_ok_and(|wanted| wanted.1.is_some()) {
+            // The former source's directory is back.
+            session.reconnect();
+            continue;
+        }
         let is_in_use = wanted.is_ok_and(|wanted| ways(&wanted) == ways(&in_use));
         if is_in_use && ways(&now) == ways(&said) {
             continue;
@@ -158,6 +177,7 @@ async fn take_up(
     for reach in &open.own {
         reach.change(&storage)?;
     }
+    let second = second.filter(|_| !open.second.is_empty());
     if let Some(second) = &second {
         for reach in &open.second {
             reach.change(second)?;

@@ -151,3 +151,27 @@ fn clients_that_cannot_follow_report_it_and_a_gateway_serves_nothing_stale() {
     site.rejoin();
     eventually("current data", || shows(&mount, "docs/key", "new"));
 }
+
+#[test]
+fn clients_work_without_the_former_source_s_directory_and_use_it_when_it_is_back() {
+    let mut site = Deployment::start();
+    site.add_replica_bucket();
+    let gateway = site.gateway(&site.both(), &[]);
+    gateway.make_bucket();
+    assert_eq!(gateway.put("docs/uncopied", "old"), 200);
+    catch_up(&site.a, &site.b, VOLUME);
+    site.a.kill_node(0);
+    let (bucket, aside) = (site.file("bucket-a"), site.file("aside"));
+    fs::rename(&bucket, &aside).unwrap();
+    site.promote(&site.b, &FORCE);
+
+    let mount = site.mount(&url(&site.b), &["--io-timeout", "3s"]);
+    mount.process.wait_for_line("bucket directory is missing");
+    site.proxy(&url(&site.b)).wait_until_ready();
+    eventually("an upload", || gateway.put("docs/key", "new") == 200);
+    assert!(shows(&mount, "docs/key", "new"));
+    assert!(fs::read(mount.join("docs/uncopied")).is_err());
+
+    fs::rename(aside, bucket).unwrap();
+    eventually("the old data", || shows(&mount, "docs/uncopied", "old"));
+}

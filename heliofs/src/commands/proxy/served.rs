@@ -180,8 +180,7 @@ impl Served {
         let site = self.site();
         let (region, found) = self.locate(&site).await?;
         let access = self.access.reloaded();
-        let storage = found.storage.clone().unwrap_or_default();
-        let wanted = access.apply(storage, found.second.clone())?;
+        let wanted = resolve(&access, &found)?;
         let is_same_cluster = region.cluster.is(&site.region.cluster);
         if is_same_cluster && readdress::ways(&wanted) == readdress::ways(&site.buckets) {
             self.site.lock().epoch = epoch(&found);
@@ -222,10 +221,19 @@ fn epoch(volume: &v1::Volume) -> u32 {
     volume.position.unwrap_or_default().epoch
 }
 
-/// A volume's buckets as they are reached from here; they answer.
-async fn reach(access: &BucketAccess, found: &v1::Volume) -> Outcome<Buckets> {
+/// A volume's buckets as they are reached from here.
+fn resolve(access: &BucketAccess, found: &v1::Volume) -> Outcome<Buckets> {
     let storage = found.storage.clone().unwrap_or_default();
     let buckets = access.apply(storage, found.second.clone())?;
+    Ok(readdress::without_lost_source(
+        buckets,
+        found.mirror.is_some(),
+    ))
+}
+
+/// Like [`resolve`], and verifies that the volume's own bucket responds.
+async fn reach(access: &BucketAccess, found: &v1::Volume) -> Outcome<Buckets> {
+    let buckets = resolve(access, found)?;
     segments::bucket(&buckets.0, lookup::prefix(found)).await?;
     Ok(buckets)
 }

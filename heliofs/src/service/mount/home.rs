@@ -61,6 +61,12 @@ impl Opened {
         storage: &StorageConfig,
         second: Option<&StorageConfig>,
     ) -> Outcome<Self> {
+        if let (Some(lost), None) = (&welcome.second, second) {
+            tracing::warn!(
+                bucket = lost.bucket,
+                "the former source's bucket directory is missing; data that was not copied from it is unreadable until it is back"
+            );
+        }
         let serving = &home.serving;
         let (storage, opener) = home.unlocked.apply(storage, &serving.passphrase)?;
         let storage = &storage;
@@ -213,7 +219,8 @@ impl Home {
     /// The buckets that `welcome` names, as they are reached from here.
     pub(super) fn buckets(&self, welcome: &Welcome) -> Outcome<readdress::Buckets> {
         let (storage, second) = readdress::of(welcome);
-        self.serving.buckets.reloaded().apply(storage, second)
+        let buckets = self.serving.buckets.reloaded().apply(storage, second)?;
+        Ok(readdress::without_lost_source(buckets, welcome.mirror))
     }
 
     /// Starts checking whether `fs` can be served.
@@ -315,7 +322,15 @@ impl Arrival for Home {
     fn arrived(&self, welcome: &Welcome) -> Result<(), String> {
         let mut now = self.now.lock();
         let named = named(welcome);
-        if now.named == named {
+        let fs = now
+            .mounted
+            .as_ref()
+            .and_then(|mounted| mounted.fs.upgrade());
+        let is_source_back = fs.is_some_and(|fs| fs.store().second_bucket().is_none())
+            && self
+                .buckets(welcome)
+                .is_ok_and(|buckets| buckets.1.is_some());
+        if now.named == named && !is_source_back {
             return Ok(());
         }
         let Some(mounted) = &mut now.mounted else {
