@@ -9,12 +9,11 @@ use axum::http::{Method, StatusCode};
 use super::{Asking, Refusal};
 use crate::objects::name::unescape;
 
-/// Headers of writes that ask for a condition, a partial update, an ACL or synchronization.
-const UNSUPPORTED_HEADERS: [&str; 6] = [
+/// Headers of writes that ask for a condition, a partial update or synchronization.
+const UNSUPPORTED_HEADERS: [&str; 5] = [
     "content-range",
     "if-match",
     "if-unmodified-since",
-    "x-account-access-control",
     "x-container-sync-to",
     "x-if-delete-at",
 ];
@@ -26,14 +25,13 @@ fn is_read(method: &Method) -> bool {
 fn accepts(method: &Method, name: &str, value: &str) -> bool {
     match (name, method.as_str()) {
         ("version-id", _) => value == "null",
-        ("part-number" | "versions", _) => false,
+        ("bulk-delete" | "extract-archive" | "part-number" | "versions", _) => false,
         _ if is_read(method) => true,
         ("multipart-manifest", "PUT") => matches!(value, "put" | "get"),
         ("multipart-manifest", "DELETE") => matches!(value, "delete" | "get"),
         ("multipart-manifest" | "symlink", _) => value == "get",
-        // These choose the form and timing of the response, not the effect.
-        ("async" | "format" | "heartbeat", _) => true,
-        _ => false,
+        // The arms above cover Swift's features. Swift itself ignores all other parameters.
+        _ => true,
     }
 }
 
