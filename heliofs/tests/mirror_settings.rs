@@ -6,6 +6,7 @@ use std::fs;
 use std::time::Duration;
 
 use support::mirror::{VOLUME, catch_up, mirror_of, wait_for_status};
+use support::odd_s3::OddS3;
 use support::token::keep;
 use support::{Cluster, Mount, noise, wait_for};
 
@@ -157,4 +158,47 @@ fn volumes_of_further_meta_stores_are_mirrored_or_named() {
     let mount = mirror.mount("music");
     assert!(fs::read(mount.join("song")).unwrap() == noise(50_000, 1));
     mount.unmount();
+}
+
+#[test]
+fn new_read_only_credentials_leave_the_mirror_its_own_write_credentials() {
+    let (s3, source) = (OddS3::start(&[]), cluster(&[]));
+    let run = |region: &Cluster, command: &str, flags: &[&str]| {
+        let url = region.volume_url(VOLUME);
+        let ran = region.run_with(&[&[command, &url], flags].concat(), |command| {
+            command.env("HELIOFS_SECRET_KEY", "secret");
+            command.env("HELIOFS_READ_ONLY_SECRET_KEY", "secret");
+        });
+        ran.success();
+    };
+    let bucket = s3.url("b");
+    run(
+        &source,
+        "format",
+        &[
+            "--storage",
+            "s3",
+            "--bucket",
+            &bucket,
+            "--access-key",
+            "writer",
+            "--read-only-access-key",
+            "old-reader",
+        ],
+    );
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, VOLUME);
+    run(&mirror, "config", &["--access-key", "own-writer"]);
+    run(&source, "config", &["--read-only-access-key", "new-reader"]);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let token = meta_client::Token::from_file(&mirror.token_file).unwrap();
+    let client = meta_client::Cluster::from_url(&mirror.url().parse().unwrap(), token);
+    wait_for("the new credentials", Duration::from_secs(60), || {
+        let storage = runtime
+            .block_on(client.get_volume(VOLUME))
+            .unwrap()
+            .storage?;
+        assert_eq!(storage.access_key, "own-writer");
+        (storage.read_only_credentials?.access_key == "new-reader").then_some(())
+    });
 }

@@ -29,14 +29,38 @@ fn with_format(storage: &StorageConfig, format: &StorageConfig) -> StorageConfig
     }
 }
 
+fn credentials(storage: &StorageConfig) -> v1::BucketCredentials {
+    v1::BucketCredentials {
+        access_key: storage.access_key.clone(),
+        secret_key: storage.secret_key.clone(),
+    }
+}
+
 /// Applies to `own` what the source has changed between `before` and `theirs`.
 fn merge(own: &StorageConfig, before: &StorageConfig, theirs: &StorageConfig) -> StorageConfig {
-    let same_access = with_format(before, theirs) == *theirs;
     let same_format = with_format(theirs, before) == *theirs;
-    with_format(
-        if same_access { own } else { theirs },
-        if same_format { own } else { theirs },
-    )
+    let format = if same_format { own } else { theirs };
+    let [old, new] = [before, theirs].map(|it| (&it.uuid, &it.storage, &it.bucket, &it.region));
+    if old != new {
+        // The mirror's own address and credentials were for the previous bucket.
+        return with_format(theirs, format);
+    }
+    let mut merged = with_format(own, format);
+    if with_format(before, theirs) == *theirs {
+        return merged;
+    }
+    let has_own_writer = !own.write_withheld && credentials(own) != credentials(before);
+    if theirs.write_withheld && has_own_writer {
+        // Read-only credentials do not replace those that the mirror was given for a promotion.
+        if own.read_only_credentials == Some(credentials(before)) {
+            merged.read_only_credentials = Some(credentials(theirs));
+        }
+    } else {
+        merged.access_key.clone_from(&theirs.access_key);
+        merged.secret_key.clone_from(&theirs.secret_key);
+        merged.write_withheld = theirs.write_withheld;
+    }
+    merged
 }
 
 /// The storage settings of one mirror.
