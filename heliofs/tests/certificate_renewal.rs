@@ -187,3 +187,38 @@ fn a_node_does_not_start_with_a_file_above_the_limit() {
         );
     }
 }
+
+#[test]
+fn nodes_and_proxies_are_not_ready_while_their_certificate_is_expired() {
+    let ca = Ca::new("ours");
+    let (node, cache) = (Server::new(&ca), Server::new(&ca));
+    let monitor = Monitor::on_free_port();
+    let flags = [&node.flags()[..], &monitor.flags()].concat();
+    let mut cluster = Cluster::with_dirs(1, |_, _| None, &flags);
+    cluster.format_file("expired", &[]);
+    let expire = |server: &Server| {
+        server.renew(&ca, "old", |it| {
+            it.not_after = (SystemTime::now() - HOUR).into()
+        });
+    };
+    let is_ready_once_renewed = |server: &Server, monitor: &Monitor| {
+        wait_for("the reason", Duration::from_secs(60), || {
+            monitor
+                .wait_for_readiness("503")
+                .contains("has expired")
+                .then_some(())
+        });
+        server.renew(&ca, "new", |_| {});
+        monitor.wait_for_readiness("200");
+    };
+
+    expire(&cache);
+    let folder = cluster.directory.join("proxy");
+    let proxy = Proxy::of(&cluster, "expired", &folder, &cache.flags());
+    is_ready_once_renewed(&cache, &Monitor(proxy.address.clone()));
+
+    cluster.stop_node(0);
+    expire(&node);
+    cluster.start_node(0);
+    is_ready_once_renewed(&node, &monitor);
+}

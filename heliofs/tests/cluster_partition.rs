@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use support::mirror::{catch_up, mirror_of, wait_for_status};
 use support::{Cluster, Lan, Load, wait_for};
 
 /// Quick elections, with room for two busy cores.
@@ -220,4 +221,34 @@ fn five_voters_with_uneven_logs_commit_only_what_a_majority_has() {
     }
     writing.join().unwrap().expect("it waited for the majority");
     mount.unmount();
+}
+
+#[test]
+fn a_mirror_leaves_a_source_node_that_has_lost_its_quorum() {
+    let lan = Lan::new(3);
+    let source = Cluster::in_lan(&lan, &TIMINGS);
+    source.format_file("far", &[]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "far");
+
+    // One of the three streams to the mirror, which still reaches it.
+    for isolated in 0..3 {
+        lan.heal();
+        lan.isolate(isolated);
+        let majority = [(isolated + 1) % 3, (isolated + 2) % 3];
+        wait_for("a write through the majority", PROGRESS, || {
+            changes(&source, &majority, "far", isolated as u32 + 2).then_some(())
+        });
+        let url = format!("{}/far", source.url_of(&majority));
+        let token = source.run(&["mirror", "token", &url]).success().out;
+        let url = mirror.volume_url("far");
+        mirror
+            .run(&["mirror", "wait", &url, token.trim(), "--timeout", "60s"])
+            .success();
+    }
+
+    lan.isolate(0);
+    wait_for_status(&mirror, "far", "the report of a stall", |status| {
+        status["doing"] == "cut-off"
+    });
 }

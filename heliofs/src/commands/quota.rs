@@ -240,7 +240,9 @@ async fn change(session: &Session, op: Op, shown: &str) -> Outcome<v1::Reply> {
             .hint("try again when `heliofs quota list` says so no more"),
             FsError::NotFound => Failure::new(format!("{shown} has no quota")),
             FsError::NotPermitted => needs_admin_token(),
- FsError::ReadOnly if session.welcome().read_only && !session.welcome().mirror => needs_admin_token(),
+            FsError::ReadOnly if session.welcome().read_only && !session.welcome().mirror => {
+                needs_admin_token()
+            }
             FsError::TooBig => Failure::new(format!(
                 "{shown}: too many quotas would lie in each other (at most {QUOTA_DEPTH_MAX})"
             ))

@@ -28,6 +28,7 @@ enum Cause {
     NoVolume,
     Superseded,
     Fenced,
+    Certificate,
     Bucket,
 }
 
@@ -37,6 +38,7 @@ impl Cause {
             Self::NoQuorum => "the metadata cluster is unreachable or has no quorum",
             Self::Rejected => "the metadata cluster rejects the token, or TLS with it fails",
             Self::NoVolume => "the metadata cluster no longer has the volume",
+            Self::Certificate => "its TLS certificate has expired or is not valid yet",
             Self::Superseded => "the metadata cluster is superseded, so its data may be stale",
             Self::Fenced => "the metadata cluster cannot renew its lease in the fence store",
             Self::Bucket => "the bucket is unreachable or rejects the credentials",
@@ -106,6 +108,13 @@ fn judge(volume: &Volume, bucket_epoch: Result<u32, StoreError>) -> Result<(), F
     }
 }
 
+fn check_certificate() -> Result<(), Fault> {
+    if meta_transport::tls::Status::serves_expired_certificate() {
+        return Err(Cause::Certificate.with("replace the file of --tls-cert"));
+    }
+    Ok(())
+}
+
 /// The result of the latest check of one volume.
 pub(crate) struct Health {
     volume: String,
@@ -132,6 +141,7 @@ impl Health {
 
     /// Publishes the result of a check, and logs it if it has changed.
     pub(crate) fn record(&self, result: Result<(), Fault>) {
+        let result = result.and_then(|()| check_certificate());
         let cause = result.as_ref().err().map(|fault| fault.cause);
         self.ready.set(cause.is_none().into());
         if std::mem::replace(&mut *self.cause.lock(), cause) == cause {
@@ -231,7 +241,7 @@ impl SessionHealth {
         let cause = result.as_ref().err().map(|fault| fault.cause);
         let mut verdict = self.verdict.lock();
         let is_conclusive = match cause {
-            None | Some(Cause::Superseded) => true,
+            None | Some(Cause::Superseded | Cause::Certificate) => true,
             // The bucket may have been the only witness of a later epoch.
             Some(Cause::Bucket | Cause::Fenced) => welcome.mirror || verdict.about != about,
             Some(Cause::NoQuorum | Cause::Rejected | Cause::NoVolume) => false,

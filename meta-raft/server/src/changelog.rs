@@ -19,6 +19,7 @@ use crate::damage::Damage;
 use crate::grpc::checks::{Answer, internal};
 use crate::grpc::status;
 use crate::observer::{AppliedItem, ApplyObserver};
+use crate::raft::admin::RaftAdmin;
 use crate::raft::purge::LogHolds;
 use crate::sessions::Context;
 use crate::store::local::Place;
@@ -82,6 +83,7 @@ impl ApplyObserver for Applies {
 #[derive(Clone)]
 pub struct ChangelogService {
     ctx: Context,
+    raft: RaftAdmin,
     log: LogStore,
     holds: LogHolds,
     applies: Applies,
@@ -93,6 +95,7 @@ impl ChangelogService {
     pub fn new(ctx: Context, node: &NodeContext, applies: Applies) -> Self {
         Self {
             ctx,
+            raft: node.raft.clone(),
             log: node.log.clone(),
             holds: node.log_holds.clone(),
             applies,
@@ -352,10 +355,14 @@ impl Changelog for ChangelogService {
         if !ask.follow {
             // The end is what is committed now, not what this replica has heard of.
             self.ctx.catch_up().await?;
+        } else if after >= self.ctx.position_of(id) {
+            // Without a quorum a node still sends what it has applied: that may be the last copy.
+            require_quorum(&self.raft)?;
         }
         let place = self.place(id, after).await?;
         let (frames, receiver) = mpsc::channel(FRAMES_MAX);
         let follower = Follower {
+            raft: self.raft.clone(),
             state: self.ctx.state.clone(),
             log: self.log.clone(),
             holds: self.holds.clone(),
@@ -388,8 +395,16 @@ impl Changelog for ChangelogService {
     }
 }
 
+/// A node without a quorum cannot tell an idle volume from one that the other nodes go on changing,
+/// so it sends its followers elsewhere instead of telling them that they are up to date.
+fn require_quorum(raft: &RaftAdmin) -> Result<(), Status> {
+    raft.quorum_problem()
+        .map_or(Ok(()), |why| Err(Status::unavailable(why)))
+}
+
 /// One follower's task.
 struct Follower {
+    raft: RaftAdmin,
     state: State,
     log: LogStore,
     holds: LogHolds,
@@ -425,7 +440,10 @@ impl Follower {
             match waited {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(Status::unavailable("the node is stopping")),
-                Err(_) => self.beat().await?,
+                Err(_) => {
+                    require_quorum(&self.raft)?;
+                    self.beat().await?;
+                }
             }
         }
     }
@@ -489,6 +507,7 @@ impl Follower {
                 return Ok(ready);
             }
             if told.elapsed() >= BEAT_EVERY {
+                require_quorum(&self.raft)?;
                 told = Instant::now();
                 self.send(v1::ChangelogFrame::default()).await?;
             }

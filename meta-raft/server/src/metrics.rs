@@ -1,7 +1,6 @@
 //! Prometheus metrics of a node, and whether it can serve. The command shows both over HTTP.
 
 mod cluster;
-mod quorum;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,7 +15,6 @@ use prometheus::{
     TextEncoder, exponential_buckets,
 };
 
-use self::quorum::QuorumProbe;
 use crate::context::NodeContext;
 use crate::mirrors::MirrorBoard;
 use crate::observer::{AppliedItem, ApplyObserver};
@@ -49,7 +47,6 @@ pub struct Metrics {
     leads: IntGauge,
     has_quorum: IntGauge,
     ready: IntGauge,
-    probe: QuorumProbe,
     disk_free: IntGauge,
     mirror_lag_seconds: GaugeVec,
     mirror_lag_entries: GaugeVec,
@@ -132,7 +129,6 @@ impl Metrics {
                 "heliofs_meta_ready_bool",
                 "1 while /ready responds with 200",
             ),
-            probe: QuorumProbe::default(),
             disk_free: gauge(
                 "heliofs_meta_disk_free_bytes",
                 "Free space of the disk with the data directory",
@@ -156,7 +152,7 @@ impl Metrics {
         let failed_votes = node.raft.dialer.failed_votes.total.clone();
         register(&self.registry, Ok(failed_votes));
         let (reads, leadership) = (node.reads.clone(), node.leadership.clone());
-        let probe = self.probe.clone();
+        let probe = node.raft.quorum.clone();
         node.tasks
             .spawn(probe.run(reads, leadership, node.cancel.clone()));
     }
@@ -225,7 +221,7 @@ impl Shown {
         set(&metrics.flushed, status.flushed_index);
         set(&metrics.term, status.term);
         let leads = status.role == "leader";
-        let has_quorum = metrics.probe.problem(&self.raft, leads).is_none();
+        let has_quorum = self.raft.quorum_problem().is_none();
         set(&metrics.leads, u64::from(leads && has_quorum));
         set(&metrics.has_quorum, u64::from(has_quorum));
         set(&metrics.ready, u64::from(self.not_ready().is_none()));
@@ -290,8 +286,10 @@ impl Shown {
         if status.leader == 0 {
             return Some("no leader is known".to_owned());
         }
-        let leads = status.role == "leader";
-        if let Some(problem) = self.metrics.probe.problem(&self.raft, leads) {
+        if meta_transport::tls::Status::serves_expired_certificate() {
+            return Some("its TLS certificate has expired or is not valid yet".to_owned());
+        }
+        if let Some(problem) = self.raft.quorum_problem() {
             return Some(problem.to_owned());
         }
         let behind = status.committed_index.saturating_sub(status.applied_index);

@@ -43,6 +43,7 @@ use crate::raft::machine::StateMachine;
 use crate::raft::members::{self, Members};
 use crate::raft::network::{Dialer, Peers};
 use crate::raft::purge::{LogHolds, PurgeDriver};
+use crate::raft::quorum::QuorumProbe;
 use crate::raft::service::TransportService;
 use crate::read_gate::ReadGate;
 use crate::room::Room;
@@ -228,6 +229,7 @@ impl Node {
             log: log.clone(),
             leadership: leadership.clone(),
             room: Room::default(),
+            quorum: QuorumProbe::default(),
         };
         let ends = AppendEnds::default();
         if config.reads == ReadMode::ReadIndex {

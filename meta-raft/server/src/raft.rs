@@ -22,6 +22,7 @@ pub mod machine;
 pub mod members;
 pub mod network;
 pub mod purge;
+pub(crate) mod quorum;
 pub mod service;
 pub mod snapshot;
 pub mod types;

@@ -24,6 +24,7 @@ use super::wire;
 use crate::auth::TokenBearer;
 use crate::leadership::{Leadership, Peer};
 use crate::proposer::{LocalReply, ProposeError, Proposed, Proposer};
+use crate::raft::quorum::QuorumProbe;
 use crate::room::Room;
 use crate::store::identity::Identity;
 use crate::store::{LogStore, State};
@@ -85,6 +86,7 @@ pub struct RaftAdmin {
     pub(crate) log: LogStore,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) room: Room,
+    pub(crate) quorum: QuorumProbe,
 }
 
 pub(super) fn refused(why: impl Into<String>) -> AdminError {

@@ -1,6 +1,7 @@
 //! Reports the certificates that this process uses, for monitoring.
 
 use std::sync::{Arc, Weak};
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 
@@ -34,6 +35,16 @@ impl Status {
     pub fn of_process() -> Vec<Self> {
         let all: Vec<_> = LOADED.lock().iter().filter_map(Weak::upgrade).collect();
         all.iter().map(|tls| Self::of(tls)).collect()
+    }
+
+    /// Whether a server of this process presents a certificate outside its validity period, which
+    /// every new TLS client rejects.
+    pub fn serves_expired_certificate() -> bool {
+        let now = SystemTime::now();
+        let mut own = Self::of_process()
+            .into_iter()
+            .filter_map(|status| status.own);
+        own.any(|own| !(own.from..=own.until).contains(&now))
     }
 
     fn of(tls: &Tls) -> Self {

@@ -58,22 +58,24 @@ impl QuorumProbe {
         let since = results.failing_as_leader.unwrap_or(now);
         results.failing_as_leader = (leads && !succeeded).then_some(since);
     }
+}
 
+impl RaftAdmin {
     /// Why this node cannot count on a quorum; `None` if it can.
-    pub(super) fn problem(&self, raft: &RaftAdmin, leads: bool) -> Option<&'static str> {
+    pub(crate) fn quorum_problem(&self) -> Option<&'static str> {
         // Long enough for one failed probe and an election, so that readiness does not flap.
-        let grace = 2 * raft.dialer.patience() + PROBE_EVERY;
-        if !leads {
-            let succeeded = self.0.lock().succeeded;
+        let grace = 2 * self.dialer.patience() + PROBE_EVERY;
+        if self.leadership.borrow().leading().is_none() {
+            let succeeded = self.quorum.0.lock().succeeded;
             return succeeded.is_none_or(|at| at.elapsed() > grace).then_some(
                 "no quorum: this node cannot reach a leader that has a majority, or has not caught up with it",
             );
         }
         // A new leader is ready as soon as it is acknowledged, without waiting for a probe.
-        if !raft.is_acknowledged_within(grace) {
+        if !self.is_acknowledged_within(grace) {
             return Some("no quorum: a majority of the nodes does not respond to this leader");
         }
-        let failing = self.0.lock().failing_as_leader;
+        let failing = self.quorum.0.lock().failing_as_leader;
         failing
             .is_some_and(|since| since.elapsed() > grace)
             .then_some("this leader cannot complete reads: check its disk and its network latency")
