@@ -23,6 +23,9 @@ fn at(cluster: &Cluster, command: &str) -> Ran {
 
 fn rejoin(old: &Cluster, new: &Cluster) {
     at(old, &format!("mirror rejoin --of {}/vol", new.url())).success();
+    wait_for_status(old, "vol", "the change of source", |it| {
+        it["doing"] == "following" && it["source"] == new.url()
+    });
     catch_up(new, old, "vol");
 }
 

@@ -13,6 +13,14 @@ const HINT: &str =
 /// The mirror's volume with the buckets and credentials that the promotion uses. `theirs` is the
 /// source's volume as its admin sees it, if the source responds.
 pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) -> Outcome<Volume> {
+    if !options.keys.given() && theirs.is_some_and(|theirs| has_unflagged_reader(here, theirs)) {
+        return Err(
+            Failure::new("the mirror has only read-only credentials").hint(
+                "upgrade its nodes first, or pass --access-key and --secret-key-file; earlier \
+             releases give those credentials to read-only tokens too",
+            ),
+        );
+    }
     let mut chosen = here.clone();
     if let Some(theirs) = theirs.and_then(|theirs| theirs.storage.as_ref()) {
         for ours in chosen.storage.iter_mut().chain(&mut chosen.second) {
@@ -36,6 +44,17 @@ pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) 
         (own.access_key, own.secret_key, own.write_withheld) = (access_key, secret_key, false);
     }
     Ok(chosen)
+}
+
+/// Nodes of earlier releases store the source's read-only credentials without `write_withheld`.
+fn has_unflagged_reader(here: &Volume, theirs: &Volume) -> bool {
+    let (Some(ours), Some(theirs)) = (&here.storage, &theirs.storage) else {
+        return false;
+    };
+    let reader = theirs.read_only_credentials.as_ref();
+    !ours.write_withheld
+        && ours.uuid == theirs.uuid
+        && reader.is_some_and(|it| it.access_key == ours.access_key)
 }
 
 /// Writes a probe into the volume's own bucket, which is the first of `buckets`. Only a denial
@@ -93,4 +112,31 @@ pub(super) async fn store(target: &Target, here: &Volume, chosen: &Volume) -> Ou
     };
     target.cluster.update_volume(update).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use heliofs_proto::v1::{BucketCredentials, StorageConfig};
+
+    use super::*;
+
+    #[test]
+    fn read_only_credentials_are_recognized_at_a_mirror_of_an_earlier_release() {
+        let volume = |key: &str, write_withheld| Volume {
+            storage: Some(StorageConfig {
+                access_key: key.to_owned(),
+                write_withheld,
+                read_only_credentials: Some(BucketCredentials {
+                    access_key: "reader".to_owned(),
+                    secret_key: "secret".to_owned(),
+                }),
+                ..StorageConfig::default()
+            }),
+            ..Volume::default()
+        };
+        let source = volume("writer", false);
+        assert!(has_unflagged_reader(&volume("reader", false), &source));
+        assert!(!has_unflagged_reader(&volume("reader", true), &source));
+        assert!(!has_unflagged_reader(&source, &source));
+    }
 }
