@@ -2,6 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::Write;
+use std::time::Duration;
+
+use heliofs_proto::v1::DemoteVolumeRequest;
+use meta_client::{Cluster, ClusterOptions, Dial, Region, Session, SessionOptions, Token};
+use meta_transport::{Files, Tls};
 
 use super::deployment::{Deployment, content, eventually, shows, store, url};
 use crate::support::mirror::{VOLUME, catch_up, wait_complete};
@@ -174,4 +179,46 @@ fn clients_work_without_the_former_source_s_directory_and_use_it_when_it_is_back
 
     fs::rename(aside, bucket).unwrap();
     eventually("the old data", || shows(&mount, "docs/uncopied", "old"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_begins_during_a_handover_waits_for_the_new_source() {
+    let site = Deployment::start();
+    let files = Files {
+        ca: site.file("ca.pem").into(),
+        own: None,
+    };
+    let options = ClusterOptions {
+        dial: Dial::new(Some(Tls::load(files, false).unwrap())),
+        ..ClusterOptions::default()
+    };
+    let connect = |cluster: &crate::support::Cluster, token| {
+        let token = Token::from_file(token).unwrap();
+        Cluster::new(vec![cluster.nodes[0].address()], token, options.clone())
+    };
+    let demote = DemoteVolumeRequest {
+        volume: VOLUME.to_owned(),
+        successor: url(&site.b),
+        hand_over: true,
+        ..DemoteVolumeRequest::default()
+    };
+    let admin = connect(&site.a, &site.a.token_file);
+    admin
+        .demote_volume_within(demote, Duration::from_secs(60))
+        .await
+        .unwrap();
+
+    let both = SessionOptions {
+        volume: VOLUME.to_owned(),
+        others: vec![Region {
+            cluster: connect(&site.b, &site.token),
+            volume: VOLUME.to_owned(),
+        }],
+        ..SessionOptions::default()
+    };
+    let mut attaching = tokio::spawn(Session::attach(connect(&site.a, &site.token), both));
+    let early = tokio::time::timeout(Duration::from_secs(2), &mut attaching).await;
+    assert!(early.is_err(), "a session began while no cluster writes");
+    site.promote(&site.b, &[]);
+    assert!(!attaching.await.unwrap().unwrap().welcome().mirror);
 }

@@ -7,10 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{Region, Reign, Standing, greatest, look, look_at_all, pick, standing};
 use crate::cluster::Cluster;
 use crate::error::{AttachError, ClusterError};
+
+/// How often the regions are queried while a new session waits for a handover to end.
+const POLL_HANDOVER: Duration = Duration::from_millis(200);
 
 /// What each region reported, in the order of the set.
 type Reports = Vec<Result<Standing, ClusterError>>;
@@ -87,7 +91,7 @@ impl RegionSet {
             self.discover(least.writes).await;
         }
         if self.has_several() {
-            let (regions, reports) = self.survey(least.writes).await;
+            let (regions, reports) = self.survey_after_handover(least.writes).await;
             super::log_silent(&regions, &reports);
             return pick(&regions, reports, least);
         }
@@ -95,6 +99,44 @@ impl RegionSet {
             true => Ok((0, Standing::default())),
             // It may have been recovered without its latest changes.
             false => Ok((0, standing(&self.get(0)).await)),
+        }
+    }
+
+    /// Like [`Self::survey`], but waits through a handover as through an election. A session that
+    /// began at the former source would read stale data as soon as the successor accepts writes.
+    async fn survey_after_handover(&self, wrote: bool) -> (Vec<Region>, Reports) {
+        let deadline = Instant::now() + self.get(0).cluster.options().deadline;
+        loop {
+            let (regions, mut reports) = self.survey(wrote).await;
+            let best = greatest(&reports).map(|(_, best)| best.reign);
+            let is_best = |it: &Standing| Some(it.reign) == best;
+            if !reports
+                .iter()
+                .flatten()
+                .any(|it| is_best(it) && it.handed_over)
+            {
+                return (regions, reports);
+            }
+            if Instant::now() >= deadline {
+                // The promotion was interrupted. Unlike the former source, a mirror will not stay
+                // frozen when it is completed.
+                if reports
+                    .iter()
+                    .flatten()
+                    .any(|it| is_best(it) && !it.handed_over)
+                {
+                    for report in &mut reports {
+                        if report.as_ref().is_ok_and(|it| it.handed_over) {
+                            *report = Err(ClusterError::Invalid(
+                                "it has handed the volume over".to_owned(),
+                            ));
+                        }
+                    }
+                }
+                return (regions, reports);
+            }
+            tracing::debug!("waiting for a promotion to complete");
+            tokio::time::sleep(POLL_HANDOVER).await;
         }
     }
 

@@ -60,6 +60,16 @@ impl Shared {
         self.regions.get(self.home.lock().0)
     }
 
+    /// For a new session that finds itself at a mirror: whether its cluster may have stepped down
+    /// after it was chosen, while another one is known.
+    async fn may_have_missed_handover(&self) -> bool {
+        if self.regions.has_several() {
+            return self.home.lock().1.reign.writes;
+        }
+        self.regions.discover(false).await;
+        self.regions.has_several()
+    }
+
     /// Waits until the volume is written elsewhere, looking every `pause`.
     async fn successor(&self, pause: Duration) -> (usize, Standing) {
         let at = self.home.lock().0;
@@ -375,16 +385,13 @@ impl Driver {
             ended: CancellationToken::new(),
             next_line: AtomicU64::new(1),
         });
-        let attempt = |peer| attach(shared.clone(), peer);
-        let attached = race(&shared.region().cluster, None, false, attempt, |_| {})
-            .await
-            .map_err(|error| match error {
-                ClusterError::NotFound(detail) => AttachError::NoVolume {
-                    volume: shared.region().volume.clone(),
-                    detail,
-                },
-                error => AttachError::Cluster(error),
-            })?;
+        let mut attached = attach_first(&shared).await?;
+        if attached.welcome.mirror && shared.may_have_missed_handover().await {
+            drop(attached);
+            let home = shared.regions.choose(least).await?;
+            *shared.home.lock() = home;
+            attached = attach_first(&shared).await?;
+        }
         let arrived = shared.arrive(&attached.welcome).await;
         arrived.map_err(ClusterError::Invalid)?;
         let driver = Self {
@@ -593,6 +600,20 @@ impl Driver {
         }
         Ok(())
     }
+}
+
+/// Opens the first stream of a session, in the region that was chosen.
+async fn attach_first(shared: &Arc<Shared>) -> Result<Attached, AttachError> {
+    let region = shared.region();
+    let attempt = |peer| attach(shared.clone(), peer);
+    let attached = race(&region.cluster, None, false, attempt, |_| {}).await;
+    attached.map_err(|error| match error {
+        ClusterError::NotFound(detail) => AttachError::NoVolume {
+            volume: region.volume.clone(),
+            detail,
+        },
+        error => AttachError::Cluster(error),
+    })
 }
 
 /// One attempt at one peer: connects, says hello, and waits for the welcome.
