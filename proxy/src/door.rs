@@ -138,6 +138,8 @@ async fn health(
         request.headers().contains_key("authorization") || request.uri().query().is_some();
     let is_probe = matches!(request.uri().path(), "/healthz" | "/ready");
     match is_probe && request.method().is_safe() && !is_signed {
+        // Liveness only: restarting a gateway does not end an outage of its cluster or bucket.
+        true if request.uri().path() == "/healthz" => readiness::respond(None),
         true => readiness::respond(state.and_then(|state| state.unready())),
         false => next.run(request).await,
     }
@@ -162,7 +164,7 @@ pub fn routes(
     routes_with_readiness(s3, swift, observer, origins, None)
 }
 
-/// Like [`routes`]. Probes report `readiness`, and requests get 503 while it is superseded.
+/// Like [`routes`]. `/ready` reports `readiness`, and requests get 503 while it is superseded.
 pub fn routes_with_readiness(
     s3: S3Service,
     swift: Arc<Swift>,

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::show::failure::{Failure, Outcome};
+use crate::target::health::Probe;
 
 /// Objects that a mount copies at once, beside what it is for.
 pub(crate) const MOUNT_PARALLEL: usize = 8;
@@ -177,8 +178,8 @@ pub(crate) fn count(
 pub(crate) struct WorkerHost {
     /// The session now.
     pub(crate) session: Mutex<Session>,
-    /// The bucket that is filled, for health checks.
-    pub(crate) probe: Mutex<Option<Arc<Bucket>>>,
+    /// The buckets in use, for health checks.
+    pub(crate) probe: Mutex<Option<Arc<Probe>>>,
     /// What was done last.
     pub(crate) progress: Mutex<CopyProgress>,
     /// The same, for /metrics.

@@ -1,6 +1,7 @@
 //! Checks whether a long-running client can serve a volume, and publishes the result.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blockstore::{Bucket, StoreError, StoreOptions};
@@ -8,7 +9,7 @@ use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
 use heliofs_proxy::readiness::Readiness;
 use meta_client::{ErrorKind, Region, Session};
 use parking_lot::Mutex;
-use prometheus::{IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntGauge, Opts, Registry};
 use tokio::time::{sleep, timeout};
 
 /// The pause between checks. Each check costs one metadata read and two small GET requests.
@@ -30,6 +31,8 @@ enum Cause {
     Fenced,
     Certificate,
     Bucket,
+    SourceBucket,
+    Writes,
 }
 
 impl Cause {
@@ -41,6 +44,8 @@ impl Cause {
             Self::Certificate => "its TLS certificate has expired or is not valid yet",
             Self::Superseded => "the metadata cluster is superseded, so its data may be stale",
             Self::Fenced => "the metadata cluster cannot renew its lease in the fence store",
+            Self::SourceBucket => "the source bucket is unreachable or rejects the credentials",
+            Self::Writes => "the bucket does not accept writes",
             Self::Bucket => "the bucket is unreachable or rejects the credentials",
         }
     }
@@ -67,6 +72,57 @@ pub(crate) fn open_probe(storage: &StorageConfig, prefix: &str) -> Result<Arc<Bu
         ..StoreOptions::default()
     };
     Bucket::open(storage, prefix, &options).map(Arc::new)
+}
+
+/// The buckets that a gateway or a worker needs.
+pub(crate) struct Probe {
+    pub(crate) own: Arc<Bucket>,
+    /// The bucket that a worker copies from.
+    source: Option<Arc<Bucket>>,
+    /// Counts the client's failed requests to its own bucket; `None` if it never writes.
+    failures: Option<IntCounter>,
+    /// The value of `failures` at the last successful test write.
+    cleared: AtomicU64,
+}
+
+impl Probe {
+    /// `written` is the handle that the client uploads through.
+    pub(crate) fn new(
+        own: Arc<Bucket>,
+        source: Option<Arc<Bucket>>,
+        written: Option<&Bucket>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            own,
+            source,
+            failures: written.map(|bucket| bucket.metrics().failures.clone()),
+            cleared: AtomicU64::new(0),
+        })
+    }
+
+    async fn check(&self, region: &Region, welcome: &Welcome) -> Result<(), Fault> {
+        check(region, Some(&self.own)).await?;
+        if let Some(source) = self.source.as_ref().filter(|_| welcome.mirror) {
+            let checked = source.check_marker(source.uuid()).await;
+            checked.map_err(|error| Cause::SourceBucket.with(error))?;
+        }
+        // Test writes cost money and leave versions behind, so they are made only after a failure.
+        let writes = !welcome.read_only && (!welcome.mirror || self.source.is_some());
+        let failures = self.failures.as_ref().map_or(0, IntCounter::get);
+        if writes && failures != self.cleared.load(Ordering::Relaxed) {
+            match self.own.check_writes().await {
+                // Uploads work with credentials that may not delete.
+                Ok(())
+                | Err(StoreError::Denied {
+                    operation: "delete",
+                    ..
+                }) => {}
+                Err(error) => return Err(Cause::Writes.with(error)),
+            }
+            self.cleared.store(failures, Ordering::Relaxed);
+        }
+        Ok(())
+    }
 }
 
 /// Checks the volume's cluster and, if it is given, its bucket.
@@ -184,7 +240,7 @@ type Current<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
 pub(crate) struct SessionHealth {
     health: Health,
     session: Current<Session>,
-    probe: Current<Arc<Bucket>>,
+    probe: Current<Arc<Probe>>,
     verdict: Mutex<Verdict>,
 }
 
@@ -201,7 +257,7 @@ impl SessionHealth {
     pub(crate) async fn start(
         health: Health,
         session: Current<Session>,
-        probe: Current<Arc<Bucket>>,
+        probe: Current<Arc<Probe>>,
     ) -> Arc<Self> {
         let this = Arc::new(Self {
             health,
@@ -236,12 +292,14 @@ impl SessionHealth {
         let result = match probe {
             // The lease proves the same, which spares the leader a request from every mount.
             None if !welcome.mirror && session.lease_valid() => Ok(()),
-            probe => check(&session.region(), probe.as_deref()).await,
+            None => check(&session.region(), None).await,
+            Some(probe) => probe.check(&session.region(), &welcome).await,
         };
         let cause = result.as_ref().err().map(|fault| fault.cause);
         let mut verdict = self.verdict.lock();
         let is_conclusive = match cause {
             None | Some(Cause::Superseded | Cause::Certificate) => true,
+            Some(Cause::SourceBucket | Cause::Writes) => true,
             // The bucket may have been the only witness of a later epoch.
             Some(Cause::Bucket | Cause::Fenced) => welcome.mirror || verdict.about != about,
             Some(Cause::NoQuorum | Cause::Rejected | Cause::NoVolume) => false,

@@ -33,7 +33,7 @@ fn gateways_proxies_and_workers_pick_up_credentials_that_changed_while_they_were
     services[0].make_bucket();
 
     s3.set(&[Habit::Keys("second".to_owned())]);
-    services[..4]
+    services
         .iter()
         .for_each(|it| it.wait_until_unready("credentials"));
     services.iter().for_each(|it| it.process.freeze());

@@ -23,7 +23,7 @@ use super::volume_key::Unlocked;
 use super::{epochs, near};
 use crate::service::copying::{self, CopyMetrics};
 use crate::show::failure::{Failure, Outcome};
-use crate::target::health::{self, Health, SessionHealth};
+use crate::target::health::{self, Health, Probe, SessionHealth};
 use crate::target::readdress::{self, Open};
 
 /// The uuids of a region's bucket and of the other one's, as a cluster names them.
@@ -50,7 +50,7 @@ pub(super) struct Opened {
     welcome: Arc<Welcome>,
     /// How the buckets are reached from here.
     reached: readdress::Buckets,
-    probe: Option<Arc<Bucket>>,
+    probe: Option<Arc<Probe>>,
 }
 
 impl Opened {
@@ -96,8 +96,9 @@ impl Opened {
         let probe = home
             .probes_bucket
             .then(|| health::open_probe(storage, prefix));
+        let written = (!serving.read_only).then(|| store.bucket());
         Ok(Self {
-            probe: probe.transpose()?,
+            probe: probe.transpose()?.map(|own| Probe::new(own, None, written)),
             reached: (storage.clone(), second.cloned()),
             store,
             news,
@@ -119,7 +120,7 @@ impl Opened {
         let second = second.chain(copies.iter().map(|it| &it.second));
         Open {
             own: own
-                .chain(self.probe.as_deref())
+                .chain(self.probe.as_ref().map(|probe| &*probe.own))
                 .map(Bucket::reach)
                 .collect(),
             second: second.map(Bucket::reach).collect(),
@@ -187,7 +188,7 @@ struct InUse {
     fs: Weak<Fs>,
     /// Of the store.
     registry: Registry,
-    probe: Option<Arc<Bucket>>,
+    probe: Option<Arc<Probe>>,
     metrics: Option<CopyMetrics>,
     /// Ends what is at work between the buckets.
     leaving: CancellationToken,

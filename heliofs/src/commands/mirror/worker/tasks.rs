@@ -14,7 +14,7 @@ use super::Options;
 use crate::service::copying::{self, WorkerHost};
 use crate::show::failure::Outcome;
 use crate::target::buckets::BucketAccess;
-use crate::target::health;
+use crate::target::health::{self, Probe};
 use crate::target::readdress::{self, Open};
 
 /// Copies, checks and deletes objects, and follows changed credentials.
@@ -43,7 +43,7 @@ impl Tasks {
             ..StoreOptions::default()
         };
         let probe = health::open_probe(&storage, &welcome.prefix)?;
-        *host.probe.lock() = Some(Arc::clone(&probe));
+        *host.probe.lock() = Some(Probe::new(Arc::clone(&probe), None, None));
         let mut open = Open {
             own: vec![probe.reach()],
             second: Vec::new(),
@@ -59,6 +59,9 @@ impl Tasks {
             open.own
                 .extend([&own, &copied.own, &checked.own].map(Bucket::reach));
             open.second = [&copied.second, &checked.second].map(Bucket::reach).into();
+            let source = health::open_probe(second, &welcome.prefix)?;
+            open.second.push(source.reach());
+            *host.probe.lock() = Some(Probe::new(probe, Some(source), Some(&copied.own)));
             let copier = Copier::new(copied, host.clone(), options.threads.into())
                 .counting_from(host.progress.lock().clone());
             running.spawn(copier.run(None, stop.clone()));
