@@ -50,6 +50,18 @@ fn unknown_s3_operations_get_501() {
         ("PUT", "bucket/file", Some("content-range: bytes */8")),
         ("DELETE", "bucket/file?annotation=&annotationName=a", None),
         ("DELETE", "bucket/file?acl=", None),
+        (
+            "DELETE",
+            "bucket/file",
+            Some("if-unmodified-since: Mon, 01 Jan 2001 00:00:00 GMT"),
+        ),
+        ("PUT", "bucket/file?x-amz-acl=public-read", None),
+        ("PUT", "bucket/file?x-amz-checksum-sha256=AAAA", None),
+        (
+            "PUT",
+            "bucket/file",
+            Some("x-amz-copy-source-range: bytes=0-1"),
+        ),
         ("GET", "bucket/file?annotation=", None),
         ("GET", "bucket?abac=", None),
         ("PUT", "absent?abac=", None),
@@ -65,6 +77,18 @@ fn unknown_s3_operations_get_501() {
         404
     );
     assert_eq!(gateway.ask("GET", "empty?delimiter=&prefix=", &[]).0, 200);
+    for query in [
+        "Cache-Control=no-cache&Content-MD5=1B2M2Y8AsgTpgAmY7PhCfg%3D%3D&Content-Type=text",
+        "x-amz-acl=private&x-amz-checksum-crc32=AAAAAA%3D%3D",
+    ] {
+        let (status, response) = gateway.ask(
+            "PUT",
+            &format!("bucket/new?{query}"),
+            &["content-length: 0"],
+        );
+        assert_eq!(status, 200, "{response}");
+    }
+    assert_eq!(gateway.ask("GET", "bucket/file?1712345678=", &[]).0, 200);
     assert_eq!(gateway.ask("GET", "absent", &[]).0, 404);
     let (_, response) = gateway.ask("GET", "bucket/file?nocache=1&x-id=GetObject", &[]);
     assert!(response.ends_with("precious"), "{response}");

@@ -32,9 +32,10 @@ const READ_ARGUMENTS: [&str; 18] = [
 /// Prefixes of the `x-amz-` parameters of presigned URLs: the signature, and headers that SDKs
 /// move into the query and that do not change which bytes an object gets.
 const PRESIGNED: [&str; 17] = [
-    "acl",
     "algorithm",
-    "checksum-",
+    "checksum-algorithm",
+    "checksum-mode",
+    "checksum-type",
     "content-sha256",
     "credential",
     "date",
@@ -46,9 +47,20 @@ const PRESIGNED: [&str; 17] = [
     "security-token",
     "signature",
     "signedheaders",
-    "storage-class",
     "tagging",
     "user-agent",
+];
+
+/// Standard headers that some SDKs copy into the query of a presigned URL.
+const PRESIGNED_HEADERS: [&str; 8] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-length",
+    "content-md5",
+    "content-type",
+    "expires",
 ];
 
 /// Prefixes of headers that turn a write into something else, and that s3s would drop.
@@ -86,22 +98,52 @@ fn parameters_of(operation: &str) -> &'static [&'static str] {
     }
 }
 
-fn accepts(operation: &str, name: &str, value: &str) -> bool {
+/// Whether a write can ignore the parameter `x-amz-{name}`.
+fn can_ignore(name: &str, value: &str) -> bool {
+    match name {
+        "acl" => matches!(value, "private" | "bucket-owner-full-control"),
+        "storage-class" => value == "STANDARD",
+        // SDKs that presign without a body add the checksum of no bytes.
+        "checksum-crc32" => value == "AAAAAA==",
+        _ => PRESIGNED.iter().any(|known| name.starts_with(known)),
+    }
+}
+
+fn accepts(operation: &str, name: &str, value: &str, headers: &HeaderMap) -> bool {
     // The AWS SDKs name the operation that they mean.
     if name == "x-id" {
         return value == operation;
     }
-    if let Some(rest) = name.to_ascii_lowercase().strip_prefix("x-amz-") {
-        return is_read(operation) || PRESIGNED.iter().any(|known| rest.starts_with(known));
+    let lowercase = name.to_ascii_lowercase();
+    if let Some(rest) = lowercase.strip_prefix("x-amz-") {
+        let repeats_header = headers
+            .get(&lowercase)
+            .is_some_and(|header| header == value);
+        return is_read(operation) || repeats_header || can_ignore(rest, value);
     }
     // S3 leaves the other `x-` parameters to applications, which mark their requests with them.
-    if name.starts_with("x-") || name.starts_with("response-") {
+    if name.starts_with("x-")
+        || name.starts_with("response-")
+        || PRESIGNED_HEADERS.contains(&lowercase.as_str())
+    {
         return true;
     }
-    // A parameter that selects an operation has no value. Reads tolerate all others, such as cache
-    // busters and other vendors' listing hints. Writes cannot afford to.
+    // A parameter that selects an operation is a word without a value. Reads tolerate all others,
+    // such as cache busters and other vendors' listing hints. Writes cannot afford to.
+    let selects = value.is_empty() && name.chars().all(|it| it.is_ascii_alphabetic() || it == '-');
     parameters_of(operation).contains(&name)
-        || is_read(operation) && (!value.is_empty() || READ_ARGUMENTS.contains(&name))
+        || is_read(operation) && (!selects || READ_ARGUMENTS.contains(&name))
+}
+
+/// Whether a write would ignore this header, although it changes the meaning of the request.
+fn would_ignore(operation: &str, header: &str) -> bool {
+    match header {
+        "if-modified-since" | "if-none-match" | "if-unmodified-since" => {
+            operation.starts_with("Delete")
+        }
+        "x-amz-copy-source-range" => operation != "UploadPartCopy",
+        _ => UNSUPPORTED_HEADERS.iter().any(|it| header.starts_with(it)),
+    }
 }
 
 fn not_implemented(kind: &str, name: &str) -> S3Error {
@@ -119,11 +161,11 @@ pub(super) fn check(
 ) -> S3Result<()> {
     if let Some((name, _)) = query
         .iter()
-        .find(|(name, value)| !accepts(operation, name, value))
+        .find(|(name, value)| !accepts(operation, name, value, headers))
     {
         return Err(not_implemented("query parameter", name));
     }
-    let is_unsupported = |name: &&str| UNSUPPORTED_HEADERS.iter().any(|it| name.starts_with(it));
+    let is_unsupported = |name: &&str| would_ignore(operation, name);
     match headers
         .keys()
         .map(|name| name.as_str())
