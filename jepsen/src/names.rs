@@ -207,17 +207,61 @@ impl Model for OneDirectory {
     }
 }
 
+/// One directory of a volume with a trash. A removed file keeps a name there, so a link to it
+/// must succeed.
+struct WithTrash;
+
+impl Model for WithTrash {
+    type Op = Naming;
+    type State = BTreeMap<u8, File>;
+
+    fn initial(&self) -> Self::State {
+        OneDirectory.initial()
+    }
+
+    fn step(&self, state: &Self::State, call: &Call<Naming>) -> Option<Self::State> {
+        match &call.op {
+            Naming::Link {
+                ino, to, answer, ..
+            } if !state.contains_key(to) => {
+                let fits =
+                    call.outcome() != Outcome::Answered || *answer == Some(Answer::Done(*ino));
+                let mut after = state.clone();
+                after.insert(*to, File::Inode(*ino));
+                fits.then_some(after)
+            }
+            _ => OneDirectory.step(state, call),
+        }
+    }
+
+    fn only_looks(&self, call: &Call<Naming>) -> bool {
+        OneDirectory.only_looks(call)
+    }
+}
+
 /// Checks each directory by itself.
 ///
 /// Errors: the record makes no sense.
 pub fn check(history: &History<Naming>) -> Result<Verdict, Malformed> {
+    check_against(&OneDirectory, history)
+}
+
+/// As [`check`], for a volume whose trash keeps every file that the history removes.
+///
+/// Errors: the history is malformed.
+pub fn check_with_trash(history: &History<Naming>) -> Result<Verdict, Malformed> {
+    check_against(&WithTrash, history)
+}
+
+fn check_against(
+    model: &impl Model<Op = Naming>,
+    history: &History<Naming>,
+) -> Result<Verdict, Malformed> {
     let mut of_dir = BTreeMap::<u64, Vec<_>>::new();
     for call in calls(history)? {
         of_dir.entry(call.op.dir()).or_default().push(call);
     }
-    let verdicts = of_dir
-        .values()
-        .map(|calls| linear::check(&OneDirectory, calls));
+    let verdicts = of_dir.values().map(|calls| linear::check(model, calls));
     Ok(verdicts.fold(Verdict::Valid, Verdict::and))
 }
 

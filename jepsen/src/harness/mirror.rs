@@ -124,9 +124,6 @@ impl Mirror {
             self.cluster.volume_url(VOLUME),
             site.cluster.volume_url(VOLUME),
         );
-        if site.features.has(Feature::Trash) {
-            operate(&site.cluster, &format!("config {there} --trash-days 0"))?;
-        }
         self.cut_from(&site.hosts);
         (0..site.nodes()).for_each(|host| site.hosts.nodes.mute(host));
         // A replication token does not give the mirror the credentials that a source needs.
@@ -184,6 +181,9 @@ fn delete_everything(site: &Site) -> Result<(), String> {
     for slot in slots.as_array().into_iter().flatten() {
         let name = slot["mirror"].as_str().unwrap_or_default();
         operate(source, &format!("mirror delete {url} {name}"))?;
+    }
+    if site.features.has(Feature::Trash) {
+        operate(source, &format!("config {url} --trash-days 0"))?;
     }
     operate(source, &format!("rmr {url} /work"))?;
     let unaware = site

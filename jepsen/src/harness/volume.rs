@@ -25,7 +25,8 @@ pub(crate) fn format(site: &Site, seed: u64) {
         features.flags(Feature::Encryption, "--encrypt"),
         secrets.passphrase_flag(),
         features.flags(Feature::Compression, format!("--compress {codec}")),
-        features.flags(Feature::Trash, "--trash-days 1"),
+        // Nothing expires even when a clock jumps ahead by a day.
+        features.flags(Feature::Trash, "--trash-days 7"),
         fence_flags(site).unwrap_or_default(),
     ];
     must(&site.cluster, &line.join(" "));

@@ -28,6 +28,7 @@ use tokio::runtime::Handle;
 use self::twins::Twins;
 use super::crew::Crew;
 use super::nemesis::REFUSES;
+use super::profile::Feature;
 use super::site::{Needs, Site};
 
 /// From the bucket's last refusal to the program that is told of it.
@@ -146,9 +147,13 @@ fn use_registers(stage: &mut Stage<'_>) -> io::Result<Judge> {
 }
 
 fn use_names(stage: &mut Stage<'_>) -> io::Result<Judge> {
+    let check = match stage.site.features.has(Feature::Trash) {
+        true => names::check_with_trash,
+        false => names::check,
+    };
     stage.record(
         |it, history| directories::names(it.site, it.runtime, it.seed, history, it.crew),
-        |history, (), _| names::check(&history.history()),
+        move |history, (), _| check(&history.history()),
     )
 }
 

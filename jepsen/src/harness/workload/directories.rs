@@ -157,7 +157,7 @@ fn answered(mut op: Naming, reply: Result<v1::Reply, Asked>) -> Result<Naming, L
 
 #[cfg(test)]
 mod tests {
-    use heliofs_jepsen::{Kind, Verdict};
+    use heliofs_jepsen::{History, Kind, Verdict, names};
     use heliofs_proto::ids::{UnixNanos, VolumeId};
     use meta_core::{Stamp, apply, query};
     use rand::SeedableRng;
@@ -189,10 +189,23 @@ mod tests {
     /// The checker's model is small so that searches are quick; it must be the core all the same.
     #[test]
     fn the_checkers_model_answers_as_the_core_does() {
+        let (plain, with_trash) = (history_of_the_core(0), history_of_the_core(1));
+        assert_eq!(names::check(&plain).unwrap(), Verdict::Valid);
+        assert_eq!(
+            names::check_with_trash(&with_trash).unwrap(),
+            Verdict::Valid
+        );
+        // Neither model is merely more lenient than the other.
+        assert_ne!(names::check(&with_trash).unwrap(), Verdict::Valid);
+        assert_ne!(names::check_with_trash(&plain).unwrap(), Verdict::Valid);
+    }
+
+    fn history_of_the_core(trash_days: u32) -> History<Naming> {
         let (mut records, mut random) = (BTreeMap::new(), StdRng::seed_from_u64(1));
         let init = v1::VolumeInit {
             settings: Some(v1::VolumeSettings {
                 core_level: meta_core::limits::CORE_LEVEL_MAX,
+                trash_days,
                 ..Default::default()
             }),
             root_mode: 0o755,
@@ -216,7 +229,6 @@ mod tests {
             made = made_by(&op).or(made);
             history.record("one", Kind::Ok, op, None).unwrap();
         }
-        let verdict = heliofs_jepsen::names::check(&history.history());
-        assert_eq!(verdict.unwrap(), Verdict::Valid);
+        history.history()
     }
 }
