@@ -219,6 +219,6 @@ fn nodes_and_proxies_are_not_ready_while_their_certificate_is_expired() {
 
     cluster.stop_node(0);
     expire(&node);
-    cluster.start_node(0);
+    cluster.spawn_node(0);
     is_ready_once_renewed(&node, &monitor);
 }
