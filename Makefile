@@ -62,8 +62,8 @@ chaos: ## Each way to break a cluster with three seeds, a minute each, then both
 chaos-production: ## Operator actions and combined faults with all features, then ten random feature sets, a minute each; resumable; JOBS=2: two runs at once
 	@.ci/setup test
 	cargo build --release --workspace --bins
-	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 100 --jobs $(or $(JOBS),1)
-	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 100 --jobs $(or $(JOBS),1) \
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 300 --jobs $(or $(JOBS),1)
+	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 300 --jobs $(or $(JOBS),1) \
 		--nemesis combined --seeds 10
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited

@@ -77,14 +77,14 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
 fn operators_lose_nothing_with_every_feature_enabled() {
     let directory = TempDir::new().unwrap();
     let words = "--profile production run --nemesis promote,rotate,take-snapshot,restore-drill,fill-quota \
-                 --workload registers,stream,objects,prefix --pause 300 --time 1";
+                 --workload registers,stream,objects,prefix --pause 300 --time 1 --seed 2";
     let told = ends_with(0, &mut jepsen(&directory, words));
     assert!(told.contains(": 5 faults"), "{told}");
-    let plan: Value = serde_json::from_str(&text(&directory, "run-1/plan.json")).unwrap();
+    let plan: Value = serde_json::from_str(&text(&directory, "run-2/plan.json")).unwrap();
     assert_eq!(plan["profile"], "production");
     assert!(plan["features"].as_array().unwrap().contains(&"tls".into()));
-    assert!(text(&directory, "run-1/metrics/second-mirror-host-0.prom").contains("heliofs_"));
-    let replay = "replay chaos-runs/run-1 --profile random";
+    assert!(text(&directory, "run-2/metrics/second-mirror-host-0.prom").contains("heliofs_"));
+    let replay = "replay chaos-runs/run-2 --profile random";
     assert!(ends_with(2, &mut jepsen(&directory, replay)).contains("used the production profile"));
 }
 
