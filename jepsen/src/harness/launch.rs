@@ -21,8 +21,11 @@ const INSIDE: &str = "HELIOFS_JEPSEN_INSIDE";
 /// Runs its arguments. A process that waits for a frozen disk can't be killed, and would keep the namespaces for ever.
 /// No signal ends the shell itself: Ctrl-C brings two, and the second would break the thawing off.
 /// The data is bound to a path that has no spaces and that unprivileged workloads can traverse.
+/// The namespace starts with copies of the host's heliofs mounts, which would block their unmount
+/// until the run ends. Only root may drop them.
 const SHELL: &str = r#"
 umask 022
+findmnt -nlo TARGET -t fuse.heliofs | xargs -rd "\n" -n1 umount -icln 2>/dev/null
 ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/netns || exit
 mkdir /run/data && mount --bind "$TMPDIR" /run/data && TMPDIR=/run/data || exit
 trap 'findmnt -nlo TARGET -t ext4 | grep -F "$TMPDIR/" | xargs -rd "\n" -n1 fsfreeze --unfreeze 2>/dev/null' EXIT
