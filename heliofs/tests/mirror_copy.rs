@@ -629,7 +629,8 @@ fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
 /// old one comes back, which then pulls only what it lacks.
 #[test]
 fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
-    let mut regions = Regions::start(1);
+    // Like an earlier release, this mirror does not tell its source of the promotion.
+    let mut regions = Regions::with_flags(1, &[], &["--keep-core-level"]);
     regions.give_bucket(&[]).success();
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 20, 15);

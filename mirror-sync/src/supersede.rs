@@ -85,7 +85,8 @@ async fn check(target: &dyn Target, volume: &v1::Volume) {
         Ok(_) => tracing::error!(
             volume = volume.name,
             epoch,
-            "the bucket shows a later epoch, so the volume is now read-only here; run `heliofs mirror rejoin`"
+            "the bucket shows a later epoch, so the volume is now read-only here; run `heliofs mirror rejoin` \
+             if another region was promoted, or `heliofs mirror promote --force` here after a test `load`"
         ),
         Err(error) => {
             tracing::warn!(volume = volume.name, %error, "the demotion is not logged yet")

@@ -220,3 +220,24 @@ fn a_mirror_with_a_replication_token_needs_credentials_for_the_fence_store() {
     store(&mount.join("new"));
     mount.unmount();
 }
+
+#[test]
+fn a_planned_promotion_stops_at_a_later_epoch_in_the_bucket() {
+    let production = Production::start();
+    let source = &production.cluster;
+    let mirror = mirror_of(source, &source.url(), 1, &[]);
+    catch_up(source, &mirror, "vol");
+    let marker = format!("{}/vol/.heliofs-epoch", production.bucket);
+    std::fs::write(&marker, r#"{"format":1,"epoch":3}"#).unwrap();
+
+    let promote = format!("mirror promote {}", mirror.volume_url("vol"));
+    let report = run(&mirror, format!("{promote} --dry-run --json"));
+    assert!(
+        report.code == 1 && report.out.contains("records epoch 3"),
+        "{report:?}"
+    );
+    run(&mirror, &promote).failure(1, "records epoch 3");
+
+    std::fs::write(&marker, r#"{"format":1,"epoch":0}"#).unwrap();
+    run(&mirror, &promote).success();
+}

@@ -25,8 +25,12 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Where the other side of `mirror` is: a source, or the successor of one that handed over.
 pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Outcome<(MetaUrl, String)> {
     if given.is_none() && mirror.source.is_empty() {
-        return Err(Failure::new("an unknown cluster has taken the volume over")
-            .hint("name the successor with --source"));
+        return Err(
+            Failure::new("an unknown cluster has taken the volume over").hint(
+                "name the successor with --source; if it was only a test `load`, stop it and add \
+                 --force --i-know-the-source-is-dead --even-if-superseded",
+            ),
+        );
     }
     let mut url: MetaUrl = given.unwrap_or(&mirror.source).parse()?;
     let volume = url.volume.take().unwrap_or_else(|| mirror.volume.clone());

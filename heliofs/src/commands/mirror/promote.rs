@@ -252,6 +252,7 @@ async fn promote(
         writable = credentials::choose(options, &here, Some(&theirs))?;
         buckets = reach_buckets(&writable).await;
         checks::own_bucket(options, &buckets)?;
+        checks::not_superseded(&theirs, &buckets).await?;
         checks::no_third_bucket(options, &source, &theirs, &here, &status).await?;
         credentials::verify(&here, &writable, &buckets).await?;
         at = Some(hand_over(&source, target, options.timeout).await?);

@@ -176,6 +176,29 @@ pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Outcome {
     }
 }
 
+/// Fails if a bucket shows a later epoch than that of the writing source. The promoted mirror would
+/// find it and become read-only, which leaves no region that accepts writes.
+pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> Outcome {
+    if theirs.mirror.is_some() {
+        return Ok(());
+    }
+    let current = theirs.position.unwrap_or_default().epoch;
+    for (name, reached) in buckets {
+        let Ok(bucket) = reached else { continue };
+        let epoch = bucket.epoch().await?;
+        if epoch > current {
+            let why = format!(
+                "the source is in epoch {current}, but the bucket {name} records epoch {epoch}"
+            );
+            return Err(Failure::new(why).hint(
+                "nothing was changed; another cluster has taken the volume over. If that was a \
+                 test `load`, stop that cluster and rewrite .heliofs-epoch",
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// A volume reads from two buckets at most. Fails if objects may exist only in a third one, from
 /// which the source is still copying.
 pub(super) async fn no_third_bucket(

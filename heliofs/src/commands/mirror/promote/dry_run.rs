@@ -184,6 +184,8 @@ impl Report {
         }
         if options.force {
             self.require(checks::free_epoch(options, here, status, &buckets, fence.as_ref()).await);
+        } else if let Some(theirs) = &theirs {
+            self.require(checks::not_superseded(theirs, &buckets).await);
         }
     }
 

@@ -30,7 +30,7 @@ pub(super) async fn find(
     if theirs <= ours && !is_peer || here.cluster_id == there.cluster_id {
         return Err(Failure::new(format!(
             "{} has no later epoch than {}: it was not promoted",
-            successor.volume, target.volume
+            successor.url, target.url
         ))
         .hint("`heliofs mirror promote` there comes first"));
     }
