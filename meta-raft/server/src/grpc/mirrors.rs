@@ -377,22 +377,38 @@ impl AdminService {
             millis => Duration::from_millis(millis.into()),
         };
         let now = std::time::Instant::now();
-        let Some(mirror) = mirror else {
-            let (stop, unstored) = Stop::begin(sessions, now + wait).await;
-            return Ok((Some(stop), unstored));
-        };
+        if mirror.is_none() {
+            tokio::select! {
+                (stop, unstored) = Stop::begin(sessions, now + wait) => {
+                    return Ok((Some(stop), unstored));
+                }
+                // From then on no mount can flush and no session expires, so waiting is futile.
+                superseded = self.until_superseded(&ask.volume), if !ask.hand_over => superseded?,
+            }
+        }
         if ask.hand_over {
             // Once more.
             return Ok((None, Vec::new()));
         }
         // It takes no more: whoever asks is told what is left.
-        let (_, mut unstored) = gather::store_all(sessions, 0, now + wait.min(WAIT_MAX)).await;
-        if !mirror.superseded {
+        let until = (now + wait).min(std::time::Instant::now() + WAIT_MAX);
+        let (_, mut unstored) = gather::store_all(sessions, 0, until).await;
+        if mirror.is_some_and(|mirror| !mirror.superseded) {
             // Every mount flushed before the planned promotion. The silent ones have moved to the
             // new source or were unmounted since.
             unstored.retain(|mount| mount.files > 0);
         }
         Ok((None, unstored))
+    }
+
+    /// Returns once the volume has learned of a forced promotion elsewhere.
+    async fn until_superseded(&self, name: &str) -> Result<(), Status> {
+        let mut applied = self.applies.subscribe();
+        while !self.named(name)?.mirror.is_some_and(|it| it.superseded) {
+            let changed = applied.changed().await;
+            changed.map_err(|_| Status::unavailable("the node is stopping"))?;
+        }
+        Ok(())
     }
 
     pub(super) async fn promoted(
