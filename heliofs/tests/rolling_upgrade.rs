@@ -207,7 +207,8 @@ fn a_mirror_loads_copies_with_nodes_only_that_know_how() {
     let link = Relay::start(&source.nodes[0].address(), Duration::ZERO);
     link.cut();
     let through = format!("helio://{}", link.address());
-    let mut mirror = mirror_of(&source, &through, 3, &[]);
+    // Otherwise the state reaches the latest level as soon as all nodes are upgraded.
+    let mut mirror = mirror_of(&source, &through, 3, &["--keep-core-level"]);
     let older = mirror.follower();
     restart(&mut mirror, older, true);
     link.heal();
