@@ -89,6 +89,9 @@ impl Data {
 
     pub(crate) fn move_to(&self, store: Arc<SegmentStore>) {
         self.store.store(store);
+        // Each id of the former epoch becomes a copy task, since its object may be in the old bucket.
+        // Using up the range would keep that backlog open, and other mirrors wait for it to drain.
+        self.segment_ids.retire();
     }
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {

@@ -241,3 +241,27 @@ fn while_nobody_writes_the_volume_it_is_read_at_the_mirror() {
     assert_eq!(fs::read(mount.join("first")).unwrap(), b"1");
     mount.unmount();
 }
+
+#[test]
+fn writes_after_a_promotion_add_nothing_to_the_copy_backlog() {
+    let (source, mirror) = mirrored(Cluster::url);
+    let own = scratch();
+    give_bucket(&mirror, MIRROR, own.path(), &[]).success();
+    let mount = Mount::of_all(&[(&source, SOURCE), (&mirror, MIRROR)], &["--no-bgjob"]);
+    let write = |name| write_synced(&File::create(mount.join(name)).unwrap(), &[7; 100_000]);
+    write("before").unwrap();
+    catch_up(&source, &mirror);
+    let url = mirror.volume_url(MIRROR);
+    mirror.run(&["mirror", "worker", &url, "--once"]).success();
+
+    promote(&mirror, &[]);
+    write("after").unwrap();
+
+    let status = mirror_status(&mirror, MIRROR).unwrap();
+    assert_eq!(status["bucket"]["pending_segments"], 0, "{status}");
+    mount.unmount();
+    lose_bucket(&source);
+    let there = mirror.mount(MIRROR);
+    assert_eq!(fs::read(there.join("after")).unwrap(), [7; 100_000]);
+    there.unmount();
+}

@@ -1,6 +1,7 @@
 //! Ids for new segments, taken from the cluster in ranges so that an upload doesn't wait for a round trip.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1;
@@ -13,6 +14,7 @@ const RANGE: u32 = 1024;
 #[derive(Debug, Default)]
 pub struct SegmentIds {
     unused: tokio::sync::Mutex<Range<u64>>,
+    retired: AtomicBool,
 }
 
 impl SegmentIds {
@@ -20,6 +22,9 @@ impl SegmentIds {
     pub async fn next(&self, session: &Session) -> Result<SegmentId, ClientError> {
         let mut unused = self.unused.lock().await;
         loop {
+            if self.retired.swap(false, Ordering::AcqRel) {
+                *unused = 0..0;
+            }
             if let Some(id) = unused.next() {
                 return Ok(SegmentId(id));
             }
@@ -27,6 +32,11 @@ impl SegmentIds {
             let reply = session.mutate(v1::Caller::default(), op).await?;
             *unused = reply.value..reply.value + u64::from(RANGE);
         }
+    }
+
+    /// Gives up the current range, and one that is being requested, without waiting for that request.
+    pub(crate) fn retire(&self) {
+        self.retired.store(true, Ordering::Release);
     }
 
     /// The ranges were closed: ids of them are refused.
