@@ -30,6 +30,10 @@ pub const INLINE_BYTES_MAX: usize = 4096;
 /// change the mode of `/.snapshots`.
 pub const CORE_LEVEL_PRIVACY: u32 = 12;
 
+/// From this feature version on, a session can reserve space and quota, so that data whose `close`
+/// has returned is not rejected later.
+pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
+
 /// Longest file: what loff_t can address.
 pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 
