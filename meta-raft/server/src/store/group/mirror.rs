@@ -76,6 +76,11 @@ impl<'e> Group<'_, 'e> {
     }
 
     fn stop_mirror(&mut self, volume: VolumeId, why: String) -> Answer {
+        self.stop_following(volume, why, false)
+    }
+
+    /// With `reloads`, the mirror recovers by itself, so the stop is not logged as an error.
+    fn stop_following(&mut self, volume: VolumeId, why: String, reloads: bool) -> Answer {
         let known = self.memory.known(volume)?;
         let Some(mirror) = &mut known.record.mirror else {
             return Err(invalid("the volume is no mirror"));
@@ -83,11 +88,12 @@ impl<'e> Group<'_, 'e> {
         if mirror.state() == MirrorState::Loading {
             return Err(invalid("the volume is being loaded"));
         }
-        tracing::error!(
-            volume = known.record.name,
-            why,
-            "the mirror of this volume stops"
-        );
+        let name = &known.record.name;
+        if reloads {
+            tracing::info!(volume = name, why, "the mirror will be loaded again");
+        } else {
+            tracing::error!(volume = name, why, "the mirror of this volume stops");
+        }
         mirror.set_state(MirrorState::Stopped);
         mirror.followed = false;
         mirror.reason.clone_from(&why);
@@ -99,7 +105,7 @@ impl<'e> Group<'_, 'e> {
         let volume = VolumeId(stop.volume);
         let mirror = self.memory.known(volume)?.record.mirror.as_ref();
         let followed = mirror.is_some_and(|it| it.state() == MirrorState::Following || it.followed);
-        match self.stop_mirror(volume, stop.reason.clone()) {
+        match self.stop_following(volume, stop.reason.clone(), stop.reload) {
             Err(Refused(LocalReply::Invalid(why))) if why == stop.reason => {}
             other => return other,
         }
