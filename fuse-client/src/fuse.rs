@@ -6,7 +6,6 @@
 
 mod access_log;
 mod listing;
-mod raw;
 mod reply;
 
 use std::ffi::OsStr;
@@ -15,14 +14,15 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Waker};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use fuser::{
     BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
-    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow, WriteFlags,
+    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
+    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
+    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask,
+    TimeOrNow, WriteFlags,
 };
 use heliofs_proto::v1::{FileKind, LockKind};
 
@@ -32,11 +32,10 @@ use crate::kernel::content::{Allocation, Seek, WriteHow};
 use crate::kernel::file::OpenHow;
 use crate::kernel::lock::LockRange;
 use crate::metrics::Op;
-use crate::names::attr::AttrChange;
+use crate::names::attr::{AttrChange, SetTime};
 use crate::names::namespace::{Looked, NewNode};
 use crate::names::xattr::SetXattrHow;
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
-use raw::Raw;
 use reply::Reply;
 
 /// Largest write and read request: what the kernel's default limit of 256 pages per request allows.
@@ -56,9 +55,10 @@ pub(crate) struct Adapter {
 }
 
 fn caller(request: &Request) -> Caller {
+    // The kernel omits the ids only for idmapped mounts, which are not enabled.
     Caller {
-        uid: request.uid(),
-        gid: request.gid(),
+        uid: request.uid().unwrap_or(u32::MAX),
+        gid: request.gid().unwrap_or(u32::MAX),
         pid: request.pid(),
     }
 }
@@ -160,10 +160,21 @@ impl Adapter {
     }
 }
 
-fn open_how(request: &Request, flags: i32) -> OpenHow {
+/// Converts a time of `utimensat`, clamped to the range that a volume stores.
+fn set_time(time: TimeOrNow) -> SetTime {
+    let TimeOrNow::SpecificTime(time) = time else {
+        return SetTime::Now;
+    };
+    SetTime::At(match time.duration_since(UNIX_EPOCH) {
+        Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
+        Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
+    })
+}
+
+fn open_how(flags: i32, kill_suidgid: bool) -> OpenHow {
     OpenHow {
         truncate: flags & libc::O_TRUNC != 0,
-        kill_suidgid: Raw::of(request).open_kills_suidgid(),
+        kill_suidgid,
         write: flags & libc::O_ACCMODE != libc::O_RDONLY,
     }
 }
@@ -257,6 +268,19 @@ impl Filesystem for Adapter {
         self.answer(asked, answer, |fs| async move { fs.get_attr(ino.0).await });
     }
 
+    fn statx(
+        &self,
+        _request: &Request,
+        _ino: INodeNo,
+        _handle: Option<FileHandle>,
+        _flags: u32,
+        _mask: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        // The kernel uses getattr from now on. fuser's default does the same, but logs a warning.
+        reply.error(fuser::Errno::ENOSYS);
+    }
+
     fn setattr(
         &self,
         request: &Request,
@@ -265,28 +289,29 @@ impl Filesystem for Adapter {
         uid: Option<u32>,
         gid: Option<u32>,
         size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
         handle: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
         _flags: Option<BsdFileFlags>,
+        kill_suidgid: bool,
         reply: ReplyAttr,
     ) {
         if ino.0 == access_log::INO {
             return reply.error(fuser::Errno::EPERM);
         }
-        let (caller, raw) = (caller(request), Raw::of(request));
+        let caller = caller(request);
         let change = AttrChange {
             mode: mode.map(|mode| mode & 0o7777),
             uid,
             gid,
             size,
-            atime: raw.atime(),
-            mtime: raw.mtime(),
-            kill_suidgid: raw.setattr_kills_suidgid(),
+            atime: atime.map(set_time),
+            mtime: mtime.map(set_time),
+            kill_suidgid,
             keep_ctime: false,
         };
         let arguments = format_args!("{ino},{}", Changes(&change));
@@ -315,6 +340,7 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         rdev: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let kind = match kind_of_mode(mode) {
@@ -340,6 +366,7 @@ impl Filesystem for Adapter {
         name: &OsStr,
         mode: u32,
         umask: u32,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let node = NewNode::new(FileKind::Directory, mode & 0o7777, umask);
@@ -360,6 +387,7 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         link_name: &OsStr,
         target: &Path,
+        _owner: Owner,
         reply: ReplyEntry,
     ) {
         let node = NewNode {
@@ -377,6 +405,7 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let known = RenameFlags::RENAME_NOREPLACE | RenameFlags::RENAME_EXCHANGE;
@@ -422,8 +451,15 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
-        let (caller, how) = (caller(request), open_how(request, flags.0));
+    fn open(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        flags: OpenFlags,
+        kill_suidgid: bool,
+        reply: ReplyOpen,
+    ) {
+        let (caller, how) = (caller(request), open_how(flags.0, kill_suidgid));
         if ino.0 == access_log::INO {
             return match self.access_log.open(how.write) {
                 // It has no length, and nothing of it is to be kept.
@@ -447,10 +483,12 @@ impl Filesystem for Adapter {
         mode: u32,
         umask: u32,
         flags: i32,
+        kill_suidgid: bool,
+        _owner: Owner,
         reply: ReplyCreate,
     ) {
         let (caller, name) = (caller(request), bytes(name));
-        let how = open_how(request, flags);
+        let how = open_how(flags, kill_suidgid);
         let exclusive = flags & libc::O_EXCL != 0;
         let modes = (mode & 0o7777, umask);
         let arguments = format_args!("{parent},{},0{mode:o}", Name(&name));
@@ -513,7 +551,7 @@ impl Filesystem for Adapter {
             // What the kernel writes back from mapped pages has its place already.
             append: flags.0 & libc::O_APPEND != 0 && !is_mapped,
             kill_suidgid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
-            uid: (!is_mapped).then(|| request.uid()),
+            uid: request.uid().filter(|_| !is_mapped),
         };
         let written = {
             // A full buffer starts an upload.
@@ -601,7 +639,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectory,
     ) {
-        let entries_max = Raw::of(request).read_size() / DIRENT_BYTES + 1;
+        let entries_max = reply.remaining_capacity() / DIRENT_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
         self.answer(asked, listing::names(reply, ino.0), |fs| async move {
             listing::page(&fs, ino.0, handle.0, offset, entries_max, false).await
@@ -616,7 +654,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let entries_max = Raw::of(request).read_size() / DIRENT_PLUS_BYTES + 1;
+        let entries_max = reply.remaining_capacity() / DIRENT_PLUS_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
         self.answer(asked, listing::entries(reply, ino.0), |fs| async move {
             listing::page(&fs, ino.0, handle.0, offset, entries_max, true).await
@@ -735,7 +773,6 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let flock = Raw::of(request).is_flock();
         let arguments = format_args!("{ino},{typ},{start},{end}");
         let asked = self.asked(request, Op::GetLock, arguments);
         self.answer(asked, reply::conflict(reply), |fs| async move {
@@ -744,7 +781,7 @@ impl Filesystem for Adapter {
                 kind: lock_kind(typ)?,
                 start,
                 end,
-                flock,
+                flock: false,
                 pid,
             };
             fs.test_lock(ino.0, lock).await
@@ -764,7 +801,7 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, flock) = (caller(request), Raw::of(request).is_flock());
+        let caller = caller(request);
         let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
         let asked = self.asked(request, Op::SetLock, arguments);
         self.answer(asked, reply::empty(reply), |fs| async move {
@@ -773,7 +810,34 @@ impl Filesystem for Adapter {
                 kind: lock_kind(typ)?,
                 start,
                 end,
-                flock,
+                flock: false,
+                pid,
+            };
+            fs.lock((handle.0, ino.0), lock, sleep, caller).await
+        });
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        lock_owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let (caller, start, end) = (caller(request), 0, i64::MAX as u64);
+        let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
+        let asked = self.asked(request, Op::SetLock, arguments);
+        self.answer(asked, reply::empty(reply), |fs| async move {
+            let lock = LockRange {
+                owner: lock_owner.0,
+                kind: lock_kind(typ)?,
+                start,
+                end,
+                flock: true,
                 pid,
             };
             fs.lock((handle.0, ino.0), lock, sleep, caller).await

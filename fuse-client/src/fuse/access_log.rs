@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::listing::DirPage;
 use super::reply;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Entry;
+use crate::fs::{Caller, Entry};
 use crate::handles::Handles;
 use crate::kernel::file::Opened;
 use crate::metrics::{Metrics, Op};
@@ -94,7 +94,7 @@ impl AccessLog {
         arguments: fmt::Arguments<'_>,
     ) -> Asked {
         let line = (self.count.load(Ordering::Relaxed) > 0).then(|| {
-            let (uid, gid, pid) = (request.uid(), request.gid(), request.pid());
+            let Caller { uid, gid, pid } = super::caller(request);
             let name = op.name();
             let text = format!("[uid:{uid},gid:{gid},pid:{pid}] {name} ({arguments})");
             (Arc::clone(self), text)
