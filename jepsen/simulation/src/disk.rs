@@ -33,28 +33,42 @@ pub(crate) fn in_empty_folder<T>(work: impl FnOnce() -> T) -> io::Result<T> {
 }
 
 /// A staging folder that no mount has.
-pub(crate) struct Folder(PathBuf);
+pub(crate) struct Folder {
+    path: PathBuf,
+    recall_wait: Duration,
+}
 
 impl Folder {
     pub(crate) fn new() -> Self {
-        Self(format!("{:08x}", rand::random::<u32>()).into())
+        Self {
+            path: format!("{:08x}", rand::random::<u32>()).into(),
+            recall_wait: Duration::from_secs(15),
+        }
+    }
+
+    /// For a mount whose `--recall-wait` is longer than any outage.
+    pub(crate) fn patient() -> Self {
+        Self {
+            recall_wait: Duration::from_secs(3_600),
+            ..Self::new()
+        }
     }
 
     /// What a mount leaves that is killed now. A copy, since its tasks go on.
     pub(crate) fn left_by(staging: &Staging) -> Self {
         let folder = Self::new();
-        copy(staging.directory(), &folder.0).expect("the disk has room");
+        copy(staging.directory(), &folder.path).expect("the disk has room");
         folder
     }
 
     /// With options that the seed chooses. Returns the records in it, too.
     pub(crate) fn take(self) -> anyhow::Result<(Arc<Staging>, Vec<PathBuf>)> {
         let options = StagingOptions {
-            directory: self.0,
+            directory: self.path,
             active: true,
             free_ratio: 0.0,
             upload_delay: Duration::from_secs([0, 2, 60][rand::random_range(0..3)]),
-            recall_wait: Duration::from_secs(15),
+            recall_wait: self.recall_wait,
         };
         let opened = Staging::open_on(options, |work| {
             tokio::spawn(async {

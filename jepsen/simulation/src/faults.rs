@@ -29,7 +29,16 @@ pub(crate) enum Fault {
 const BRIEF: Range<u64> = 100..1_500;
 
 impl Fault {
-    /// `harsh`: perhaps one under which closed files are not promised to be seen, or stored.
+    /// A failure of one mount's bucket. However long it lasts, it excuses nothing.
+    pub(crate) fn outage() -> Self {
+        match rand::random_range(0..6) {
+            0 => Self::UploadDenied,
+            1 => Self::BucketDown(28_000..45_000),
+            _ => Self::BucketDown(8_000..18_000),
+        }
+    }
+
+    /// `harsh`: it may also kill or partition a mount, whose closed files may then be lost.
     pub(crate) fn any(harsh: bool) -> Self {
         let lasts = match rand::random_range(0..8) {
             0 if harsh => 28_000..36_000,

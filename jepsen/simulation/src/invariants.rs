@@ -6,13 +6,19 @@
 //! 4. a file is replaced whole: [`histories`]
 //! 5. an open file exists: [`open_files`]
 //! 6. a lock has one holder: [`locks`], [`histories`]
+//! 7. a live writer's closed data is seen and stored: [`closes`], [`histories`], [`blocks`]
+//! 8. a published file is whole: [`published`]
+//! 9. every loss is reported: [`losses`]
 
 pub(crate) mod blocks;
+pub(crate) mod closes;
 pub(crate) mod covering;
 pub(crate) mod histories;
 pub(crate) mod listings;
 pub(crate) mod locks;
+pub(crate) mod losses;
 pub(crate) mod open_files;
+pub(crate) mod published;
 mod records;
 pub(crate) mod refusals;
 mod stored;

@@ -1,6 +1,6 @@
 //! `simulate`: the leader's sessions and several mounts in one thread, with simulated time, network, consensus and bucket.
 //!
-//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`disk`]: the parts
+//! - [`machine`]: time and chance; [`network`], [`cluster`], [`node`], [`records`], [`mount`], [`disk`], [`logs`]: the parts
 //! - [`programs`]: what is done; [`faults`]: what breaks; [`invariants`]: what must hold; [`schedule`]: all of it for one seed
 //! - [`variant`]: rules that are broken on purpose; [`scenes`]: schedules that are written down
 
@@ -8,6 +8,7 @@ mod cluster;
 mod disk;
 mod faults;
 mod invariants;
+mod logs;
 mod machine;
 mod mount;
 mod network;

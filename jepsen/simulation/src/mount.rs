@@ -1,7 +1,7 @@
 //! The product's file system under a kernel that caches nothing: system calls become the requests that FUSE would send.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, LockKind, command::Op};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
+use prometheus::Registry;
 
 use crate::cluster::{Cluster, NODES};
 use crate::disk::Folder;
@@ -48,6 +49,7 @@ pub(crate) struct Mount {
     pub(crate) staging: Option<Arc<Staging>>,
     /// Not with `--dir-sync`.
     pub(crate) defer_names: bool,
+    pub(crate) registry: Registry,
     pub(crate) is_dead: Cell<bool>,
     /// One path is walked at a time, as by one thread.
     walking: tokio::sync::Mutex<()>,
@@ -66,6 +68,16 @@ impl Mount {
         cluster: &Arc<Cluster>,
         host: String,
         folder: Option<Folder>,
+    ) -> anyhow::Result<Self> {
+        Self::start_limited(cluster, host, folder, 0).await
+    }
+
+    /// Like [`Mount::start`], with `--upload-limit`. A limit of 0 means none.
+    pub(crate) async fn start_limited(
+        cluster: &Arc<Cluster>,
+        host: String,
+        folder: Option<Folder>,
+        upload_bytes_per_second: u64,
     ) -> anyhow::Result<Self> {
         let link = Link::new(Arc::clone(cluster));
         let reached = ClusterOptions {
@@ -100,6 +112,7 @@ impl Mount {
         let bucket = Arc::new(FailingStore::new(slow, rand::random(), Rates::default()));
         let options = StoreOptions {
             memory_cache_bytes: rand::random_range(0..2) << 22,
+            upload_bytes_per_second,
             ..Default::default()
         };
         let store = SegmentStore::over(
@@ -116,9 +129,11 @@ impl Mount {
             burst_changes: rand::random_range(0..3),
             ..Default::default()
         };
+        let registry = Registry::new();
+        let exported = (!Variant::Uncounted.is_on()).then_some(&registry);
         let (runtime, metrics) = (
             tokio::runtime::Handle::current(),
-            fuse_client::metrics::Metrics::new(NAME, None)?,
+            fuse_client::metrics::Metrics::new(NAME, exported)?,
         );
         let (staging, found) = folder.map(Folder::take).transpose()?.unzip();
         let fs = Fs::start(
@@ -137,6 +152,7 @@ impl Mount {
             bucket,
             staging,
             defer_names,
+            registry,
             is_dead: Cell::new(false),
             walking: Default::default(),
         })
@@ -177,7 +193,12 @@ impl Mount {
 
     /// A directory below the root, which is made if it is missing.
     pub(crate) async fn directory(&self, name: &str) -> FsResult<u64> {
-        let (_walking, root) = (self.walking.lock().await, Ino::ROOT.0);
+        self.directory_in(Ino::ROOT.0, name).await
+    }
+
+    /// A directory in `parent`, which is created if it is missing.
+    pub(crate) async fn directory_in(&self, parent: u64, name: &str) -> FsResult<u64> {
+        let _walking = self.walking.lock().await;
         let node = NewNode {
             kind: FileKind::Directory,
             mode: 0o755,
@@ -185,11 +206,14 @@ impl Mount {
             rdev: 0,
             target: Default::default(),
         };
-        match self.find(root, name).await {
-            Err(Errno::NOENT) => match self.fs.make_node(root, name.as_bytes(), node, WALKER).await
+        match self.find(parent, name).await {
+            Err(Errno::NOENT) => match self
+                .fs
+                .make_node(parent, name.as_bytes(), node, WALKER)
+                .await
             {
-                Err(Errno::EXIST) => self.find(root, name).await,
-                made => made.map(|entry| self.told(root, name, &entry)),
+                Err(Errno::EXIST) => self.find(parent, name).await,
+                made => made.map(|entry| self.told(parent, name, &entry)),
             },
             found => found,
         }
@@ -278,6 +302,40 @@ impl Mount {
         self.fs.release_dir(handle).and(listed)
     }
 
+    /// `ls -l`: the names in a directory with their sizes.
+    pub(crate) async fn list_sizes(&self, directory: u64) -> FsResult<BTreeMap<String, u64>> {
+        let mut sizes = BTreeMap::new();
+        for name in self.list(directory).await? {
+            let entry = self.fs.get_attr(self.find(directory, &name).await?).await?;
+            sizes.insert(name, entry.attr.size);
+        }
+        Ok(sizes)
+    }
+
+    /// fsync(2) of a directory.
+    pub(crate) async fn sync_directory(&self, directory: u64) -> FsResult<()> {
+        if Variant::HollowSync.is_on() {
+            return Ok(());
+        }
+        self.fs.settled_all(Some(directory)).await
+    }
+
+    pub(crate) async fn hard_link(&self, ino: u64, parent: u64, name: &str) -> FsResult<()> {
+        let link = || {
+            Op::Link(v1::Link {
+                ino,
+                parent,
+                name: name.to_owned().into(),
+            })
+        };
+        if Variant::NameFirst.is_on() && self.propose(link()).await.is_ok() {
+            return Ok(());
+        }
+        let entry = self.fs.link(ino, parent, name.as_bytes(), WALKER).await?;
+        self.told(parent, name, &entry);
+        Ok(())
+    }
+
     pub(crate) async fn rename(&self, parent: u64, from: &str, to: &str) -> FsResult<()> {
         let _walking = self.walking.lock().await;
         self.find(parent, from).await?;
@@ -287,17 +345,20 @@ impl Mount {
             return Err(error);
         }
         let (name, new_name) = ((parent, from.as_bytes()), (parent, to.as_bytes()));
+        let rename = || {
+            Op::Rename(v1::Rename {
+                parent,
+                name: from.to_owned().into(),
+                new_parent: parent,
+                new_name: to.to_owned().into(),
+                ..Default::default()
+            })
+        };
+        if Variant::NameFirst.is_on() && self.propose(rename()).await.is_ok() {
+            return Ok(());
+        }
         match self.fs.rename(name, new_name, false, false, WALKER).await {
-            Err(_) if Variant::RenameRefused.is_on() => {
-                let rename = v1::Rename {
-                    parent,
-                    name: from.to_owned().into(),
-                    new_parent: parent,
-                    new_name: to.to_owned().into(),
-                    ..Default::default()
-                };
-                self.propose(Op::Rename(rename)).await
-            }
+            Err(_) if Variant::RenameRefused.is_on() => self.propose(rename()).await,
             renamed => renamed,
         }
     }
@@ -389,6 +450,9 @@ impl File {
     }
 
     pub(crate) async fn close(self) -> FsResult<()> {
+        if Variant::HastyClose.is_on() {
+            return Ok(());
+        }
         self.fs.close(&*self.fs.file(self.handle)?).await
     }
 }

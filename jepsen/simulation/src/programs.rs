@@ -1,5 +1,6 @@
 //! What programs do on the mounts, recorded for the same checkers that judge runs of real processes.
 
+pub(crate) mod checkpoint;
 mod overwrite;
 mod rewrite;
 mod tidy;
@@ -24,7 +25,7 @@ const LENGTHS: [u64; 3] = [60, 5_000, 20_000];
 /// What all programs of a schedule have done.
 #[derive(Default)]
 pub(crate) struct Seen {
-    /// Mounts may be passed over, or die: only an fsync confirms.
+    /// Mounts may be partitioned or die, so only an fsync confirms. A bucket outage is not harsh.
     pub(crate) harsh: bool,
     pub(crate) grown: RefCell<History<Growing>>,
     pub(crate) published: RefCell<History<Op>>,
@@ -39,6 +40,7 @@ pub(crate) struct Seen {
     sharers: usize,
     directories: RefCell<Vec<listings::Directory>>,
     rewritten: RefCell<Vec<blocks::Rewritten>>,
+    checkpoints: RefCell<Vec<checkpoint::Checkpoint>>,
     holders: locks::Holders,
     moments: Cell<u64>,
 }
@@ -71,6 +73,7 @@ pub(crate) enum Work {
     Overwrite,
     Tidy,
     Rewrite,
+    Checkpoint,
 }
 
 /// One program.
@@ -138,6 +141,7 @@ impl Program {
     pub(crate) async fn step(&mut self, work: Work) -> FsResult<()> {
         match (work, rand::random()) {
             (Work::Stream, true) => self.grow().await,
+            (Work::Stream, false) if rand::random_ratio(1, 4) => self.list_streams().await,
             (Work::Stream, false) => self
                 .read_stream(recent(self.seen.streams.get()))
                 .await
@@ -154,6 +158,11 @@ impl Program {
             (Work::Tidy, false) => {
                 let made = self.seen.directories.borrow().len();
                 self.list(recent(made as u64) as usize, false).await
+            }
+            (Work::Checkpoint, true) => self.checkpoint().await,
+            (Work::Checkpoint, false) => {
+                let begun = self.seen.checkpoints.borrow().len();
+                self.read_checkpoint(recent(begun as u64)).await
             }
             (Work::Rewrite, true) => self.rewrite().await,
             (Work::Rewrite, false) => {
@@ -184,6 +193,10 @@ impl Program {
         let rewritten = self.seen.rewritten.borrow().len();
         for number in 0..rewritten {
             self.read_rewritten(number, true).await?;
+        }
+        let checkpoints = self.seen.checkpoints.borrow().len();
+        for number in 0..checkpoints {
+            self.read_checkpoint(number as u64).await?;
         }
         if !self.seen.writes.borrow().is_empty() {
             self.read_overwritten().await?;
@@ -259,6 +272,21 @@ impl Program {
         Ok(())
     }
 
+    /// `ls -l` beside writers, which does not depend on their buckets.
+    async fn list_streams(&self) -> FsResult<()> {
+        let place = self
+            .place("stream", recent(self.seen.streams.get()))
+            .await?;
+        let listed = self.mount.list_sizes(place).await;
+        if listed.is_err() && !self.seen.harsh {
+            invariants::broken(
+                "listings",
+                format!("`ls -l` of {place} by {} ends with {listed:?}", self.name),
+            );
+        }
+        listed.map(drop)
+    }
+
     /// Returns its length.
     async fn read_stream(&self, file: u64) -> FsResult<u64> {
         let mut length = 0;
@@ -291,10 +319,8 @@ impl Program {
                 let open = self.mount.open(place, &new, true).await?;
                 open.write_at(0, publish::content(file, version, &LENGTHS))
                     .await?;
-                // A rename over another file promises that much by itself.
-                if version == 1 || self.mount.open(place, &name, false).await.is_err() {
-                    self.show(&open).await?;
-                } else if rand::random() {
+                // The rename commits the data first, with or without an fsync.
+                if rand::random() {
                     open.sync().await?;
                 }
                 open.close().await?;

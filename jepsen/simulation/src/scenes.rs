@@ -1,11 +1,16 @@
 //! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
 //! chooses delays and the options of mounts.
 
+mod backlog;
+mod conflict;
 mod covered;
+mod crash;
 mod locks;
 mod long_open;
 mod missing;
 mod order;
+mod outage;
+mod space;
 mod staged;
 
 use std::cell::Cell;
@@ -20,6 +25,7 @@ use crate::cluster::Cluster;
 use crate::invariants::{broken, open_files};
 use crate::machine::pause;
 use crate::mount::Mount;
+use crate::programs::checkpoint::Method;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -76,6 +82,28 @@ pub(crate) enum Scene {
     /// A mount with `--writeback` has staged a file, and dies, or loses its session. Another mount may write to the file meanwhile.
     /// The volume may have been promoted just before.
     Staged,
+    /// A mount closes a file and loses its bucket. Another mount reads, touches, links or appends.
+    OutageNextJob,
+    /// A mount keeps writing during a bucket outage, while another mount runs `ls -l`.
+    OutageListing,
+    /// A mount has unflushed files while another one fills the volume or a quota.
+    FilledByOther,
+    /// Two mounts fill the volume or a quota at the same time. The leader may change.
+    FilledByBoth,
+    /// A mount closes files faster than it can upload them.
+    SlowLink,
+    /// A mount dies while it publishes files by renaming them.
+    CrashAfterRename,
+    /// A mount dies while it publishes files by linking them.
+    CrashAfterLink,
+    /// A mount dies while it publishes files by renaming a directory above them.
+    CrashAfterAncestorRename,
+    /// A mount closes files, syncs their directory and dies.
+    CrashAfterSync,
+    /// A partitioned mount has created several names, and another mount takes one of them.
+    RejectedName,
+    /// A partitioned mount has closed two files, and another mount overwrites one of them.
+    RejectedData,
 }
 
 impl Scene {
@@ -107,6 +135,20 @@ impl Scene {
             Self::LostLock => locks::lost_lock(&a, &b).await,
             Self::UnstoredUnlock => locks::unstored_unlock(&a, &b).await,
             Self::Staged => staged::staged(&cluster, &b).await,
+            Self::OutageNextJob => outage::next_job(&cluster, &a, &b).await,
+            Self::OutageListing => outage::listing(&cluster, &a, &b).await,
+            Self::FilledByOther => space::filled_by_other(&cluster, &a, &b).await,
+            Self::FilledByBoth => space::filled_by_both(&cluster, &a, &b).await,
+            Self::SlowLink => backlog::slow_link(&cluster, &b).await,
+            Self::CrashAfterRename => crash::after_publishing(&a, &b, Method::Rename).await,
+            Self::CrashAfterLink => crash::after_publishing(&a, &b, Method::Link).await,
+            Self::CrashAfterAncestorRename => {
+                let method = Method::RenameAncestor(rand::random_range(1..4));
+                crash::after_publishing(&a, &b, method).await
+            }
+            Self::CrashAfterSync => crash::after_sync(&a, &b).await,
+            Self::RejectedName => conflict::rejected_name(&a, &b).await,
+            Self::RejectedData => conflict::rejected_data(&a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));
@@ -129,6 +171,23 @@ async fn save(mount: &Mount, place: u64, name: &str, content: &[u8]) -> FsResult
 
 async fn content(mount: &Mount, place: u64, name: &str) -> FsResult<Vec<u8>> {
     mount.open(place, name, false).await?.read_all().await
+}
+
+/// Creates `/work`, which is either delegated to `a` or shared with `b`.
+async fn any_directory(a: &Mount, b: &Mount) -> FsResult<u64> {
+    let place = a.directory("work").await?;
+    if rand::random() {
+        b.list(b.directory("work").await?).await?;
+    }
+    Ok(place)
+}
+
+/// Uploads a file, so that the mount has reserved space, knows its link, and defers later closes.
+async fn warm_up(mount: &Mount, place: u64) -> FsResult<()> {
+    save(mount, place, "warm-up", &[1; 16_000]).await?;
+    mount.fs.flush_all().await;
+    pause(1_000..1_200).await;
+    Ok(())
 }
 
 async fn repeated_create(a: &Mount, b: &Mount) -> FsResult<()> {

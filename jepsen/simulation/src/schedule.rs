@@ -15,10 +15,10 @@ use tracing::Instrument;
 use crate::cluster::Cluster;
 use crate::disk::{Folder, in_empty_folder};
 use crate::faults::Fault;
-use crate::invariants;
 use crate::machine::{elapsed, pause, simulate};
 use crate::mount::Mount;
 use crate::programs::{Program, Seen, Work};
+use crate::{invariants, logs};
 
 /// Programs end within this time once nothing is broken; dead mounts' sessions take 30 s of it.
 const STUCK_AFTER: Duration = Duration::from_secs(120);
@@ -144,10 +144,11 @@ pub(crate) async fn play() {
         Work::Overwrite,
         Work::Tidy,
         Work::Rewrite,
+        Work::Checkpoint,
     ];
     let (harsh, writeback) = (rand::random(), rand::random_ratio(1, 4));
     let mut work = all
-        .get(rand::random_range(0..9))
+        .get(rand::random_range(0..10))
         .map_or(all.into(), |one| vec![*one]);
     // It stages most.
     work.extend(writeback.then_some(Work::Rewrite));
@@ -162,7 +163,8 @@ pub(crate) async fn play() {
     });
     for _ in 0..rand::random_range(2..4) {
         let stages = writeback && rand::random_ratio(3, 4);
-        world.add_mount(stages.then(Folder::new)).await;
+        let folder = if harsh { Folder::new } else { Folder::patient };
+        world.add_mount(stages.then(folder)).await;
     }
     // Harsh faults overlap.
     let series = (0..1 + usize::from(harsh)).map(|_| async {
@@ -170,7 +172,15 @@ pub(crate) async fn play() {
             world.fault(harsh, writeback).await;
         }
     });
-    join_all(series).await;
+    // Where no mount dies or is partitioned, every close has to survive a long bucket outage.
+    let outage = async {
+        if !harsh && rand::random() {
+            pause(0..3_000).await;
+            world.eager_until.set(elapsed() + EAGER_FOR);
+            Fault::outage().strike(&world).await;
+        }
+    };
+    tokio::join!(join_all(series), outage);
     pause(0..500).await;
     world.is_over.set(true);
     world.programs.close();
@@ -209,17 +219,7 @@ pub(crate) fn run(
     trace: bool,
     play: impl AsyncFnOnce() + Send + 'static,
 ) -> anyhow::Result<Vec<String>> {
-    if trace {
-        let filter =
-            "simulate=info,meta_leader=debug,meta_client=debug,fuse_client=debug,blockstore=debug";
-        let time: fn(&mut tracing_subscriber::fmt::format::Writer<'_>) -> _ =
-            |to| write!(to, "{:7.3}", elapsed().as_secs_f64());
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_timer(time)
-            .with_ansi(false)
-            .init();
-    }
+    logs::init(trace);
     std::panic::set_hook(Box::new(|panic| {
         invariants::broken("panic", panic.to_string().replace('\n', " "))
     }));

@@ -58,6 +58,16 @@ pub(crate) enum Variant {
     SilentLoss,
     /// What a mount has staged is not there after a crash.
     LostDisk,
+    /// A mount that cannot flush returns its delegation 10 seconds after the recall.
+    OutageYield,
+    /// Every close returns at once, regardless of free space and of the backlog.
+    HastyClose,
+    /// A rename or link does not wait for the data that it publishes.
+    NameFirst,
+    /// An fsync of a directory flushes nothing.
+    HollowSync,
+    /// A mount exports no loss counters.
+    Uncounted,
 }
 
 impl Variant {

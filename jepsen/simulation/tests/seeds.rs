@@ -60,6 +60,18 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("early-unlock", None, "counter"),
         ("silent-loss", Some("lost-lock"), "locks"),
         ("lost-disk", None, "blocks"),
+        ("outage-yield", Some("outage-next-job"), "closes"),
+        ("hasty-close", Some("filled-by-both"), "closes"),
+        ("hasty-close", Some("slow-link"), "backlog"),
+        ("name-first", Some("crash-after-rename"), "published"),
+        ("name-first", Some("crash-after-link"), "published"),
+        (
+            "name-first",
+            Some("crash-after-ancestor-rename"),
+            "published",
+        ),
+        ("hollow-sync", Some("crash-after-sync"), "closes"),
+        ("uncounted", Some("rejected-data"), "losses"),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
         let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
@@ -199,4 +211,43 @@ fn what_could_not_be_stored_under_a_lock_covers_nothing_of_the_next() {
 #[test]
 fn staged_data_is_stored_or_kept_aside_alike_after_a_crash_and_after_a_lost_session() {
     holds("staged", 100);
+}
+
+#[test]
+fn a_closed_file_survives_a_bucket_outage_whatever_other_mounts_do() {
+    holds("outage-next-job", 100);
+}
+
+#[test]
+fn a_listing_during_a_bucket_outage_is_correct_and_does_not_harm_the_writer() {
+    holds("outage-listing", 100);
+}
+
+#[test]
+fn a_close_succeeds_only_if_the_file_fits() {
+    holds("filled-by-other", 100);
+    holds("filled-by-both", 100);
+}
+
+#[test]
+fn closes_wait_for_a_slow_link() {
+    holds("slow-link", 100);
+}
+
+#[test]
+fn a_published_file_is_whole_after_a_crash() {
+    holds("crash-after-rename", 100);
+    holds("crash-after-link", 100);
+    holds("crash-after-ancestor-rename", 100);
+}
+
+#[test]
+fn closed_files_survive_a_crash_after_an_fsync_of_their_directory() {
+    holds("crash-after-sync", 100);
+}
+
+#[test]
+fn a_conflict_spares_unrelated_files_and_is_reported() {
+    holds("rejected-name", 100);
+    holds("rejected-data", 100);
 }

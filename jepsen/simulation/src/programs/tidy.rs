@@ -60,7 +60,7 @@ impl Program {
             directories.borrow_mut()[number].answered = change;
             tracing::info!(number, ?names, "{} has changed", self.name);
             if rand::random_ratio(1, 8) {
-                self.mount.fs.settled_all(Some(place)).await?;
+                self.mount.sync_directory(place).await?;
                 directories.borrow_mut()[number].synced = change;
             }
             pause(0..if rand::random_ratio(1, 3) { 300 } else { 2 }).await;

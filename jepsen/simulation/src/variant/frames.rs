@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::mem::{replace, take};
+use std::time::Duration;
 
 use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1::{self, request::Body};
 
 use super::{VARIANT, Variant};
+use crate::machine::elapsed;
 
 /// Sits on one mount's connections.
 #[derive(Default)]
@@ -16,6 +18,8 @@ pub(crate) struct Forger {
     /// Changes without an answer, and the returns of holds behind them.
     unanswered: BTreeSet<u64>,
     behind: Vec<v1::Request>,
+    /// Recalled delegations, and when each is given up.
+    recalled: Vec<(v1::WriteLease, Duration)>,
 }
 
 impl Forger {
@@ -69,6 +73,17 @@ impl Forger {
             Variant::EarlyYield if !frame.recalls.is_empty() => {
                 return Some(v1::ClientFrame {
                     requests: frame.recalls.iter().map(give_back).collect(),
+                    ..Default::default()
+                });
+            }
+            Variant::OutageYield => {
+                let deadline = elapsed() + Duration::from_secs(10);
+                self.recalled
+                    .extend(frame.recalls.iter().map(|lease| (*lease, deadline)));
+                let due = self.recalled.extract_if(.., |(_, at)| *at <= elapsed());
+                let requests: Vec<_> = due.map(|(lease, _)| give_back(&lease)).collect();
+                return (!requests.is_empty()).then(|| v1::ClientFrame {
+                    requests,
                     ..Default::default()
                 });
             }
