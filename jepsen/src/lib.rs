@@ -5,13 +5,16 @@
 //!   operations from beginning to end; [`edn`]: the record for Jepsen's own tools
 //! - [`verdict`]: what checkers say. [`linear`] looks for an order that explains every answer: of [`registers`], and of [`names`]
 //!   in directories. [`stream`]: files that grow; [`publish`]: files that are replaced; [`counter`]: additions under a lock
+//! - [`checkpoints`]: files that are published without fsync; [`absences`]: when a close may be lost
 //! - [`prefix`]: whether readers of a mirror saw a prefix of one writer's history, never going back
 //! - [`waits`]: how long programs waited when something broke; [`report`]: a page with what happened over time
 //!
 //! The command `jepsen` (`src/main.rs`) runs clusters, breaks them and uses all of this. `heliofs/tests/mirror_chaos.rs` does the
 //! same to mirrors.
 
+pub mod absences;
 pub mod call;
+pub mod checkpoints;
 pub mod counter;
 pub mod edn;
 pub mod history;

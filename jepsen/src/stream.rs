@@ -6,6 +6,7 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::absences::Absences;
 use crate::call::{Malformed, calls};
 use crate::history::History;
 use crate::verdict::Verdict;
@@ -105,12 +106,24 @@ pub fn found(file: u64, bytes: &[u8]) -> Found {
     }
 }
 
-/// Checks every read. `closes`: whether a close counts as a confirmation: it does not where the mount, or its way to the bucket, is
-/// lost before it stores.
+/// Checks every read. `closes`: whether a close counts as a confirmation: it does not
+/// if mounts may die or be partitioned at any time.
 ///
 /// Errors: the record makes no sense.
 pub fn check(history: &History<Growing>, closes: bool) -> Result<Verdict, Malformed> {
+    let mut absences = Absences::default();
+    if !closes {
+        absences.add(0..=u64::MAX);
+    }
+    check_except(history, &absences)
+}
+
+/// Checks every read. A close counts as a confirmation unless a mount was absent since it began.
+///
+/// Errors: the history is malformed.
+pub fn check_except(history: &History<Growing>, absences: &Absences) -> Result<Verdict, Malformed> {
     let calls = calls(history)?;
+    let mut closed: HashMap<u64, Vec<_>> = HashMap::new();
     // (event, length): confirmed when, and begun when.
     let mut confirmed: HashMap<u64, Vec<(usize, u64)>> = HashMap::new();
     let mut begun: HashMap<u64, Vec<(usize, u64)>> = HashMap::new();
@@ -122,9 +135,10 @@ pub fn check(history: &History<Growing>, closes: bool) -> Result<Verdict, Malfor
             (Growing::Sync { file, to }, Some(end)) => {
                 confirmed.entry(*file).or_default().push((end, *to))
             }
-            (Growing::Close { file, to }, Some(end)) if closes => {
-                confirmed.entry(*file).or_default().push((end, *to))
-            }
+            (Growing::Close { file, to }, Some(end)) => closed
+                .entry(*file)
+                .or_default()
+                .push((call.begin..end, *to)),
             _ => {}
         }
     }
@@ -149,7 +163,15 @@ pub fn check(history: &History<Growing>, closes: bool) -> Result<Verdict, Malfor
             continue;
         };
         let who = format!("event {end}: {} found", call.process);
-        let least = longest(&confirmed, file, call.begin);
+        let least = closed
+            .get(file)
+            .into_iter()
+            .flatten()
+            .filter(|(close, _)| {
+                close.end < call.begin && !absences.between(history, close.start, end)
+            })
+            .map(|(_, to)| *to)
+            .fold(longest(&confirmed, file, call.begin), u64::max);
         match found {
             Found::Wrong(at) => cases.push(format!(
                 "{who} a byte that nobody wrote at {at} of file {file}"
@@ -194,6 +216,17 @@ mod tests {
     }
 
     const APPENDED: (Growing, Kind) = (Growing::Append { file: 1, to: 100 }, Answered);
+
+    #[test]
+    fn an_absence_at_another_time_excuses_no_lost_close() {
+        let closed = (Growing::Close { file: 1, to: 100 }, Answered);
+        let lost = events(&[APPENDED, closed, read(Found::Bytes(0))]);
+        let mut absences = Absences::default();
+        absences.add(5..=9);
+        assert_ne!(check_except(&lost, &absences), Ok(Verdict::Valid));
+        absences.add(0..=1);
+        assert_eq!(check_except(&lost, &absences), Ok(Verdict::Valid));
+    }
 
     #[test]
     fn the_text_is_the_same_whatever_part_is_asked_for() {

@@ -50,7 +50,7 @@ fn programs_keep_what_they_were_promised_while_things_break() {
     ends_with(0, &mut jepsen(&directory, words));
     let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
     assert!(result["faults"].as_u64() >= Some(8), "{result}");
-    assert_eq!(result["verdicts"].as_array().unwrap().len(), 13, "{result}");
+    assert_eq!(result["verdicts"].as_array().unwrap().len(), 14, "{result}");
     let report = text(&directory, "run-7/report.html");
     assert!(report.contains("is killed after a Relocate") && report.contains("lag, ms"));
     assert!(text(&directory, "run-7/registers.edn").starts_with("{:index 0"));
@@ -71,6 +71,12 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
             scope.spawn(move || ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words)));
         }
     });
+}
+
+#[test]
+fn closed_files_survive_an_outage_and_none_is_published_half_written() {
+    let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --pause 100 --time 1 --seed 2";
+    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
 }
 
 #[test]
@@ -191,6 +197,15 @@ fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
         "run --nemesis kill-mount --workload stream --time 8",
     );
     assert!(told.contains("INVALID: stream"), "{told}");
+}
+
+#[test]
+fn mounts_that_give_up_closed_data_in_an_outage_are_caught() {
+    let told = caught(
+        r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
+        "run --nemesis long-outage --workload registers --pause 300 --time 1",
+    );
+    assert!(told.contains("outage-0"), "{told}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{JoinHandle, spawn};
@@ -81,6 +81,16 @@ fn scrape(address: SocketAddr, ca: Option<&Path>) -> io::Result<String> {
         .split_once("\r\n\r\n")
         .ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok(page.to_owned())
+}
+
+/// The sum of all loss counters of the mount on `host`.
+pub(crate) fn losses(host: IpAddr) -> io::Result<f64> {
+    let page = scrape(SocketAddr::new(host, METRICS_PORT), None)?;
+    page.lines()
+        .filter(|line| line.starts_with("heliofs_fuse_") && line.contains("_lost_"))
+        .filter_map(|line| line.rsplit(' ').next())
+        .map(|value| value.parse::<f64>().map_err(io::Error::other))
+        .sum()
 }
 
 /// Only a mirror's leader tells it.

@@ -10,6 +10,7 @@ mod failpoints;
 mod network;
 mod nodes;
 mod operator;
+mod outage;
 mod region;
 
 use std::thread::sleep;
@@ -30,10 +31,19 @@ pub(crate) struct Nemesis {
     /// A column of the matrix; those of one class run together.
     pub(crate) class: &'static str,
     pub(crate) what: &'static str,
-    /// A mount, or its way to the bucket, may be lost before it has stored what was closed.
-    pub(crate) unstored: bool,
+    excuses: Excuse,
     pub(crate) needs: Needs,
     strike: Strike,
+}
+
+/// What the checkers tolerate because of a fault. Each level includes those before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Excuse {
+    Nothing,
+    /// Uploads fail, and may leave unreferenced objects behind.
+    Leaks,
+    /// A mount dies, pauses or is partitioned, and may lose what was closed before it is back.
+    Closes,
 }
 
 /// Breaks something, waits, mends it.
@@ -43,7 +53,7 @@ const NONE: &[Nemesis] = &[Nemesis {
     name: "none",
     class: "none",
     what: "nothing",
-    unstored: false,
+    excuses: Excuse::Nothing,
     needs: Needs::Nothing,
     strike: |_, _| sleep(Duration::from_secs(1)),
 }];
@@ -58,6 +68,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
         failpoints::ALL,
         compaction::ALL,
         clients::ALL,
+        outage::ALL,
         region::ALL,
         operator::ALL,
         combined::ALL,
@@ -77,7 +88,12 @@ impl Nemesis {
     }
 
     pub(crate) fn strike(&self, site: &mut Site, random: &mut StdRng) {
+        let from_ms = site.now();
         (self.strike)(site, random);
+        site.excused = site.excused.max(self.excuses);
+        if self.excuses == Excuse::Closes {
+            site.absences.add(from_ms..=site.now());
+        }
     }
 }
 

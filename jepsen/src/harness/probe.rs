@@ -55,6 +55,13 @@ pub(crate) fn store(path: &Path, content: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Writes a whole file without fsync. Unlike [`std::fs::write`], it returns the error of `close`.
+pub(crate) fn write_and_close(path: &Path, content: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(content)?;
+    Ok(nix::unistd::close(file)?)
+}
+
 /// Each mount and the gateway can write, and every client in every region reads what they wrote.
 /// The names are the same each time, so a client that was left behind finds stale content.
 pub(crate) fn expect_service(site: &Site, random: &mut StdRng) {

@@ -199,10 +199,9 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
     let mut rest = crew.dismiss();
     played.lag = scrapers.end()?;
 
-    let closes = nemeses.iter().all(|nemesis| !nemesis.unstored);
     let mut end = End {
         is_calm: rest == Verdict::Valid,
-        closes,
+        absences: site.absences.clone(),
         faults: site.faults.clone(),
         waits: Vec::new(),
     };
@@ -211,7 +210,7 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
     }
     played.waits = end.waits;
     if end.is_calm {
-        rest = catch_unwind(AssertUnwindSafe(|| site.examine(!closes)))
+        rest = catch_unwind(AssertUnwindSafe(|| site.examine()))
             .unwrap_or_else(|panic| verdict_of(&*panic));
     }
     played.add("what is left", rest);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_jepsen::Verdict;
+use heliofs_jepsen::absences::Absences;
 use heliofs_jepsen::report::Fault;
 use nix::sys::pthread::Pthread;
 use nix::sys::signal::Signal;
@@ -20,7 +21,7 @@ use super::gateway::Gateway;
 use super::hosts::{Hosts, MOUNTS, thread_on};
 use super::metrics::{METRICS_PORT, Target};
 use super::mirror::Mirror;
-use super::nemesis::Strike;
+use super::nemesis::{Excuse, Strike};
 use super::profile::{Feature, Features, Profile};
 use super::programs::Programs;
 use super::run::Plan;
@@ -88,6 +89,9 @@ pub(crate) struct Site {
     roots: Roots,
     began: Instant,
     pub(crate) faults: Vec<Fault>,
+    /// The most that any of those faults excuses.
+    pub(crate) excused: Excuse,
+    pub(crate) absences: Absences,
     /// What is to strike while the next fault lasts.
     pub(crate) meanwhile: Option<Strike>,
     /// The threads that use the mounts.
@@ -168,6 +172,8 @@ impl Site {
             roots: (0..MOUNTS).map(|_| RwLock::default()).collect(),
             began: Instant::now(),
             faults: Vec::new(),
+            excused: Excuse::Nothing,
+            absences: Absences::default(),
             meanwhile: None,
             workers: Vec::new(),
             directory: directory.to_owned(),
@@ -266,7 +272,7 @@ impl Site {
         self.began
     }
 
-    fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
@@ -396,8 +402,8 @@ impl Site {
     }
 
     /// Unmounts, and looks at what is left: every node has the same, and the bucket has every byte that files need. Unless uploads were
-    /// `broken_off`, it has nothing else.
-    pub(crate) fn examine(&mut self, broken_off: bool) -> Verdict {
+    /// broken off, it has nothing else.
+    pub(crate) fn examine(&mut self) -> Verdict {
         let mut cases = volume::exposed_secrets(self);
         if let Some(mut gateway) = self.gateway.take() {
             gateway.process.signal(Signal::SIGTERM);
@@ -407,10 +413,7 @@ impl Site {
             if let Some(mut mount) = self.mounts[slot].take() {
                 let point = mount.path.to_string_lossy();
                 let unmounted = operate(&self.cluster, &format!("umount --timeout 240s {point}"));
-                // What was never synced may be lost then; the checkers know whether more was.
-                let is_allowed =
-                    |why: &String| broken_off && why.contains("not stored as they were left");
-                cases.extend(unmounted.err().filter(|why| !is_allowed(why)));
+                cases.extend(unmounted.err().filter(|why| !self.excuses_unmount(why)));
                 self.keep_log(slot, &mount);
                 self.comes_back(|_| mount.process.wait(Duration::from_secs(60)));
             }
@@ -431,7 +434,7 @@ impl Site {
             .success()
             .json()["leaks"];
         // A proxy may upload what its mount has given up and deleted.
-        if !broken_off && self.proxies.is_empty() && !leaks[0].is_null() {
+        if self.excused == Excuse::Nothing && self.proxies.is_empty() && !leaks[0].is_null() {
             cases.push(format!("objects have leaked: {leaks}"));
         }
         cases.extend(self.secrets.fsck(&self.cluster, "data").err());
@@ -444,6 +447,19 @@ impl Site {
             cases.extend(examined.err());
         }
         Verdict::of(cases)
+    }
+
+    /// Whether the faults explain the lost files that an unmount reports in `error`.
+    fn excuses_unmount(&self, error: &str) -> bool {
+        let named = |prefix| error.matches(prefix).count();
+        error.contains("not stored as they were left")
+            && match self.excused {
+                Excuse::Nothing => false,
+                // A write under a lock whose flush has failed gives way to the next lock holder.
+                // Its program got the error, so no successful close is lost.
+                Excuse::Leaks => named("/work/counter-") == named("/work/").max(1),
+                Excuse::Closes => true,
+            }
     }
 
     pub(crate) fn keep_log(&self, slot: usize, mount: &Mount) {

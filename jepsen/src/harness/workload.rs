@@ -1,5 +1,6 @@
 //! What programs do during a run, and which checker judges it.
 
+mod checkpoints;
 mod client;
 mod directories;
 mod files;
@@ -13,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
+use heliofs_jepsen::absences::Absences;
 use heliofs_jepsen::call::Malformed;
 use heliofs_jepsen::registers::Register;
 use heliofs_jepsen::report::{Course, Fault};
@@ -58,8 +60,8 @@ pub(crate) struct Stage<'a> {
 pub(crate) struct End {
     /// No program is stuck, so that more can be read.
     pub(crate) is_calm: bool,
-    /// A close confirms as much as an fsync.
-    pub(crate) closes: bool,
+    /// Apart from these, a close confirms as much as an fsync.
+    pub(crate) absences: Absences,
     pub(crate) faults: Vec<Fault>,
     /// Judges add what they have measured.
     pub(crate) waits: Vec<(String, Waits)>,
@@ -164,7 +166,7 @@ fn grow(stage: &mut Stage<'_>) -> io::Result<Judge> {
         move |history, (), end| {
             Ok(end
                 .last(|| files::last_reads(&roots, history))
-                .and(stream::check(&history.history(), end.closes)?))
+                .and(stream::check_except(&history.history(), &end.absences)?))
         },
     )
 }
@@ -234,6 +236,13 @@ pub(crate) const ALL: &[Workload] = &[
         what: "saves and renames: readers find one version, and no old one",
         needs: Needs::Nothing,
         begin: |stage| stage.record(versions::publish, no_old_version),
+    },
+    Workload {
+        name: "checkpoints",
+        class: "W4",
+        what: "closes without fsync, then links or renames a file or its directory: nothing is half written",
+        needs: Needs::Nothing,
+        begin: checkpoints::begin,
     },
     Workload {
         name: "attributes",

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, REFUSES, endure, some_seconds};
+use super::{Excuse, Nemesis, REFUSES, endure, some_seconds};
 use crate::harness::crew::INTERRUPT;
 use crate::harness::proxies;
 use crate::harness::site::{Needs, Site};
@@ -20,7 +20,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "stop-mount",
         class: "N4",
         what: "SIGSTOP of a mount for up to 7 s",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: stop_mount,
     },
@@ -28,7 +28,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "bucket",
         class: "N11",
         what: "the S3 server fails in each of seven ways",
-        unstored: true,
+        excuses: Excuse::Leaks,
         needs: Needs::Nothing,
         strike: bucket,
     },
@@ -36,7 +36,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "no-bucket",
         class: "N15",
         what: "the S3 server refuses every connection for up to 12 s",
-        unstored: true,
+        excuses: Excuse::Leaks,
         needs: Needs::Nothing,
         strike: no_bucket,
     },
@@ -44,7 +44,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "lost-bucket",
         class: "N15",
         what: "the S3 server knows no such bucket, or refuses the keys, for up to 8 s",
-        unstored: true,
+        excuses: Excuse::Leaks,
         needs: Needs::Nothing,
         strike: lost_bucket,
     },
@@ -52,7 +52,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "kill-mount",
         class: "N16",
         what: "SIGKILL of a mount; it comes back",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: kill_mount,
     },
@@ -60,7 +60,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "abort-mount",
         class: "N16",
         what: "the kernel ends a mount's connection, as for `umount -f`; it comes back",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: abort_mount,
     },
@@ -68,7 +68,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "interrupts",
         class: "N16",
         what: "each program gets 200 signals a second",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: interrupts,
     },
@@ -76,7 +76,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "proxy",
         class: "N17",
         what: "one of three proxies with writeback is stopped, killed, or killed and wiped",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Proxies,
         strike: proxy,
     },

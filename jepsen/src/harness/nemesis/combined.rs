@@ -4,7 +4,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Nemesis, operator};
+use super::{Excuse, Nemesis, operator};
 use crate::harness::profile::Profile;
 use crate::harness::site::{Needs, Site};
 
@@ -12,7 +12,7 @@ pub(super) const ALL: &[Nemesis] = &[Nemesis {
     name: "combined",
     class: "combined",
     what: "nodes are killed, stopped or cut off while a link, a clock, a mount, the bucket, a proxy or the mirror is broken; with a profile, also during operator actions",
-    unstored: true,
+    excuses: Excuse::Leaks,
     needs: Needs::Nothing,
     strike: combined,
 }];
@@ -48,6 +48,6 @@ fn combined(site: &mut Site, random: &mut StdRng) {
     });
     site.meanwhile = MEANWHILE.map(find).choose(random).map(|it| it.strike);
     let lasting = lasting.choose(random).expect("some need nothing");
-    (lasting.strike)(site, random);
+    lasting.strike(site, random);
     assert!(site.meanwhile.is_none(), "{} struck alone", lasting.name);
 }

@@ -14,7 +14,7 @@ use meta_client::{Cluster, MetaUrl, Session, SessionOptions, Token};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, clients, some_seconds};
+use super::{Excuse, Nemesis, clients, some_seconds};
 use crate::harness::hosts::MOUNTS;
 use crate::harness::site::{Needs, Site, VOLUME};
 use crate::support::faults::Held;
@@ -25,7 +25,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-compact",
         class: "N10",
         what: "a mount has uploaded a compacted segment: the answer is lost; then SIGKILL before the extents follow",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Plaintext,
         strike: before_the_swap,
     },
@@ -33,7 +33,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-relocate",
         class: "N10",
         what: "the same just after the extents have followed",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Plaintext,
         strike: after_the_swap,
     },

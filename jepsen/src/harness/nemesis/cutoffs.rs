@@ -8,8 +8,10 @@ use std::time::Duration;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, some_seconds};
+use super::{Excuse, Nemesis, some_seconds};
 use crate::harness::hosts::{Hosts, MOUNTS, PROXIES};
+use crate::harness::metrics::losses;
+use crate::harness::probe::eventually;
 use crate::harness::site::{Needs, Site};
 use crate::support::{noise, wait_for};
 
@@ -21,7 +23,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-mount",
         class: BRIEF,
         what: "a mount is cut off from all nodes for up to 5 s",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| {
             cut_mount(site, random, "is cut off from the nodes", |hosts, slot| {
@@ -33,7 +35,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "mount-leader",
         class: BRIEF,
         what: "the same, from the leader only",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: from_leader,
     },
@@ -41,7 +43,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "mount-one-way",
         class: BRIEF,
         what: "the same, in one direction, then in the other",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: one_way,
     },
@@ -49,7 +51,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "mount-bucket",
         class: BRIEF,
         what: "the same, from the S3 server only",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| {
             cut_mount(site, random, "is cut off from the bucket", |hosts, slot| {
@@ -61,7 +63,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "lose-mount",
         class: "N16",
         what: "a mount is cut off from all nodes until the other one has taken over a file that it writes",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: lose_mount,
     },
@@ -69,7 +71,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-proxy",
         class: "N17",
         what: "a proxy is cut off from its clients, from the S3 server, or from everybody",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Proxies,
         strike: cut_proxy,
     },
@@ -134,10 +136,12 @@ fn lose_mount(site: &mut Site, random: &mut StdRng) {
     held.write_all(&stored).expect("nothing is broken");
     held.sync_all().expect("nothing is broken");
     let what = format!("mount {slot} is cut off until the other one takes over");
-    site.broken(what, |site| {
+    let host = site.hosts.mount(slot).address();
+    let lost_before = eventually("scraping the mount", || losses(host));
+    let was_written = site.broken(what, |site| {
         site.hosts.mount(slot).cut(&site.hosts.nodes.hosts());
         // It may be refused already.
-        held.write_all(&unsynced).ok();
+        let was_written = held.write_all(&unsynced).is_ok();
         site.comes_back(|_| {
             let found = fs::read(&there).expect("the other mount is let in");
             assert!(found == stored, "{name} is not as it was stored last");
@@ -147,14 +151,34 @@ fn lose_mount(site: &mut Site, random: &mut StdRng) {
         });
         assert!(site.hosts.dropped() > 0, "the cut links carried nothing");
         site.hosts.heal();
+        was_written
     });
-    site.comes_back(|_| {
+    site.comes_back(|site| {
         // With data that it could not store, this fails.
         held.sync_all().ok();
         drop(held);
         let found = fs::read(&there).expect("the other mount goes on");
         assert!(found == newer, "mount {slot} came back and changed {name}");
+        if was_written {
+            expect_reported_loss(site, slot, &name, lost_before);
+        }
         File::create(&here).expect("O_TRUNC makes a file usable whose data was lost");
+    });
+}
+
+/// The mount counts the loss of the file `name`, and logs its path.
+fn expect_reported_loss(site: &Site, slot: usize, name: &str, lost_before: f64) {
+    let mount = site.mounts[slot].as_ref().expect("it is mounted");
+    let path = format!("/work/{name}");
+    eventually(&format!("reporting the loss of {path}"), || {
+        let counted = losses(site.hosts.mount(slot).address())?;
+        anyhow::ensure!(counted > lost_before, "no counter has risen");
+        let names_it = |line: &str| line.contains("ERROR") && line.contains(&path);
+        anyhow::ensure!(
+            mount.process.log().lines().any(names_it),
+            "no error names it"
+        );
+        Ok(())
     });
 }
 

@@ -10,7 +10,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, roles, some_seconds};
+use super::{Excuse, Nemesis, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
 use crate::support::wait_for;
 
@@ -19,7 +19,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "power",
         class: "N6-7",
         what: "one node, a majority or all lose power: what was not synced is gone",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Disks,
         strike: power,
     },
@@ -27,7 +27,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "dead-disk",
         class: "N6-7",
         what: "the leader's disk answers EIO and forgets what was not synced; the others must go on",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Disks,
         strike: dead_disk,
     },
@@ -35,7 +35,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "slow-disk",
         class: "N6-7",
         what: "the leader's disk takes no write for some seconds",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Disks,
         strike: slow_disk,
     },
@@ -43,7 +43,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "full-disk",
         class: "N8",
         what: "the leader's disk has no room",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Disks,
         strike: full_disk,
     },
@@ -51,7 +51,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "damage",
         class: "N9",
         what: "a bit in a follower's records is another, or they are torn; later the node is replaced",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: damage,
     },

@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, clients, roles, some_seconds};
+use super::{Excuse, Nemesis, clients, roles, some_seconds};
 use crate::harness::failpoint::{Call, Failpoint};
 use crate::harness::site::{Needs, Site};
 use crate::support::Cluster;
@@ -18,7 +18,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-log",
         class: "N10",
         what: "SIGKILL, EIO or a pause when a node writes or syncs its log, or flushes its state",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: fail_log,
     },
@@ -26,7 +26,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-vote",
         class: "N10",
         what: "the same when it syncs a vote",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: fail_vote,
     },
@@ -34,7 +34,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-snapshot",
         class: "N10",
         what: "the same when a snapshot is made, received or installed",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: fail_snapshot,
     },
@@ -42,7 +42,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-replay",
         class: "N10",
         what: "the same when the mirror's leader syncs what it replays",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Mirror,
         strike: fail_replay,
     },
@@ -50,7 +50,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-upload",
         class: "N10",
         what: "SIGKILL of a mount between an upload and its commit",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: |site, _| kill_after(site, "PUT"),
     },
@@ -58,7 +58,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fail-deletion",
         class: "N10",
         what: "SIGKILL of a mount between a deletion and its report",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: |site, _| kill_after(site, "DELETE"),
     },

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, endure, roles, some_seconds};
+use super::{Excuse, Nemesis, endure, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
@@ -14,7 +14,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-leader",
         class: "N1",
         what: "the leader, with a minority, is cut off from the other nodes",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: cut_leader,
     },
@@ -22,7 +22,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-followers",
         class: "N1",
         what: "a minority is cut off from the leader and the other nodes",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: cut_followers,
     },
@@ -30,7 +30,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-link",
         class: "N1",
         what: "two halves do not reach each other; one node reaches both",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: cut_link,
     },
@@ -38,7 +38,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-one-way",
         class: "N1",
         what: "a node hears nothing from the leader, and is heard",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: cut_one_way,
     },
@@ -46,7 +46,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "flapping",
         class: "N1",
         what: "a node is cut off and back five times a second",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: flapping,
     },
@@ -54,7 +54,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-all",
         class: "N1",
         what: "no node reaches another: there is no majority",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: cut_all,
     },
@@ -62,7 +62,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "lost-replies",
         class: "N1",
         what: "the leader hears its clients, and they do not hear it",
-        unstored: true,
+        excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: lost_replies,
     },
@@ -70,7 +70,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "slow-link",
         class: "N2",
         what: "1 Mbit/s between a node and everybody",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: slow_link,
     },
@@ -78,7 +78,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "lossy-link",
         class: "N2",
         what: "a node loses a fifth of what it is sent",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: lossy_link,
     },

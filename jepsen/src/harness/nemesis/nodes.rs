@@ -8,7 +8,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-use super::{Nemesis, endure, roles, some_seconds};
+use super::{Excuse, Nemesis, endure, roles, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
@@ -16,7 +16,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "kill-leader",
         class: "N3",
         what: "SIGKILL",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: kill_leader,
     },
@@ -24,7 +24,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "kill-all",
         class: "N3",
         what: "SIGKILL to all nodes at once",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: kill_all,
     },
@@ -32,7 +32,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "kill-leaders",
         class: "N3",
         what: "ten leaders, one after the other, each as soon as the one before is back",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: kill_leaders,
     },
@@ -40,7 +40,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "stop-leader",
         class: "N4",
         what: "SIGSTOP for up to 8 s",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: stop_leader,
     },
@@ -48,7 +48,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "clock",
         class: "N5",
         what: "a node's time of day jumps by an hour or a day, and back",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: clock,
     },
@@ -56,7 +56,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "members",
         class: "N12",
         what: "a node is replaced by an empty one; another one leads",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: members,
     },
@@ -64,7 +64,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "snapshot",
         class: "N13",
         what: "a follower needs a snapshot; meanwhile it or the leader is killed, or it is replaced",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: snapshot,
     },
@@ -72,7 +72,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "upgrade",
         class: "upgrade",
         what: "a node restarts with another build (--other), or goes back",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::OtherBuild,
         strike: upgrade,
     },

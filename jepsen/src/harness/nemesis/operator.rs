@@ -12,7 +12,7 @@ mod snapshot;
 
 use rand::rngs::StdRng;
 
-use super::{Nemesis, Strike, endure, some_seconds};
+use super::{Excuse, Nemesis, Strike, endure, some_seconds};
 use crate::harness::probe::expect_service;
 use crate::harness::site::{Needs, Site};
 
@@ -22,7 +22,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "promote",
         class: "promote",
         what: "the mirror is promoted, the source rejoins it, and the volume fails back",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Failover,
         strike: |site, random| act(site, random, "the volume fails over and back", promote::run),
     },
@@ -30,7 +30,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "rotate",
         class: "rotate",
         what: "bucket credentials, tokens, the passphrase and the CA are replaced and revoked",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| act(site, random, "credentials are rotated", rotate::run),
     },
@@ -38,7 +38,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "take-snapshot",
         class: "snapshot",
         what: "a snapshot of the workloads' directory is taken, read and removed",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| act(site, random, "a snapshot is taken", snapshot::run),
     },
@@ -46,7 +46,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "restore-drill",
         class: "drill",
         what: "a dump is loaded into another cluster, checked, read and destroyed",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| act(site, random, "a restore drill runs", drill::run),
     },
@@ -54,7 +54,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "fill-quota",
         class: "quota",
         what: "both mounts fill a directory quota, which is then raised",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Nothing,
         strike: |site, random| act(site, random, "a quota is filled", quota::run),
     },

@@ -6,7 +6,7 @@ use nix::sys::signal::Signal;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::{Nemesis, endure, some_seconds};
+use super::{Excuse, Nemesis, endure, some_seconds};
 use crate::harness::site::{Needs, Site};
 
 pub(super) const ALL: &[Nemesis] = &[
@@ -14,7 +14,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "cut-region",
         class: "N14",
         what: "the mirror does not reach the source; fsck runs there meanwhile",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Mirror,
         strike: cut_region,
     },
@@ -22,7 +22,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "kill-mirror",
         class: "N14",
         what: "SIGKILL to the mirror's leader, or to all its nodes",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Mirror,
         strike: kill_mirror,
     },
@@ -30,7 +30,7 @@ pub(super) const ALL: &[Nemesis] = &[
         name: "stall-mirror",
         class: "N14",
         what: "the followers of the mirror's leader stand still for about its lease, eight times",
-        unstored: false,
+        excuses: Excuse::Nothing,
         needs: Needs::Mirror,
         strike: stall_mirror,
     },

@@ -1,7 +1,7 @@
 //! A directory quota admits exactly what fits, on every mount, and harms no other file.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 
 use super::halfway;
 use crate::harness::hosts::MOUNTS;
-use crate::harness::probe::{eventually, store};
+use crate::harness::probe::{eventually, store, write_and_close};
 use crate::harness::secrets::{must, operate};
 use crate::harness::site::{Site, VOLUME};
 use crate::support::noise;
@@ -21,10 +21,8 @@ const FILE_BYTES: usize = 128 << 10;
 struct Limited(String);
 
 pub(super) fn run(site: &mut Site, random: &mut StdRng) {
-    let limited = Limited(format!("quota-{}", site.faults.len()));
-    let directory = limited.on_mount(site, 0);
-    let create = || fs::create_dir(&directory).and_then(|()| File::open(&directory)?.sync_all());
-    site.user.does(create).expect("creating a directory");
+    fill_without_fsync(site, random);
+    let limited = Limited::create(site, "quota");
     let fitting = random.random_range(2..8);
     limited.allow(site, fitting);
     for file in 0..fitting {
@@ -47,11 +45,53 @@ pub(super) fn run(site: &mut Site, random: &mut StdRng) {
     }
 }
 
+/// Both mounts close more files than fit. Each close either fails or leaves the whole file.
+fn fill_without_fsync(site: &Site, random: &mut StdRng) {
+    let (limited, fitting) = (Limited::create(site, "closes"), random.random_range(4..12));
+    limited.allow(site, fitting);
+    let path = |turn, file: usize| limited.on_mount(site, turn).join(file.to_string());
+    // This file is opened while the quota is empty, and written when it is full.
+    let last = fitting + MOUNTS;
+    let mut early = File::create(path(last, last)).expect("creating within the quota");
+    let write = |file| write_and_close(&path(file, file), &content(file));
+    let mut closes: Vec<_> = (0..last).map(write).collect();
+    let written = early.write_all(&content(last));
+    closes.push(written.and(nix::unistd::close(early).map_err(io::Error::from)));
+    let accepted = closes.iter().flatten().count();
+    assert!(
+        (1..=fitting).contains(&accepted),
+        "{accepted} closes succeed in a quota for {fitting} files"
+    );
+    for (file, closed) in closes.into_iter().enumerate() {
+        if let Err(error) = closed {
+            assert_eq!(error.kind(), ErrorKind::QuotaExceeded, "file {file}");
+            if path(file, file).exists() {
+                fs::remove_file(path(file, file)).expect("removing a rejected file");
+            }
+        } else {
+            let found = fs::read(path(file + 1, file)).expect("reading a closed file");
+            assert!(
+                found == content(file),
+                "file {file} is not as it was closed"
+            );
+        }
+    }
+}
+
 fn content(file: usize) -> Bytes {
     noise(FILE_BYTES, file as u64)
 }
 
 impl Limited {
+    fn create(site: &Site, prefix: &str) -> Self {
+        let limited = Self(format!("{prefix}-{}", site.faults.len()));
+        let directory = limited.on_mount(site, 0);
+        let create =
+            || fs::create_dir(&directory).and_then(|()| File::open(&directory)?.sync_all());
+        site.user.does(create).expect("creating a directory");
+        limited
+    }
+
     fn on_mount(&self, site: &Site, turn: usize) -> PathBuf {
         site.roots()[turn % MOUNTS].read().join(&self.0)
     }
