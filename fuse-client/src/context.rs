@@ -20,6 +20,7 @@ use crate::fs::Entry;
 use crate::meta_cache::Generation;
 use crate::metrics::Metrics;
 use crate::options::FsOptions;
+use crate::space::Space;
 
 /// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a
 /// leader.
@@ -35,6 +36,7 @@ pub(crate) struct Context {
     pub(crate) options: FsOptions,
     pub(crate) metrics: Metrics,
     pub(crate) clock: Clock,
+    pub(crate) space: Space,
     pub(crate) runtime: tokio::runtime::Handle,
     /// Ends the background.
     pub(crate) stop: CancellationToken,
@@ -61,6 +63,7 @@ impl Context {
             options,
             metrics,
             clock: Clock::default(),
+            space: Space::default(),
             runtime: runtime.clone(),
             stop: CancellationToken::new(),
             is_ending: AtomicBool::new(false),

@@ -9,7 +9,7 @@ pub mod write;
 use std::collections::{BTreeMap, HashMap, VecDeque, btree_map};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -18,6 +18,7 @@ use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
+use self::write::backlog::Backlog;
 use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
 use self::write::staging::Staging;
@@ -42,8 +43,7 @@ pub(crate) struct Data {
     packer: Packer,
     /// Segments that are built and uploaded at once.
     upload_turns: tokio::sync::Semaphore,
-    /// Bytes that the volume's limit leaves, when last asked; 0 before.
-    pub(crate) room: AtomicU64,
+    backlog: Backlog,
     /// Whether the volume is encrypted, which never changes.
     is_encrypted: bool,
     /// The highest feature version that the volume is known to have.
@@ -77,7 +77,7 @@ impl Data {
             abandoned,
             packer: Packer::default(),
             upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
-            room: AtomicU64::new(0),
+            backlog: Backlog::default(),
             is_encrypted: outbox.cx.session().storage().encryption.is_some(),
             feature_version: AtomicU32::new(outbox.cx.session().settings().core_level),
             dirty: Mutex::default(),
@@ -96,15 +96,6 @@ impl Data {
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {
         self.store.load_full()
-    }
-
-    /// Whether all that this mount holds back would fit twice into the volume, and into the file's tightest quota. Near a limit
-    /// closes wait, so that they can say ENOSPC or EDQUOT.
-    pub(crate) fn has_ample_room(&self, quota_room: u64) -> bool {
-        let room = self.room.load(Ordering::Relaxed).min(quota_room);
-        let staged = self.staging.as_ref().map_or(0, |staging| staging.bytes());
-        let budget = &self.cx.coherence.budget;
-        budget.used() + budget.refused() + staged <= room / 2
     }
 
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it

@@ -16,6 +16,7 @@ use crate::data::write::batches::Batches;
 use crate::data::write::budget::{Budget, Share};
 use crate::data::write::conflict::Base;
 use crate::data::write::pieces::Pieces;
+use crate::data::write::reserve::Promise;
 use crate::data::write::staging::StagedRecord;
 use crate::data::write::stored::Stored;
 use crate::errno::Errno;
@@ -30,6 +31,8 @@ pub struct Inode {
     pub changing: tokio::sync::Mutex<()>,
     /// Held by whoever stages its data: records come in order.
     pub staging: tokio::sync::Mutex<()>,
+    /// Locked after `state`, never before.
+    pub(crate) promise: Mutex<Promise>,
     budget: Arc<Budget>,
 }
 
@@ -159,6 +162,7 @@ impl Inode {
             }),
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
+            promise: Mutex::default(),
             budget,
         }
     }

@@ -1,8 +1,9 @@
 //! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
 //!
-//! - [`file`]: open, close; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
+//! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
 
+mod close;
 pub mod content;
 pub mod file;
 pub mod lock;

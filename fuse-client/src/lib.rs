@@ -46,6 +46,7 @@ mod names;
 mod notices;
 pub mod options;
 mod outbox;
+mod space;
 mod upkeep;
 
 pub use coherence::Coherence;

@@ -208,6 +208,7 @@ impl Outbox {
         }
         self.cx.coherence.ahead.lock().saw(at);
         self.cx.forget_told(&reply);
+        self.cx.space.saw_reply(&reply);
         Changed {
             reply,
             at,

@@ -1,18 +1,19 @@
 //! What runs beside the calls.
 //!
-//! - this file: follows the session, and the volume's room; `adopt`: goes on in a new session
+//! - this file: follows the session; `adopt`: goes on in a new session
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
 //! - `segments`: deletes dead segments, compacts sparse ones
 //! - `feature_version`: notices when small files must be encrypted
+//! - `space`: follows the limits and returns idle reservations
 
 mod adopt;
 mod calls;
 mod feature_version;
 mod recalls;
 mod segments;
+mod space;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::SegmentId;
@@ -26,8 +27,8 @@ use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::kernel::Kernel;
 use crate::outbox::Outbox;
 
-/// How often the volume's room is asked for.
-const ROOM_EVERY: Duration = Duration::from_secs(1);
+/// How often open files and unused delegations are reported.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Pause between two attempts to begin a session anew.
 const RENEW_PAUSE: Duration = Duration::from_millis(500);
@@ -69,7 +70,8 @@ impl Upkeep {
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_returns());
         cx.spawn_until_stop(upkeep.clone().run_feature_version());
-        runtime.spawn(upkeep.clone().run_room());
+        cx.spawn_until_stop(upkeep.clone().run_space());
+        runtime.spawn(upkeep.clone().run_reports());
         if let Some(options) = options.compaction.clone() {
             runtime.spawn(upkeep.run_compaction(options));
         }
@@ -80,20 +82,17 @@ impl Upkeep {
         self.cx.stop.run_until_cancelled(work).await
     }
 
-    /// Keeps in mind how full the volume is, while something is held back. Tells the server of what stays open, or is unused.
-    async fn run_room(self: Arc<Self>) {
-        let mut tick = tokio::time::interval(ROOM_EVERY);
+    /// Tells the server of what stays open, or is unused.
+    async fn run_reports(self: Arc<Self>) {
+        let mut tick = tokio::time::interval(REPORT_EVERY);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut known, mut began) = (false, Instant::now());
+        let mut began = Instant::now();
         while self.unless_stopped(tick.tick()).await.is_some() {
             self.outbox.return_unused();
             // A mount that is cut off loses its directories to others, who may remove what it reads.
             match self.cx.session().tell_opens(|_, since| since < began).await {
                 Ok(()) => began = Instant::now(),
                 Err(error) => tracing::debug!(%error, "what is open is not known yet"),
-            }
-            if !known || !self.data.dirty.lock().is_empty() {
-                known = self.look_for_room().await;
             }
         }
     }
@@ -166,24 +165,6 @@ impl Upkeep {
                 Err(error) => tracing::warn!(%error, "no new session yet"),
             }
             self.unless_stopped(sleep(RENEW_PAUSE)).await?;
-        }
-    }
-
-    /// Asks how much the volume's limit leaves; false when there is no answer.
-    async fn look_for_room(&self) -> bool {
-        match self.kernel.names.stat_fs(0).await {
-            Ok(stat) => {
-                let room = match stat.capacity_bytes_max {
-                    0 => u64::MAX,
-                    limit => limit.saturating_sub(stat.used_bytes),
-                };
-                self.data.room.store(room, Ordering::Relaxed);
-                true
-            }
-            Err(error) => {
-                tracing::debug!(%error, "the volume's room is not known");
-                false
-            }
         }
     }
 }

@@ -34,6 +34,12 @@ pub const CORE_LEVEL_PRIVACY: u32 = 12;
 /// has returned is not rejected later.
 pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
 
+/// The reservation scope of data that was acknowledged while its volume had no limits.
+pub const SCOPE_UNLIMITED: u64 = 0;
+
+/// The reservation scope of inodes to which no quota applies.
+pub const SCOPE_VOLUME: u64 = 1;
+
 /// Longest file: what loff_t can address.
 pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
 

@@ -16,6 +16,8 @@ pub struct FileHandle {
     pub inode: Arc<Inode>,
     /// The read-ahead window of this handle.
     pub read_ahead: Mutex<ReadAhead>,
+    /// It was opened for writing.
+    pub(crate) is_writable: bool,
     /// The access time was looked at.
     pub(crate) atime_done: AtomicBool,
     /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.

@@ -2,6 +2,7 @@
 //!
 //! - [`pieces`]: uncommitted bytes of one file; [`batches`]: what of them is on its way (both pure)
 //! - [`budget`]: how much of them all files together may hold
+//! - `reserve`, `backlog` and `rate`: whether a flush is sure to succeed soon; `rejected`: data over a limit
 //! - [`segment_ids`]: names for new segments
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
@@ -11,6 +12,7 @@
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
 
+pub(crate) mod backlog;
 pub mod batches;
 pub mod budget;
 
@@ -20,6 +22,9 @@ pub mod flusher;
 pub mod inline;
 pub mod pack;
 pub mod pieces;
+mod rate;
+mod rejected;
+pub(crate) mod reserve;
 pub mod resume;
 pub mod segment_ids;
 pub mod stage;

@@ -1,5 +1,6 @@
 //! Content: write, sync, fallocate, copy_file_range, seek. Reads are in [`crate::data::read::gather`].
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -100,7 +101,11 @@ impl Kernel {
             // taken while memory lasts: the kernel would not offer them again.
             let is_too_much = state.is_refused() && budget.keeps_too_much(1);
             if let Some(error) = state.failure().filter(|_| how.uid.is_some() || is_too_much) {
-                return Err(error);
+                // `write` finds out whether only idle reservations were in the way.
+                return match state.is_refused() && !cleared {
+                    true => Ok(None),
+                    false => Err(error),
+                };
             }
             if state.privileges != Privileges::None && !cleared {
                 return Ok(None);
@@ -115,6 +120,9 @@ impl Kernel {
             let end = offset.checked_add(data.len() as u64);
             if end.is_none_or(|end| end > FILE_BYTES_MAX) {
                 return Err(Errno::FBIG);
+            }
+            if !self.data.admit_write(inode, &state, length.into()) {
+                return Ok(None);
             }
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
@@ -166,12 +174,16 @@ impl Kernel {
             if how.append && inode.lock().content.is_none() {
                 self.data.fetch_extents(inode, 0).await?;
             }
+            if how.uid.is_some() && self.fits_after_all(inode).await {
+                self.data.flush(inode).await?;
+            }
             let mut freed = std::pin::pin!(budget.freed());
             freed.as_mut().enable();
             if let Some(written) = self.buffer(file, how, &data, true)? {
                 return Ok(written);
             }
             if budget.has_room(data.len() as u64) {
+                self.data.prepare_write(inode, data.len() as u64).await?;
                 continue;
             }
             budget.press();
@@ -198,13 +210,16 @@ impl Kernel {
             return Ok(());
         }
         self.outbox.settled_all(Some(file.inode.ino)).await?;
-        if self.data.stage(&file.inode, Stage::Private).await? {
+        if self.stage_reserved(&file.inode).await? {
             // With a lock its data is lost, and then nothing is left to be staged.
             return file.lost_lock().map_or(Ok(()), Err);
         }
         loop {
             let session = self.cx.session();
-            let flushed = self.data.flush(&file.inode).await;
+            let mut flushed = self.data.flush(&file.inode).await;
+            if flushed.is_err() && self.fits_after_all(&file.inode).await {
+                flushed = self.data.flush(&file.inode).await;
+            }
             if let Some(error) = file.lost_lock() {
                 return Err(error);
             }
@@ -213,6 +228,27 @@ impl Kernel {
                 return flushed;
             }
         }
+    }
+
+    /// Stages the file if the mount has writeback and the data is sure to fit. Returns whether it has.
+    async fn stage_reserved(&self, inode: &Arc<Inode>) -> FsResult<bool> {
+        let data = &self.data;
+        let is_staged = data.staging.as_ref().is_some_and(|it| it.is_active())
+            && self.cx.holds_write_lease(inode.ino)
+            && data.reserve(inode).await
+            && data.stage(inode, Stage::Private).await?;
+        let _state = inode.lock();
+        // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
+        if is_staged && data.reservation_of(inode).is_some() {
+            inode.promise.lock().is_unacknowledged = false;
+        }
+        Ok(is_staged)
+    }
+
+    /// Whether the file's data was rejected for lack of space, which is reserved for it now.
+    async fn fits_after_all(&self, inode: &Inode) -> bool {
+        let is_refused = inode.lock().is_refused();
+        is_refused && self.data.reserve_rejected(inode).await
     }
 
     pub(crate) async fn fallocate(

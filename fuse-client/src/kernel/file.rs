@@ -51,7 +51,7 @@ impl Kernel {
         scopeguard::guard((&self.cx, ino), |(cx, ino)| cx.session().release(Ino(ino)))
     }
 
-    fn new_handle(&self, inode: Arc<Inode>) -> u64 {
+    fn new_handle(&self, inode: Arc<Inode>, is_writable: bool) -> u64 {
         let max = self.cx.options.read_ahead_bytes_max;
         let options = ReadAheadOptions {
             bytes_min: ReadAheadOptions::default().bytes_min.min(max),
@@ -60,6 +60,7 @@ impl Kernel {
         self.files.insert(Arc::new(FileHandle {
             inode,
             read_ahead: Mutex::new(ReadAhead::new(options)),
+            is_writable,
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(false),
         }))
@@ -98,7 +99,7 @@ impl Kernel {
             let inode = self.cx.coherence.inodes.acquire(ino);
             match self.open_inode(&inode, how, caller, again.as_ref()).await {
                 Ok(keep_pages) => {
-                    let handle = self.new_handle(inode);
+                    let handle = self.new_handle(inode, how.write);
                     return Ok(Opened { handle, keep_pages });
                 }
                 Err(error) => {
@@ -163,6 +164,7 @@ impl Kernel {
         if write && attr.flags & v1::AttrFlag::Snapshot as u32 != 0 {
             return Err(Errno::ROFS);
         }
+        self.cx.space.saw(ino, opened.scope);
         if let Some(room) = opened.quota_room.or_else(|| again?.quota_room()) {
             inode.lock().quota_room = room;
         }
@@ -292,35 +294,10 @@ impl Kernel {
         }
         cache.keep_pages(ino, entry.attr.data_seq);
         Some(Opened {
-            handle: self.new_handle(inode),
+            handle: self.new_handle(inode, true),
             // A new inode has no pages.
             keep_pages: true,
         })
-    }
-
-    pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
-        let is_stored = {
-            let state = file.inode.lock();
-            state.pieces.is_empty() && state.lost().is_none()
-        };
-        if self.may_defer(&file.inode) || (is_stored && self.cx.options.defer_close) {
-            file.inode.lock().early_closes += u64::from(!is_stored);
-            return Ok(());
-        }
-        self.sync(file).await
-    }
-
-    /// Whether the file's data may be kept back after close: nobody else can look at it without asking us, storing it has not
-    /// failed, and neither the volume nor a quota is about to be full.
-    fn may_defer(&self, inode: &Inode) -> bool {
-        let (fails, quota_room) = {
-            let state = inode.lock();
-            (state.trouble.is_some(), state.quota_room)
-        };
-        !fails
-            && self.cx.options.defer_close
-            && self.data.has_ample_room(quota_room)
-            && self.cx.holds_write_lease(inode.ino)
     }
 
     pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
@@ -340,7 +317,11 @@ impl Kernel {
         if forgotten {
             self.data.settle(inode);
         }
-        let unsafe_data = !inode.lock().pieces.is_empty();
+        // A close has just reported rejected data, and the flusher tries again.
+        let unsafe_data = {
+            let state = inode.lock();
+            !state.pieces.is_empty() && !inode.is_rejected(&state)
+        };
         if unsafe_data
             && !self.may_defer(inode)
             && let Err(error) = self.sync(&file).await

@@ -247,13 +247,13 @@ impl Kernel {
         }
     }
 
-    /// Before a lock of `ino` ends. Readers don't hear what others can't store.
+    /// Before a lock of `ino` ends. A read lock protects no writes, so it waits for no uploads.
     async fn store_closed(&self, ino: u64) -> FsResult<()> {
-        let stored = self.data.store_closed().await;
-        match self.locks.were_exclusive(ino) {
-            true => stored,
-            false => Ok(()),
+        if self.locks.were_exclusive(ino) {
+            return self.data.store_closed().await;
         }
+        self.data.lock_ends();
+        Ok(())
     }
 
     async fn try_lock(&self, ino: u64, lock: LockRange) -> FsResult<()> {

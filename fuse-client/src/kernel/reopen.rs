@@ -185,6 +185,7 @@ impl Kernel {
         let session = self.cx.session();
         // As the thread is going to open it: the lease comes with the first open.
         let (opened, _) = session.open(Ino(ino), 0, write).await?;
+        self.cx.space.saw(ino, opened.scope);
         let held = Arc::new(Held {
             session,
             ino,

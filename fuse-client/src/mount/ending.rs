@@ -121,6 +121,7 @@ pub(super) async fn finish(
     );
     let in_bucket = || flush_marker.as_deref().is_some_and(Path::exists);
     let Stored { missing, mut lost } = store(&fs, in_bucket, &orders.give_up).await;
+    fs.data.discard_abandoned();
     if missing.is_empty() {
         fs.close_all().await;
     }

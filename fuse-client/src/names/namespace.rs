@@ -249,6 +249,10 @@ impl Names {
             && let Some(attr) = &changed.reply.attr
         {
             self.data.orphaned(attr.ino);
+        } else if let Some(attr) = &changed.reply.attr
+            && !changed.reply.forget.is_empty()
+        {
+            self.data.trashed(attr.ino);
         }
         Ok(())
     }
@@ -319,6 +323,10 @@ impl Names {
             && let Some(replaced) = &reply.replaced
         {
             self.data.orphaned(replaced.ino);
+        } else if let Some(replaced) = &reply.replaced
+            && !reply.forget.is_empty()
+        {
+            self.data.trashed(replaced.ino);
         }
         Ok(())
     }

@@ -30,7 +30,8 @@ impl Upkeep {
         let why = {
             let dirty = self.data.dirty.lock();
             // What was found to be lost is held back no more, and its programs are told.
-            failed.retain(|ino| dirty.contains_key(ino));
+            // Nor does anybody count on rejected data.
+            failed.retain(|ino| dirty.get(ino).is_some_and(|it| !it.is_rejected(&it.lock())));
             let first = failed.first().and_then(|ino| dirty.get(ino));
             first.and_then(|inode| inode.lock().failure())
         };

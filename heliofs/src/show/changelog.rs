@@ -202,6 +202,7 @@ pub(crate) fn describe(op: &Op) -> (&'static str, Value) {
                 "segments": op.segments.iter().map(|each| format!("{:016x}", each.id)).collect::<Vec<_>>(),
             }),
         ),
+        Op::Reserve(op) => ("reserve", json!({ "bytes": op.bytes, "inodes": op.inodes })),
         Op::InosReserve(op) => ("inos-reserve", json!({ "count": op.count })),
         Op::Batch(op) => (
             "batch",

@@ -110,6 +110,7 @@ pub fn apply(view: &impl View, stamp: Stamp, command: &v1::Command) -> Result<Ap
                 _ => dispatch(&mut txn, command),
             };
             let done = done.and_then(|reply| ops::charge::settle(&mut txn, command, reply));
+            let done = done.and_then(|reply| ops::reserve::tell_scope(&txn, command, reply));
             let (held, is_refused) = (ops::hold::in_the_way(&txn)?, done.is_err());
             let reply = match done {
                 Err(OpError::Corrupt(corruption)) => return Err(corruption),
@@ -284,11 +285,14 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
     let op = command.op.as_ref().ok_or(FsError::NotSupported)?;
     match op {
         Op::VolumeInit(op) => ops::volume::init(txn, op),
-        Op::SettingsUpdate(op) => ops::volume::update_settings(txn, op),
+        Op::SettingsUpdate(op) => {
+            ops::reserve::limiting(txn, |txn| ops::volume::update_settings(txn, op))
+        }
         Op::SessionBegin(op) => ops::session::begin(txn, op),
         Op::SessionEnd(op) => ops::session::end(txn, op),
         Op::SegmentsAllocate(op) => ops::segments::allocate(txn, op),
         Op::InosReserve(op) => ops::session::reserve_inos(txn, op),
+        Op::Reserve(op) => ops::reserve::reserve(txn, op, command.sequence),
         Op::Hold(op) => ops::hold::hold(txn, op),
         Op::Yielded(op) => ops::hold::end(txn, op),
         // Of changes, not of one.
@@ -309,7 +313,7 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::EraseStep(op) => ops::erase::step(txn, op),
         Op::RemoveTree(op) => ops::remove_tree::begin(txn, op),
         Op::RemoveTreeStep(op) => ops::remove_tree::step(txn, op),
-        Op::QuotaSet(op) => ops::quota::set(txn, op),
+        Op::QuotaSet(op) => ops::reserve::limiting(txn, |txn| ops::quota::set(txn, op)),
         Op::QuotaRemove(op) => ops::quota::remove(txn, op),
         Op::QuotaStep(op) => ops::quota::step(txn, op),
         Op::EpochBegin(op) => ops::volume::epoch_begin(txn, op),

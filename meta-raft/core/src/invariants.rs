@@ -25,8 +25,8 @@ use crate::keys::{self, Tag};
 use crate::ops::charge::is_counted;
 use crate::records::{
     CountersRecord, EraseRecord, HeadRecord, InodeRecord, MountRecord, OrphanRecord, QuotaRecord,
-    QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord, SegmentRecord, SessionRecord,
-    SettingsRecord,
+    QuotaWalkRecord, Record, RemoveTreeRecord, ReservationsRecord, SegmentBlockRecord,
+    SegmentRecord, SessionRecord, SettingsRecord,
 };
 use crate::view::View;
 
@@ -126,6 +126,7 @@ struct Records {
     orphans: BTreeMap<Ino, OrphanRecord>,
     remove_trees: BTreeMap<(u64, Ino), RemoveTreeRecord>,
     sessions: BTreeMap<SessionId, SessionRecord>,
+    reserved: ReservationsRecord,
     replies: BTreeMap<(SessionId, u64), Bytes>,
     /// By kind and id.
     quotas: BTreeMap<(u64, u64), QuotaRecord>,
@@ -151,6 +152,7 @@ impl Records {
             orphans: BTreeMap::new(),
             remove_trees: BTreeMap::new(),
             sessions: BTreeMap::new(),
+            reserved: ReservationsRecord::default(),
             replies: BTreeMap::new(),
             quotas: BTreeMap::new(),
             quota_walks: BTreeMap::new(),
@@ -203,6 +205,9 @@ impl Records {
             Tag::RemoveTree if mine(1)? => {
                 let pending = (number(0)?, Ino(number(1)?));
                 put(&mut self.remove_trees, pending, key, value)?;
+            }
+            Tag::Session if keys::number(key, 0).is_none() => {
+                self.reserved = Record::decode(key, value)?
             }
             Tag::Session => put(&mut self.sessions, SessionId(number(0)?), key, value)?,
             Tag::Mount => drop(MountRecord::decode(key, value)?),

@@ -16,6 +16,7 @@
 //! | 0x18 | block | segment id block: which session may commit ids of it |
 //! | 0x19 | ino | orphan |
 //! | 0x1a | intent, ino | directory that a tree removal still has to empty |
+//! | 0x1b | | reservations of all sessions |
 //! | 0x1b | session | session |
 //! | 0x1c | session, sequence | cached reply |
 //! | 0x1d | kind, id | quota of a directory (kind 1, its inode), a user (2, uid) or a group (3, gid) |
@@ -182,6 +183,11 @@ pub fn remove_tree(volume: VolumeId, intent: u64, ino: Ino) -> Bytes {
 /// Key of a session.
 pub fn session(volume: VolumeId, session: SessionId) -> Bytes {
     numbers(volume, Tag::Session, [session.0])
+}
+
+/// Key of the reservations. It has the tag of sessions, which dumps of every release leave out.
+pub fn reservations(volume: VolumeId) -> Bytes {
+    numbers(volume, Tag::Session, [])
 }
 
 /// Key of a mount.

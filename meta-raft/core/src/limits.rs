@@ -53,6 +53,13 @@ pub const CORE_LEVEL_MOUNTS: u32 = 11;
 
 pub use heliofs_proto::limits::{CORE_LEVEL_PRIVACY, CORE_LEVEL_SAFE_CLOSE};
 
+/// Reservations of a volume. They share a record of some 30 bytes for each, which commits rewrite.
+/// A mount that gets none waits in `close`.
+pub const RESERVATIONS_MAX: usize = 1024;
+
+/// Reservations of one session, so that it cannot take them all.
+pub const RESERVATIONS_PER_SESSION_MAX: usize = 64;
+
 /// Inodes of one `Hold` or `Yield`.
 pub const HOLDS_PER_COMMAND_MAX: usize = 500;
 

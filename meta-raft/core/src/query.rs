@@ -17,6 +17,7 @@ pub mod inode;
 pub mod objects;
 pub mod quota;
 pub mod segments;
+pub mod space;
 pub mod volume;
 pub mod work;
 
@@ -27,6 +28,7 @@ pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_li
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};
 pub use segments::{Claim, Placed, claim, extents_of, segments};
+pub use space::scope;
 pub use volume::{
     counters, head, other_epoch, segment, sessions, settings, stat_enclosure, stat_fs,
 };

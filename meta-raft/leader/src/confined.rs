@@ -276,6 +276,8 @@ impl Confined {
             files,
             forget,
             quota_room: _,
+            scope: _,
+            granted: _,
             deferrable: _,
             applied: _,
             refused: _,
@@ -358,6 +360,8 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         Op::Fallocate(op) => vec![&mut op.ino],
         Op::CopyRange(op) => vec![&mut op.source, &mut op.target],
         Op::RemoveTree(op) => vec![&mut op.parent],
+        Op::Reserve(op) if op.ino == 0 => Vec::new(),
+        Op::Reserve(op) => vec![&mut op.ino],
         // Ids for its own segments.
         Op::SegmentsAllocate(_) => Vec::new(),
         Op::Batch(_)

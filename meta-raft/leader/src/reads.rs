@@ -186,14 +186,18 @@ fn open(
         .then(|| query::get_extents(view, volume, ino, 0, u64::MAX, ask.extents_max))
         .transpose()?;
     // A mount that may hold back what is written must know how much would be taken.
-    let quota_room = match ask.write {
-        true => query::quota_room(view, volume, ino)?,
-        false => None,
+    let (quota_room, scope) = match ask.write {
+        true => (
+            query::quota_room(view, volume, ino)?,
+            query::scope(view, volume, ino)?,
+        ),
+        false => (None, 0),
     };
     Ok(v1::Opened {
         attr: Some(attr),
         extents,
         quota_room,
+        scope,
         version: Some(version),
     })
 }
@@ -254,6 +258,7 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             | Op::SessionBegin(_)
             | Op::SessionEnd(_)
             | Op::SegmentsAllocate(_)
+            | Op::Reserve(_)
             | Op::InosReserve(_)
             | Op::Relocate(_)
             | Op::Reap(_)
@@ -326,6 +331,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::EpochBegin(_) => Some(FsError::NotPermitted),
         Op::SegmentsAllocate(_)
         | Op::InosReserve(_)
+        | Op::Reserve(_)
         | Op::Batch(_)
         | Op::Create(_)
         | Op::Put(_)

@@ -362,6 +362,7 @@ impl Data {
                 base_seq: base.map(|base| base.data_seq),
                 known_seq: base.map(|base| base.known_seq),
                 uid: state.writer,
+                reservation: self.reservation_of(file.inode),
             }
         });
         let op = Op::Commit(v1::Commit {

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
@@ -64,10 +65,14 @@ impl Data {
                     _ = tick.tick() => {}
                 }
             };
-            for inodes in self.groups(self.due()) {
+            let is_urgent = self.backlog.is_urgent.swap(false, Ordering::Relaxed);
+            for inodes in self.groups(self.due(is_urgent)) {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
                 let another = || Arc::clone(&turns).try_acquire_owned().ok();
                 let Some(turn) = turn.take().or_else(another) else {
+                    if is_urgent {
+                        self.hurry();
+                    }
                     break;
                 };
                 let group = Flushing::new(inodes);
@@ -112,8 +117,8 @@ impl Data {
         }
     }
 
-    /// The files to flush now, oldest data first, and how much each holds.
-    fn due(&self) -> Vec<(Arc<Inode>, u64)> {
+    /// The files to flush now, oldest data first, and how much each holds. `is_urgent`: all closed ones are due.
+    fn due(&self, is_urgent: bool) -> Vec<(Arc<Inode>, u64)> {
         let now = Instant::now();
         let flush_age = self.cx.options.flush_age;
         let stages = self.stages();
@@ -140,11 +145,11 @@ impl Data {
         let mut too_many = waiting.len().saturating_sub(DIRTY_FILES_MAX);
         waiting
             .into_iter()
-            .filter(|(Reverse(age), bytes, _)| {
+            .filter(|(Reverse(age), bytes, inode)| {
                 let pressed = excess > 0 || too_many > 0;
                 excess = excess.saturating_sub(*bytes);
                 too_many = too_many.saturating_sub(1);
-                pressed || *age >= flush_age
+                pressed || *age >= flush_age || is_urgent && inode.promise.lock().is_closed
             })
             .map(|(_, bytes, inode)| (inode, bytes))
             .collect()
@@ -255,7 +260,11 @@ impl Data {
         if let Err(error) = self.outbox.settled_all(None).await {
             tracing::error!(%error, "changes that were answered are not known to have taken effect");
         }
-        self.flush_files(self.all_dirty()).await
+        let mut failed = self.flush_files(self.all_dirty()).await;
+        // Their programs have been told, and nothing but free space would end a wait for them.
+        let dirty = self.dirty.lock();
+        failed.retain(|ino| !dirty.get(ino).is_some_and(|it| it.is_abandoned(&it.lock())));
+        failed
     }
 
     /// Stores what programs here were told is closed. They tell others of it, say by giving up a lock, and these must find it even if this
@@ -271,7 +280,7 @@ impl Data {
         let mut closed = self.all_dirty();
         closed.retain(|inode| {
             let state = inode.lock();
-            state.is_held_back() && state.failure().is_none() && state.is_unsafe()
+            state.is_held_back() && state.is_unsafe()
         });
         // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
         let unstaged = futures::stream::iter(closed).map(|inode| async move {

@@ -127,7 +127,8 @@ impl Data {
         let (segment, numbers) = self.store().build(id, led.collect()).await?;
         let mut record = segment.record();
         record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
-        let stored = self.store().put_or_hand_over(segment).await;
+        let (store, bytes) = (self.store(), (record.data_bytes, record.length));
+        let stored = self.measured(bytes, store.put_or_hand_over(segment)).await;
         record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.
             tracing::debug!(segment = id.0, %error, "upload failed");

@@ -50,6 +50,17 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             || format!("session {session} was never given out"),
         );
     }
+    let mut scopes = std::collections::BTreeSet::new();
+    for it in &records.reserved.reservations {
+        let session = it.session;
+        found.expect(records.sessions.contains_key(&session), || {
+            format!("session {session} has ended and still has a reservation")
+        });
+        let is_only = scopes.insert((session, it.scope.id()));
+        found.expect(is_only && (it.bytes, it.inodes) != (0, 0), || {
+            format!("session {session} has an empty or duplicate reservation")
+        });
+    }
     for ((session, sequence), reply) in &records.replies {
         found.expect(v1::Reply::decode(&reply[..]).is_ok(), || {
             format!("reply {session}/{sequence} can't be decoded")

@@ -9,6 +9,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::{self, QuotaKind, command::Op};
 
+use super::reserve::{self, Resource};
 use super::segments::moved;
 use crate::change::Corruption;
 use crate::keys;
@@ -23,6 +24,19 @@ struct Delta {
     inodes: i64,
     /// Bytes that the command takes out of sight and that a later one removes.
     deferred: i64,
+    /// The parts of `bytes` and `inodes` that were reserved, to which no limit applies.
+    reserved_bytes: i64,
+    reserved_inodes: i64,
+}
+
+impl std::ops::AddAssign for Delta {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes += other.bytes;
+        self.inodes += other.inodes;
+        self.deferred += other.deferred;
+        self.reserved_bytes += other.reserved_bytes;
+        self.reserved_inodes += other.reserved_inodes;
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,9 +60,7 @@ impl Charges {
     fn push(&mut self, charge: Charge) {
         match self.list.last_mut() {
             Some(last) if (last.tree, last.owner) == (charge.tree, charge.owner) => {
-                last.delta.bytes += charge.delta.bytes;
-                last.delta.inodes += charge.delta.inodes;
-                last.delta.deferred += charge.delta.deferred;
+                last.delta += charge.delta;
             }
             _ => self.list.push(charge),
         }
@@ -91,6 +103,16 @@ impl Charges {
         self.both(ino, inode, delta);
     }
 
+    /// This much of what the command charges for an inode was taken from a reservation.
+    pub(crate) fn reserved(&mut self, ino: Ino, inode: &InodeRecord, bytes: u64, inodes: u64) {
+        let delta = Delta {
+            reserved_bytes: bytes as i64,
+            reserved_inodes: inodes as i64,
+            ..Delta::default()
+        };
+        self.both(ino, inode, delta);
+    }
+
     /// As [`Charges::inode`], for a new one of root's that no caller asked for.
     pub(crate) fn inode_unasked(&mut self, ino: Ino, inode: &InodeRecord) {
         self.unasked = true;
@@ -106,7 +128,7 @@ impl Charges {
                 delta: Delta {
                     bytes: sign * inode.allocated as i64,
                     inodes: sign,
-                    deferred: 0,
+                    ..Delta::default()
                 },
             });
         }
@@ -120,7 +142,7 @@ impl Charges {
             delta: Delta {
                 bytes: sign * bytes as i64,
                 inodes: sign * inodes as i64,
-                deferred: 0,
+                ..Delta::default()
             },
         });
     }
@@ -189,12 +211,16 @@ pub(crate) fn settle<V: View>(
         record.used_bytes = moved(record.used_bytes, delta.bytes, what)?;
         record.used_inodes = moved(record.used_inodes, delta.inodes, what)?;
         let exempt = unasked && kind != QuotaKind::Directory && id == 0;
-        let passed = |delta: i64, used: u64, max: u64| delta > 0 && max != 0 && used > max;
+        let exceeds =
+            |resource, used, max| reserve::exceeds(txn, Some((kind, id)), resource, used, max);
+        let needs_bytes = delta.bytes - delta.deferred > delta.reserved_bytes;
+        let needs_inodes = delta.inodes > delta.reserved_inodes;
         let used_then = record.used_bytes.saturating_add_signed(-delta.deferred);
         if refuses
             && !exempt
-            && (passed(delta.bytes - delta.deferred, used_then, record.bytes_max)
-                || passed(delta.inodes, record.used_inodes, record.inodes_max))
+            && (needs_bytes && exceeds(Resource::Bytes, used_then, record.bytes_max)?
+                || needs_inodes
+                    && exceeds(Resource::Inodes, record.used_inodes, record.inodes_max)?)
         {
             return Err(FsError::QuotaExceeded.into());
         }
@@ -244,9 +270,7 @@ fn add<V: View>(
             entry.insert((record, Delta::default()))
         }
     };
-    known.1.bytes += delta.bytes;
-    known.1.inodes += delta.inodes;
-    known.1.deferred += delta.deferred;
+    known.1 += delta;
     Ok(known.0)
 }
 

@@ -11,6 +11,7 @@ use heliofs_proto::limits::{
 };
 use heliofs_proto::v1;
 
+use super::reserve::{self, Resource};
 use super::segments::Balance;
 use super::{extents, privileges};
 use crate::keys;
@@ -237,6 +238,7 @@ fn commit_file<V: View>(
 ) -> OpResult<v1::Attr> {
     let ino = Ino(file.ino);
     let size_before = inode.size;
+    let growth_before = balance.growth();
     let writes = !records.is_empty();
     let fresh = inode.allocated == 0;
     for (offset, record) in records {
@@ -246,6 +248,9 @@ fn commit_file<V: View>(
             extents::write(txn, ino, &mut inode, offset, &record, balance)?;
         }
     }
+    let growth = u64::try_from(balance.growth() - growth_before).unwrap_or(0);
+    let reserved = reserve::draw(txn, file.reservation, Resource::Bytes, growth)?;
+    balance.exempt(ino, &inode, reserved);
     inode.size = inode.size.max(file.size_min);
     if writes || inode.size != size_before {
         extents::content_changed(txn, ino, &mut inode);

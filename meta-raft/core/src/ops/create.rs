@@ -7,6 +7,7 @@ use heliofs_proto::limits::SYMLINK_BYTES_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::posix_acl::{self, Acl};
+use super::reserve::{self, Resource};
 use super::{dir, privileges, session, trash, xattr};
 use crate::change::Corruption;
 use crate::keys;
@@ -43,9 +44,11 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         };
     }
     trash::protect(txn, parent, &op.name)?;
+    let reservation = op.reservation.filter(|_| op.ino != 0);
+    let reserved = reserve::draw(txn, reservation, Resource::Inodes, 1)?;
     let ino = match op.ino {
         wanted if wanted != 0 && txn.settings()?.core_level >= CORE_LEVEL_BATCHES => {
-            reserved_ino(txn, Ino(wanted))?
+            reserved_ino(txn, Ino(wanted), reserved > 0)?
         }
         _ => new_ino(txn)?,
     };
@@ -102,6 +105,7 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     dir::add_entry(txn, parent, &mut dir, &op.name, ino, kind)?;
     txn.put_inode(parent, &dir)?;
     txn.charges.inode(ino, &inode, 1);
+    txn.charges.reserved(ino, &inode, 0, reserved);
     let deferrable = deferring::in_directory(&inode) && volume_may_defer(txn)?;
     let can_be_held = deferrable || kind == FileKind::File && !inode.is_snapshot();
     if op.hold && can_be_held && txn.core_level >= CORE_LEVEL_MOUNTS {
@@ -187,7 +191,7 @@ pub(crate) fn plain_directory<V: View>(
 }
 
 fn new_ino<V: View>(txn: &mut Txn<V>) -> OpResult<Ino> {
-    count_inode(txn)?;
+    count_inode(txn, false)?;
     let epoch = txn.epoch();
     let counters = txn.counters()?;
     let ino = Ino::new(epoch, counters.next_ino).ok_or(FsError::NoSpace)?;
@@ -196,19 +200,20 @@ fn new_ino<V: View>(txn: &mut Txn<V>) -> OpResult<Ino> {
 }
 
 /// An inode of a number that the session reserved.
-fn reserved_ino<V: View>(txn: &mut Txn<V>, ino: Ino) -> OpResult<Ino> {
+fn reserved_ino<V: View>(txn: &mut Txn<V>, ino: Ino, is_exempt: bool) -> OpResult<Ino> {
     session::take_ino(txn, ino)?;
-    count_inode(txn)?;
+    count_inode(txn, is_exempt)?;
     Ok(ino)
 }
 
-fn count_inode<V: View>(txn: &mut Txn<V>) -> OpResult<()> {
+/// `is_exempt`: the inode was taken from a reservation, so the volume's limit does not apply.
+fn count_inode<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<()> {
     let inodes_max = txn.settings()?.inodes_max;
-    let counters = txn.counters()?;
-    if inodes_max != 0 && counters.used_inodes >= inodes_max {
+    let used = txn.counters()?.used_inodes + 1;
+    if !is_exempt && reserve::exceeds(txn, None, Resource::Inodes, used, inodes_max)? {
         return Err(FsError::NoSpace.into());
     }
-    counters.used_inodes += 1;
+    txn.counters()?.used_inodes = used;
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use heliofs_proto::limits::{SEGMENTS_ALLOCATE_MAX, SEGMENTS_PER_BLOCK};
 use heliofs_proto::v1;
 
 use super::charge::Charges;
+use super::reserve::{self, Resource};
 use crate::change::Corruption;
 use crate::keys;
 use crate::limits::{EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX};
@@ -59,8 +60,12 @@ pub(crate) struct Balance {
     removed: usize,
     /// Extents of live files that this command made dead and leaves to later steps: their bytes by inode and place.
     deferred: BTreeMap<(Ino, u64), u64>,
+    /// Their sum.
+    deferred_bytes: u64,
     /// Extents that were looked at for that.
     weighed: usize,
+    /// Bytes of the growth that were taken from reservations.
+    reserved: u64,
     grows: bool,
     charges: Charges,
 }
@@ -111,13 +116,15 @@ impl Balance {
         start: u64,
         extent: &ExtentRecord,
     ) {
-        self.deferred.insert((ino, start), extent.length);
+        let before = self.deferred.insert((ino, start), extent.length);
+        self.deferred_bytes = self.deferred_bytes + extent.length - before.unwrap_or(0);
         self.charges.deferred(ino, inode, extent.length as i64);
     }
 
     /// What was deferred by this command is removed by it after all.
     pub(crate) fn undefer(&mut self, ino: Ino, inode: &InodeRecord, start: u64) {
         if let Some(bytes) = self.deferred.remove(&(ino, start)) {
+            self.deferred_bytes -= bytes;
             self.charges.deferred(ino, inode, -(bytes as i64));
         }
     }
@@ -156,6 +163,17 @@ impl Balance {
         records.min(EXTENTS_PER_COMMAND_MAX.saturating_sub(self.removed))
     }
 
+    /// By how many bytes the command has grown its files so far, once erasures are worked off.
+    pub(crate) fn growth(&self) -> i64 {
+        self.bytes - self.deferred_bytes as i64
+    }
+
+    /// Exempts `bytes` of a file's growth from all limits, since they were reserved.
+    pub(crate) fn exempt(&mut self, ino: Ino, inode: &InodeRecord, bytes: u64) {
+        self.reserved += bytes;
+        self.charges.reserved(ino, inode, bytes, 0);
+    }
+
     /// Writes segments and counters.
     ///
     /// Refused: `NO_SPACE` when the command needs more bytes than it gives back and the volume is full. Bytes of erased extents
@@ -168,10 +186,10 @@ impl Balance {
             counters.used_bytes = used;
             used
         };
-        let deferred: u64 = self.deferred.values().sum();
-        if self.bytes > deferred as i64 {
+        if self.bytes > (self.deferred_bytes + self.reserved) as i64 {
             let capacity = txn.settings()?.capacity_bytes_max;
-            if capacity != 0 && used.saturating_sub(deferred) > capacity {
+            let used = used.saturating_sub(self.deferred_bytes);
+            if reserve::exceeds(txn, None, Resource::Bytes, used, capacity)? {
                 return Err(FsError::NoSpace.into());
             }
         }

@@ -6,7 +6,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{ClusterId, Ino, SessionId};
 use heliofs_proto::v1;
 
-use super::mount;
+use super::{mount, reserve};
 use crate::keys::{self, Tag};
 use crate::limits::{
     CORE_LEVEL_BATCHES, INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END,
@@ -45,6 +45,7 @@ pub(crate) fn end<V: View>(txn: &mut Txn<V>, op: &v1::SessionEnd) -> OpResult {
     }
     let (volume, session) = (txn.volume, SessionId(op.session));
     txn.remove(keys::session(volume, session))?;
+    reserve::end(txn, session)?;
     let (from, to) = keys::number_range(volume, Tag::Reply, session.0);
     let replies = txn.scan(&from, &to, REPLIES_PER_SESSION_END + 1)?;
     let done = replies.len() <= REPLIES_PER_SESSION_END;

@@ -10,6 +10,7 @@ use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1;
 
+use super::reserve::{self, Resource};
 use super::{create, dir};
 use crate::limits::{CORE_LEVEL_TRASH, TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
 use crate::records::InodeRecord;
@@ -46,8 +47,8 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
     if txn.named_inode(parent)?.enclosure != Ino(0) {
         return Ok(false);
     }
-    let inodes_max = settings.inodes_max;
-    if inodes_max != 0 && txn.counters()?.used_inodes + 2 > inodes_max {
+    let used = txn.counters()?.used_inodes + 2;
+    if reserve::exceeds(txn, None, Resource::Inodes, used, settings.inodes_max)? {
         return Ok(false);
     }
     let Some(entry) = txn.entry(Ino::ROOT, NAME)? else {

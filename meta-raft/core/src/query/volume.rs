@@ -3,7 +3,7 @@
 use heliofs_proto::ids::{Epoch, Ino, Position, SegmentId, SessionId, VolumeId};
 use heliofs_proto::v1;
 
-use super::{PAGE_MAX, get, key_number, quota};
+use super::{PAGE_MAX, get, key_number, quota, space};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::records::{
@@ -39,11 +39,13 @@ pub fn stat_fs(
 ) -> Result<v1::StatFsReply, Corruption> {
     let counters = counters(view, volume)?;
     let settings = settings(view, volume)?.unwrap_or_default();
+    let limits = space::limits(&settings, &counters.quotas).into();
     if ino != Ino(0)
         && let Some(quota) = quota::enclosing(view, volume, &counters.quotas, ino, Ino(0))?
     {
         return Ok(v1::StatFsReply {
             core_level: settings.core_level,
+            limits,
             ..quota
         });
     }
@@ -52,6 +54,7 @@ pub fn stat_fs(
         used_inodes: counters.used_inodes,
         capacity_bytes_max: settings.capacity_bytes_max,
         inodes_max: settings.inodes_max,
+        limits,
         core_level: settings.core_level,
     })
 }
@@ -65,8 +68,10 @@ pub fn stat_enclosure(
 ) -> Result<v1::StatFsReply, Corruption> {
     let counters = counters(view, volume)?;
     let found = quota::enclosing(view, volume, &counters.quotas, ino, enclosure)?;
+    let settings = settings(view, volume)?.unwrap_or_default();
     Ok(v1::StatFsReply {
-        core_level: settings(view, volume)?.unwrap_or_default().core_level,
+        core_level: settings.core_level,
+        limits: space::limits(&settings, &counters.quotas).into(),
         ..found.unwrap_or_default()
     })
 }

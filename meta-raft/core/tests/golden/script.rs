@@ -248,6 +248,7 @@ impl Volume {
                 }),
                 time: words.or("at", 0)? as i64,
                 known_seq: None,
+                reservation: None,
                 ino: words.or("expect", 0)?,
                 replaces: match words.options.contains_key("replaces") {
                     true => Some(words.or("replaces", 0)?),
@@ -322,6 +323,7 @@ impl Volume {
                     exclusive: verb != "create" || words.flag("excl"),
                     ino: words.or("ino", 0)?,
                     enclosure: words.flag("enclosure"),
+                    reservation: None,
                 })
             }
             "link" => {
@@ -393,6 +395,7 @@ impl Volume {
                     kill_suidgid: words.flag("kill"),
                     base_seq: words.number("base")?,
                     known_seq: None,
+                    reservation: None,
                     uid: None,
                 };
                 Op::Commit(v1::Commit {

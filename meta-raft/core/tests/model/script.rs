@@ -568,6 +568,7 @@ impl Writer {
                 ino,
                 replaces,
                 known_seq: None,
+                reservation: None,
                 caller: command.caller,
                 time: match at % 7 {
                     0 => 0,
@@ -701,6 +702,7 @@ impl Writer {
                 // No content has this number: what a right one does, other tests show.
                 base_seq: (size_min % 17 == 5).then_some(u64::MAX),
                 known_seq: None,
+                reservation: None,
                 // Nothing depends on it.
                 uid: flags.is_multiple_of(2).then_some(u32::from(*size_min)),
             });

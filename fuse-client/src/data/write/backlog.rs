@@ -1,0 +1,110 @@
+//! Keeps the data that `close` has acknowledged to what the bucket takes in about a second.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::rate::{HORIZON, UploadRate};
+use crate::data::Data;
+use crate::inode::Inode;
+
+/// How long a small file waits for running uploads to raise the estimate before it is flushed.
+const SAMPLE_WAIT: Duration = Duration::from_millis(150);
+
+/// See the module.
+pub(crate) struct Backlog {
+    rate: Mutex<UploadRate>,
+    /// Until when `--upload-limit` delays further uploads.
+    throttled_until: Mutex<Instant>,
+    /// Notified when an upload ends.
+    sampled: Notify,
+    /// Bytes that were closed early since the flusher was last hurried.
+    closed: AtomicU64,
+    /// The flusher is to take closed files whatever their age.
+    pub(super) is_urgent: AtomicBool,
+}
+
+impl Default for Backlog {
+    fn default() -> Self {
+        Self {
+            rate: Mutex::new(UploadRate::new(Instant::now())),
+            throttled_until: Mutex::new(Instant::now()),
+            sampled: Notify::new(),
+            closed: AtomicU64::new(0),
+            is_urgent: AtomicBool::new(false),
+        }
+    }
+}
+
+impl Data {
+    /// Runs and measures an upload of `bytes` of file data, which are `stored_bytes` on the wire.
+    pub(super) async fn measured<T, E>(
+        &self,
+        (bytes, stored_bytes): (u64, u64),
+        upload: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let (backlog, began) = (&self.backlog, Instant::now());
+        {
+            let mut until = backlog.throttled_until.lock();
+            *until = began.max(*until) + self.store().bucket().held_back(stored_bytes);
+        }
+        backlog.rate.lock().begin(began);
+        let mut uploaded = scopeguard::guard(None, |uploaded| {
+            backlog.rate.lock().end(began, Instant::now(), uploaded);
+            backlog.sampled.notify_waiters();
+        });
+        let outcome = upload.await;
+        *uploaded = outcome.is_ok().then_some(bytes);
+        outcome
+    }
+
+    fn uploads_in_time(&self, bytes: u64) -> bool {
+        let now = Instant::now();
+        let throttled = *self.backlog.throttled_until.lock() - now;
+        throttled + self.store().bucket().held_back(bytes) <= HORIZON
+            && bytes <= self.backlog.rate.lock().get(now)
+    }
+
+    /// Whether the backlog is short enough for this file's `close` to return early.
+    pub(crate) async fn backlog_admits(&self, inode: &Inode) -> bool {
+        let (bytes, is_inline) = {
+            let state = inode.lock();
+            (
+                state.pieces.bytes(),
+                !state.needs_the_bucket(self.inline_bytes_max()),
+            )
+        };
+        // With writeback, the backlog goes to the local disk.
+        if is_inline || self.stages() {
+            return true;
+        }
+        let (backlog, budget) = (&self.backlog, &self.cx.coherence.budget);
+        let sampled = backlog.sampled.notified();
+        if !self.uploads_in_time(budget.used()) {
+            // The estimate grows only with the uploads, so a burst outruns it at first.
+            let expects_sample = self.hurry() || backlog.rate.lock().is_busy();
+            if !expects_sample
+                || bytes >= self.cx.options.segment_bytes
+                || tokio::time::timeout(SAMPLE_WAIT, sampled).await.is_err()
+                || !self.uploads_in_time(budget.used())
+            {
+                return false;
+            }
+        }
+        // Uploads begin at half of the allowance, so that a steady writer never has to wait.
+        let closed = backlog.closed.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if !self.uploads_in_time(budget.used() * 2) && !self.uploads_in_time(closed * 4) {
+            self.hurry();
+        }
+        true
+    }
+
+    /// Starts the flush of closed files. Returns whether any were closed since the last time.
+    pub(super) fn hurry(&self) -> bool {
+        self.backlog.is_urgent.store(true, Ordering::Relaxed);
+        self.cx.coherence.budget.press();
+        self.backlog.closed.swap(0, Ordering::Relaxed) > 0
+    }
+}

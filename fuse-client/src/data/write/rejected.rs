@@ -1,0 +1,51 @@
+//! Data that does not fit under a limit and that no program was told is safe.
+//!
+//! The mount keeps it in case space is freed, but nobody has to wait for it.
+
+use super::conflict::Overtaken;
+use crate::data::Data;
+use crate::inode::{Inode, InodeState};
+
+impl Inode {
+    /// Whether the cluster has no space for the dirty data, none of which was acknowledged by a
+    /// `close` or an `fsync`. `state` is this inode's.
+    pub(crate) fn is_rejected(&self, state: &InodeState) -> bool {
+        state.is_refused() && self.promise.lock().is_unacknowledged
+    }
+
+    /// Whether the data is rejected and no program has the file open to try again.
+    pub(crate) fn is_abandoned(&self, state: &InodeState) -> bool {
+        state.handles == 0 && self.is_rejected(state)
+    }
+}
+
+impl Data {
+    /// Drops the rejected data of a file that has moved to the trash, where it would take the
+    /// space that the user is trying to free.
+    pub(crate) fn trashed(&self, ino: u64) {
+        let Some(inode) = self.cx.coherence.inodes.get(ino) else {
+            return;
+        };
+        let mut state = inode.lock();
+        if !inode.is_abandoned(&state) {
+            return;
+        }
+        state.pieces.clear();
+        state.batches.clear();
+        drop(state);
+        self.cx.coherence.tell_pages(ino);
+        self.settle(&inode);
+    }
+
+    /// Gives up abandoned data because the mount ends. Each file is logged.
+    pub(crate) fn discard_abandoned(&self) {
+        for inode in self.all_dirty() {
+            let state = inode.lock();
+            if let Some(errno) = state.failure().filter(|_| inode.is_abandoned(&state)) {
+                drop(state);
+                self.give_over(&inode, Overtaken::Refused(errno));
+                self.settle(&inode);
+            }
+        }
+    }
+}

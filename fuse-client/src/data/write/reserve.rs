@@ -1,0 +1,266 @@
+//! Reserves space for a file's dirty data before `close` or a staged `fsync` acknowledges it.
+//!
+//! A commit succeeds or fails as a whole. So once a file has a reservation, every further write
+//! needs one too, until the file is clean: otherwise it could get the acknowledged data rejected.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use heliofs_proto::ids::{Ino, SessionId};
+use heliofs_proto::limits::SCOPE_UNLIMITED;
+use heliofs_proto::v1::{self, SpaceLimits, command::Op};
+use meta_client::Session;
+
+use crate::data::Data;
+use crate::errno::FsResult;
+use crate::inode::{Inode, InodeState};
+
+/// Requested beyond the need, to serve the following files. The cluster grants less near a limit.
+const SPARE_BYTES: u64 = 64 << 20;
+
+/// Requests for one file, while concurrent writes use up what is granted.
+const ATTEMPTS_MAX: usize = 4;
+
+/// How long rejected data waits for idle reservations, which live mounts return sooner than this.
+const CONTENDED_WAIT: Duration = Duration::from_secs(3);
+const CONTENDED_PAUSE: Duration = Duration::from_millis(200);
+
+/// What has been promised about a file's dirty data. It changes under the inode's lock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Promise {
+    /// The session and the scope whose reservation covers all of the data.
+    reservation: Option<(SessionId, u64)>,
+    /// No `close` or `fsync` has acknowledged any of it. This is false for staged data that an
+    /// earlier mount has left.
+    pub(crate) is_unacknowledged: bool,
+    /// Nothing has been written since a `close` returned early.
+    pub(crate) is_closed: bool,
+}
+
+/// The outcome of an attempt to reserve space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Outcome {
+    Reserved,
+    /// Other reservations are in the way.
+    Contended,
+    Denied,
+}
+
+impl Data {
+    /// The value of `FileCommit.reservation`.
+    pub(crate) fn reservation_of(&self, inode: &Inode) -> Option<u64> {
+        let (session, scope) = inode.promise.lock().reservation?;
+        (session == self.cx.session.load().id()).then_some(scope)
+    }
+
+    /// Accounts for a write of `bytes`. If this returns false, [`Self::prepare_write`] comes first.
+    pub(crate) fn admit_write(&self, inode: &Inode, state: &InodeState, bytes: u64) -> bool {
+        let mut promise = inode.promise.lock();
+        if state.pieces.is_empty() {
+            (promise.reservation, promise.is_unacknowledged) = (None, true);
+            self.cx.space.activity.notify_one();
+        }
+        promise.is_closed = false;
+        promise.reservation.is_none_or(|(session, scope)| {
+            session == self.cx.session.load().id() && {
+                let mut ledger = self.cx.space.of(session);
+                ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)
+            }
+        })
+    }
+
+    /// Reserves space for a write to a file with a reservation, or else commits the earlier data.
+    pub(crate) async fn prepare_write(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        bytes: u64,
+    ) -> FsResult<()> {
+        let has_reservation = inode.promise.lock().reservation.is_some();
+        if has_reservation && self.try_reserve(inode, bytes).await != Outcome::Reserved {
+            self.flush(inode).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the file's dirty data is sure to fit.
+    pub(crate) async fn reserve(&self, inode: &Inode) -> bool {
+        self.try_reserve(inode, 0).await == Outcome::Reserved
+    }
+
+    /// Whether data that was rejected for lack of space fits once idle reservations are returned.
+    pub(crate) async fn reserve_rejected(&self, inode: &Inode) -> bool {
+        let until = Instant::now() + CONTENDED_WAIT;
+        loop {
+            match self.try_reserve(inode, 0).await {
+                Outcome::Contended if Instant::now() < until => {}
+                outcome => return outcome == Outcome::Reserved,
+            }
+            tokio::time::sleep(CONTENDED_PAUSE).await;
+        }
+    }
+
+    /// Covers the file's dirty data, and sees to it that `more` bytes are spare.
+    async fn try_reserve(&self, inode: &Inode, more: u64) -> Outcome {
+        let session = self.cx.session();
+        if let Ok(outcome) = self.cover(&session, inode, more) {
+            return outcome;
+        }
+        self.ask_for_space(&session, inode, more)
+            .await
+            .unwrap_or_else(|error| {
+                // The caller flushes instead, which reports the error if it lasts.
+                tracing::debug!(ino = inode.ino, %error, "cannot reserve space");
+                Outcome::Denied
+            })
+    }
+
+    async fn ask_for_space(
+        &self,
+        session: &Session,
+        inode: &Inode,
+        more: u64,
+    ) -> FsResult<Outcome> {
+        self.outbox.settled(&[inode.ino]).await?;
+        let _reserving = self.cx.space.reserving.lock().await;
+        if !session.lease_valid() {
+            // Otherwise each caller in line would wait for a timeout of its own.
+            return Ok(Outcome::Denied);
+        }
+        if self.cx.space.of(session.id()).limits.is_none() {
+            self.refresh_limits(session).await?;
+        }
+        for _ in 0..ATTEMPTS_MAX {
+            let bytes = match self.cover(session, inode, more) {
+                Ok(outcome) => return Ok(outcome),
+                Err(needed) => needed,
+            };
+            let op = v1::Reserve {
+                ino: inode.ino,
+                bytes,
+                spare_bytes: SPARE_BYTES,
+                ..v1::Reserve::default()
+            };
+            match self.send_reserve(session, self.in_use(session), op).await? {
+                granted if granted.contended => return Ok(Outcome::Contended),
+                granted if granted.bytes < bytes => break,
+                _ => {}
+            }
+        }
+        Ok(Outcome::Denied)
+    }
+
+    /// Does what [`Self::try_reserve`] can do without the cluster. The error is the number of
+    /// bytes to ask for.
+    fn cover(&self, session: &Session, inode: &Inode, more: u64) -> Result<Outcome, u64> {
+        let (session, state) = (session.id(), inode.lock());
+        if state.pieces.is_empty() {
+            return Ok(Outcome::Reserved);
+        }
+        let mut promise = inode.promise.lock();
+        let current = promise.reservation.filter(|(of, _)| *of == session);
+        if current.is_some() && more == 0 {
+            return Ok(Outcome::Reserved);
+        }
+        let mut ledger = self.cx.space.of(session);
+        let (dirty, scope) = (state.pieces.bytes(), ledger.scope(inode.ino));
+        // Either shows a limit that the ledger does not know: a new one, one of an older cluster,
+        // or a full metadata disk.
+        let is_limited = state.quota_room != u64::MAX || self.cx.coherence.budget.refused() > 0;
+        if ledger.limits == Some(SpaceLimits::Unspecified)
+            || scope == Some(SCOPE_UNLIMITED) && is_limited
+            || dirty + more > state.quota_room
+            // A commit that is under way may name the former scope.
+            || current.zip(scope).is_some_and(|((_, former), scope)| former != scope)
+        {
+            return Ok(Outcome::Denied);
+        }
+        let uncovered = if current.is_some() { 0 } else { dirty };
+        match scope {
+            Some(scope) if ledger.has(scope, uncovered + more) && ledger.take(scope, uncovered) => {
+                promise.reservation = Some((session, scope));
+                Ok(Outcome::Reserved)
+            }
+            _ => Err(uncovered + more),
+        }
+    }
+
+    /// The bytes that must stay reserved, by scope.
+    fn in_use(&self, session: &Session) -> BTreeMap<u64, u64> {
+        let session = session.id();
+        // Spare bytes come first: what a file takes meanwhile is counted twice rather than never.
+        let mut in_use = self.cx.space.of(session).unexpired();
+        for inode in self.cx.coherence.inodes.all() {
+            let state = inode.lock();
+            if let Some((of, scope)) = inode.promise.lock().reservation
+                && of == session
+                && scope != SCOPE_UNLIMITED
+                && !state.pieces.is_empty()
+            {
+                *in_use.entry(scope).or_default() += state.pieces.bytes();
+            }
+        }
+        in_use
+    }
+
+    /// The caller has held `Space::reserving` since before it computed `keep`.
+    async fn send_reserve(
+        &self,
+        session: &Session,
+        mut keep: BTreeMap<u64, u64>,
+        mut op: v1::Reserve,
+    ) -> FsResult<v1::Granted> {
+        let (space, ino) = (&self.cx.space, op.ino);
+        op.keep.extend(keep.iter().map(|(&scope, &bytes)| v1::Kept {
+            scope,
+            bytes,
+            inodes: 0,
+        }));
+        space.of(session.id()).reserved = None;
+        space.activity.notify_one();
+        let reply = session
+            .mutate(v1::Caller::default(), Op::Reserve(op))
+            .await?;
+        space.saw(ino, reply.scope);
+        let granted = reply.granted.unwrap_or_default();
+        let mut ledger = space.of(session.id());
+        if granted.bytes > 0 {
+            ledger.add(reply.scope, granted.bytes);
+            *keep.entry(reply.scope).or_default() += granted.bytes;
+        }
+        ledger.reserved = Some(keep);
+        Ok(granted)
+    }
+
+    /// Returns reserved space that is no longer needed. The result is whether any is still held.
+    pub(crate) async fn return_unused_space(&self, session: &Session) -> FsResult<bool> {
+        let _reserving = self.cx.space.reserving.lock().await;
+        let reserved = self.cx.space.of(session.id()).reserved.clone();
+        if reserved.as_ref().is_some_and(BTreeMap::is_empty) {
+            return Ok(false);
+        }
+        let keep = self.in_use(session);
+        let holds_any = !keep.is_empty();
+        if reserved.as_ref() != Some(&keep) {
+            self.send_reserve(session, keep, v1::Reserve::default())
+                .await?;
+        }
+        Ok(holds_any)
+    }
+
+    /// Asks which kinds of limits the volume has.
+    pub(crate) async fn refresh_limits(&self, session: &Session) -> FsResult<()> {
+        let volume = session.stat_fs(Ino(0)).await?;
+        self.saw_feature_version(volume.core_level);
+        let mut ledger = self.cx.space.of(session.id());
+        ledger.limits = Some(volume.limits());
+        if volume.limits() == SpaceLimits::Unspecified {
+            // An older cluster reserves nothing, so only files under no limit are deferred.
+            ledger.reserved = Some(BTreeMap::new());
+            if volume.capacity_bytes_max == 0 {
+                ledger.limits = Some(SpaceLimits::Unlimited);
+            }
+        }
+        Ok(())
+    }
+}

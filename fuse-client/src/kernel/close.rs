@@ -1,0 +1,51 @@
+//! Decides whether `close` returns before the data is committed: only if that is sure to succeed soon.
+
+use super::Kernel;
+use crate::data::handle::FileHandle;
+use crate::errno::FsResult;
+use crate::inode::Inode;
+
+impl Kernel {
+    pub(crate) async fn close(&self, file: &FileHandle) -> FsResult<()> {
+        let is_stored = {
+            let state = file.inode.lock();
+            state.pieces.is_empty() && state.lost().is_none()
+        };
+        if is_stored && self.cx.options.defer_close || self.close_early(file).await {
+            return Ok(());
+        }
+        self.sync(file).await
+    }
+
+    async fn close_early(&self, file: &FileHandle) -> bool {
+        let (inode, data) = (&file.inode, &self.data);
+        if !self.may_defer(inode) {
+            return false;
+        }
+        // Such a close acknowledges nothing new.
+        if !file.is_writable || inode.promise.lock().is_closed {
+            return true;
+        }
+        // The delegation may be recalled during either wait.
+        if !(data.backlog_admits(inode).await && data.reserve(inode).await && self.may_defer(inode))
+        {
+            return false;
+        }
+        let mut state = inode.lock();
+        // The file may have been flushed and written again since.
+        if state.pieces.is_empty() || data.reservation_of(inode).is_none() {
+            return false;
+        }
+        state.early_closes += 1;
+        let mut promise = inode.promise.lock();
+        (promise.is_closed, promise.is_unacknowledged) = (true, false);
+        true
+    }
+
+    /// Whether the file may stay dirty after a close: other mounts must ask this one before they
+    /// look at it, and its last flush has not failed.
+    pub(super) fn may_defer(&self, inode: &Inode) -> bool {
+        let has_failed = inode.lock().trouble.is_some();
+        !has_failed && self.cx.options.defer_close && self.cx.holds_write_lease(inode.ino)
+    }
+}

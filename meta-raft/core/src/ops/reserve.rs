@@ -1,0 +1,318 @@
+//! Grants, uses and ends reservations of space and inodes; see `docs/design/reservations.md`.
+//!
+//! What is reserved under a quota is summed when it is needed. Stored sums would have to follow
+//! every quota that is set, moved or removed.
+
+use std::collections::BTreeMap;
+
+use heliofs_proto::error::FsError;
+use heliofs_proto::ids::{Ino, SessionId};
+use heliofs_proto::limits::SCOPE_UNLIMITED;
+use heliofs_proto::v1::{self, QuotaKind, SpaceLimits, command::Op};
+
+use crate::change::Corruption;
+use crate::keys;
+use crate::limits::{CORE_LEVEL_SAFE_CLOSE, RESERVATIONS_MAX, RESERVATIONS_PER_SESSION_MAX};
+use crate::query::space;
+use crate::records::{InodeRecord, QuotaRecord, Reservation, ReservationsRecord, Scope};
+use crate::txn::{OpResult, Txn};
+use crate::view::View;
+
+/// Beyond what it needs, a session gets at most this fraction of what remains free.
+const SPARE_DIVISOR: u64 = 16;
+
+/// What can be reserved.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Resource {
+    Bytes,
+    Inodes,
+}
+
+impl Resource {
+    fn pick<T>(self, bytes: T, inodes: T) -> T {
+        match self {
+            Self::Bytes => bytes,
+            Self::Inodes => inodes,
+        }
+    }
+
+    /// With less than this free, sessions get only what they need, so that a limit can be reached
+    /// exactly.
+    fn scarce_below(self) -> u64 {
+        self.pick(4 << 20, 256)
+    }
+}
+
+/// A quota by kind and id, or `None` for the volume.
+pub(crate) type Limit = Option<(QuotaKind, u64)>;
+
+fn read<V: View>(txn: &Txn<V>) -> Result<ReservationsRecord, Corruption> {
+    if txn.core_level < CORE_LEVEL_SAFE_CLOSE {
+        return Ok(ReservationsRecord::default());
+    }
+    Ok(txn
+        .get(&keys::reservations(txn.volume))?
+        .unwrap_or_default())
+}
+
+fn write<V: View>(txn: &mut Txn<V>, mut record: ReservationsRecord) -> Result<(), Corruption> {
+    record
+        .reservations
+        .retain(|it| it.bytes > 0 || it.inodes > 0);
+    let key = keys::reservations(txn.volume);
+    match record == ReservationsRecord::default() {
+        true => txn.remove(key),
+        false => txn.put(key, &record),
+    }
+}
+
+/// Shrinks the session's reservations to `keep`, then adds to the one for the scope of `ino`.
+///
+/// Lack of space is no error, since the shrinking must stand: nothing is granted. Rejected with
+/// `NOT_SUPPORTED` below feature version 13, `INVALID` for the system or too long a list, and
+/// `STALE` if the inode is gone or a later `Reserve` of the session has been applied.
+pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult {
+    if txn.core_level < CORE_LEVEL_SAFE_CLOSE {
+        return Err(FsError::NotSupported.into());
+    }
+    if txn.session == SessionId::SYSTEM || op.keep.len() > RESERVATIONS_MAX {
+        return Err(FsError::Invalid.into());
+    }
+    let mut record = read(txn)?;
+    for own in &mut record.reservations {
+        if own.session != txn.session {
+            continue;
+        }
+        if own.sequence > sequence {
+            return Err(FsError::Stale.into());
+        }
+        let id = own.scope.id();
+        let kept = op.keep.iter().find(|kept| kept.scope == id);
+        own.bytes = own.bytes.min(kept.map_or(0, |kept| kept.bytes));
+        own.inodes = own.inodes.min(kept.map_or(0, |kept| kept.inodes));
+        own.sequence = sequence;
+    }
+    write(txn, record)?;
+    match op.ino {
+        0 => Ok(v1::Reply::default()),
+        _ => grant(txn, op, sequence),
+    }
+}
+
+fn grant<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult {
+    // Not `Txn::inode`: a reservation need not wait for anybody's delegation.
+    let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, Ino(op.ino)))?;
+    let scope = space::scope_of(&inode.ok_or(FsError::Stale)?, &txn.counters()?.quotas);
+    let bytes = offer(txn, scope, Resource::Bytes, op.bytes, op.spare_bytes)?;
+    let inodes = offer(txn, scope, Resource::Inodes, op.inodes, op.spare_inodes)?;
+    let mut granted = v1::Granted::default();
+    match (bytes, inodes) {
+        (Offer::Fits(bytes), Offer::Fits(inodes)) => {
+            let mut record = read(txn)?;
+            if let Some(own) = entry(&mut record.reservations, txn.session, scope) {
+                own.sequence = sequence;
+                own.bytes = own.bytes.checked_add(bytes).ok_or(FsError::Invalid)?;
+                own.inodes = own.inodes.checked_add(inodes).ok_or(FsError::Invalid)?;
+                (granted.bytes, granted.inodes) = (bytes, inodes);
+                write(txn, record)?;
+            }
+        }
+        (Offer::Full, _) | (_, Offer::Full) => {}
+        _ => granted.contended = true,
+    }
+    Ok(v1::Reply {
+        scope: scope.id(),
+        granted: Some(granted),
+        ..v1::Reply::default()
+    })
+}
+
+/// The session's reservation in a scope. A missing one is added unless there are too many.
+fn entry(all: &mut Vec<Reservation>, session: SessionId, scope: Scope) -> Option<&mut Reservation> {
+    let is_it = |it: &Reservation| (it.session, it.scope) == (session, scope);
+    let own = all.iter().filter(|it| it.session == session).count();
+    if !all.iter().any(is_it) && all.len() < RESERVATIONS_MAX && own < RESERVATIONS_PER_SESSION_MAX
+    {
+        all.push(Reservation {
+            session,
+            scope,
+            ..Reservation::default()
+        });
+    }
+    all.iter_mut().find(|it| is_it(it))
+}
+
+enum Offer {
+    Fits(u64),
+    /// It would fit without the existing reservations.
+    Contended,
+    Full,
+}
+
+fn offer<V: View>(
+    txn: &mut Txn<V>,
+    scope: Scope,
+    resource: Resource,
+    needed: u64,
+    spare: u64,
+) -> OpResult<Offer> {
+    let (settings, counters) = (txn.settings()?, txn.counters()?);
+    let volume = QuotaRecord {
+        bytes_max: settings.capacity_bytes_max,
+        inodes_max: settings.inodes_max,
+        used_bytes: counters.used_bytes,
+        used_inodes: counters.used_inodes,
+        ..QuotaRecord::default()
+    };
+    let mut limits = quotas_of(txn, scope)?;
+    limits.insert(None, volume);
+    let record = read(txn)?;
+    let mut free = u64::MAX;
+    for (limit, it) in limits {
+        let max = resource.pick(it.bytes_max, it.inodes_max);
+        if max == 0 {
+            continue;
+        }
+        let unused = max.saturating_sub(resource.pick(it.used_bytes, it.used_inodes));
+        if unused < needed {
+            return Ok(Offer::Full);
+        }
+        free = free.min(unused.saturating_sub(reserved(txn, &record, limit, resource)?));
+    }
+    Ok(match free.checked_sub(needed) {
+        None => Offer::Contended,
+        Some(left) if left < resource.scarce_below() => Offer::Fits(needed),
+        Some(left) => Offer::Fits(needed + spare.min(left / SPARE_DIVISOR)),
+    })
+}
+
+/// The quotas of a scope. One may have been removed since the scope was recorded.
+fn quotas_of<V: View>(
+    txn: &Txn<V>,
+    scope: Scope,
+) -> Result<BTreeMap<Limit, QuotaRecord>, Corruption> {
+    let mut quotas = BTreeMap::new();
+    let mut add = |kind, id| -> Result<Ino, Corruption> {
+        let record: Option<QuotaRecord> = txn.get(&keys::quota(txn.volume, kind, id))?;
+        let record = record.unwrap_or_default();
+        let is_new = quotas.insert(Some((kind, id)), record).is_none();
+        // A cycle is corruption, which `charge::settle` reports.
+        Ok(if is_new { record.parent } else { Ino(0) })
+    };
+    if let Some((uid, gid)) = scope.owner {
+        add(QuotaKind::User, uid.into())?;
+        add(QuotaKind::Group, gid.into())?;
+    }
+    let mut at = scope.directory;
+    while at != Ino(0) {
+        at = add(QuotaKind::Directory, at.0)?;
+    }
+    Ok(quotas)
+}
+
+/// How much is reserved under a limit.
+fn reserved<V: View>(
+    txn: &Txn<V>,
+    record: &ReservationsRecord,
+    limit: Limit,
+    resource: Resource,
+) -> Result<u64, Corruption> {
+    let mut sum = 0_u64;
+    for it in &record.reservations {
+        let amount = resource.pick(it.bytes, it.inodes);
+        if amount > 0 && (limit.is_none() || quotas_of(txn, it.scope)?.contains_key(&limit)) {
+            sum = sum.saturating_add(amount);
+        }
+    }
+    Ok(sum)
+}
+
+/// Whether `used` and the reservations together exceed `max`, where 0 means unlimited.
+pub(crate) fn exceeds<V: View>(
+    txn: &Txn<V>,
+    limit: Limit,
+    resource: Resource,
+    used: u64,
+    max: u64,
+) -> Result<bool, Corruption> {
+    if max == 0 {
+        return Ok(false);
+    }
+    let Some(free) = max.checked_sub(used) else {
+        return Ok(true);
+    };
+    let record = read(txn)?;
+    // The volume's total needs no further reads, and usually decides.
+    Ok(reserved(txn, &record, None, resource)? > free
+        && reserved(txn, &record, limit, resource)? > free)
+}
+
+/// Takes up to `amount` from the session's reservation in `scope`. No limit applies to the amount
+/// that is returned, even if the limits or the inode's scope have changed since the grant.
+pub(crate) fn draw<V: View>(
+    txn: &mut Txn<V>,
+    scope: Option<u64>,
+    resource: Resource,
+    amount: u64,
+) -> Result<u64, Corruption> {
+    let Some(scope) = scope.filter(|_| amount > 0) else {
+        return Ok(0);
+    };
+    let mut record = read(txn)?;
+    if scope == SCOPE_UNLIMITED {
+        let number = txn.session.0 & u64::from(u32::MAX);
+        let is_exempt = resource == Resource::Bytes && number < record.unlimited_below;
+        return Ok(if is_exempt { amount } else { 0 });
+    }
+    let mut all = record.reservations.iter_mut();
+    let Some(own) = all.find(|it| it.session == txn.session && it.scope.id() == scope) else {
+        return Ok(0);
+    };
+    let left = resource.pick(&mut own.bytes, &mut own.inodes);
+    let drawn = amount.min(*left);
+    *left -= drawn;
+    write(txn, record)?;
+    Ok(drawn)
+}
+
+/// Ends the reservations of a session.
+pub(crate) fn end<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(), Corruption> {
+    let mut record = read(txn)?;
+    if record.reservations.is_empty() {
+        return Ok(());
+    }
+    record.reservations.retain(|it| it.session != session);
+    write(txn, record)
+}
+
+/// Runs a command that may set the volume's first limit, and records which sessions precede it.
+pub(crate) fn limiting<V: View>(
+    txn: &mut Txn<V>,
+    command: impl FnOnce(&mut Txn<V>) -> OpResult,
+) -> OpResult {
+    let is_unlimited = |txn: &mut Txn<V>| -> OpResult<bool> {
+        Ok(space::limits(&txn.settings()?, &txn.counters()?.quotas) == SpaceLimits::Unlimited)
+    };
+    let was_unlimited = is_unlimited(txn)?;
+    let reply = command(txn)?;
+    if was_unlimited && !is_unlimited(txn)? {
+        let mut record = read(txn)?;
+        record.unlimited_below = txn.counters()?.next_session;
+        write(txn, record)?;
+    }
+    Ok(reply)
+}
+
+/// Adds the file's scope to the reply of a command that sets or may change it.
+pub(crate) fn tell_scope<V: View>(
+    txn: &Txn<V>,
+    command: &v1::Command,
+    mut reply: v1::Reply,
+) -> OpResult {
+    if let Some(Op::Create(_) | Op::SetAttr(_) | Op::Rename(_) | Op::Link(_)) = command.op
+        && let Some(attr) = reply.attr.filter(|it| it.kind() == v1::FileKind::File)
+    {
+        reply.scope = space::scope(txn.view(), txn.volume, Ino(attr.ino))?;
+    }
+    Ok(reply)
+}

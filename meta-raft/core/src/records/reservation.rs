@@ -1,0 +1,111 @@
+//! Space and inodes that sessions have reserved.
+
+use bytes::Bytes;
+use heliofs_proto::ids::{Ino, SessionId};
+use heliofs_proto::limits::SCOPE_VOLUME;
+
+use super::Record;
+use crate::change::Corruption;
+use crate::codec::{Reader, Writer};
+use crate::limits::RESERVATIONS_MAX;
+
+/// The limits that apply to an inode, besides those of the volume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Scope {
+    /// The directory with the innermost quota, or 0.
+    pub directory: Ino,
+    /// The user and the group, if the volume has quotas for any.
+    pub owner: Option<(u32, u32)>,
+}
+
+impl Scope {
+    /// The number by which clients know the scope. It is never 0.
+    pub fn id(self) -> u64 {
+        if self == Self::default() {
+            return SCOPE_VOLUME;
+        }
+        let mut w = Writer::record(1);
+        self.write(&mut w);
+        xxhash_rust::xxh3::xxh3_64(&w.finish()).max(SCOPE_VOLUME + 1)
+    }
+
+    fn write(self, w: &mut Writer) {
+        w.varint(self.directory.0).u8(self.owner.is_some().into());
+        if let Some((uid, gid)) = self.owner {
+            w.varint(uid.into()).varint(gid.into());
+        }
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<Self, Corruption> {
+        Ok(Self {
+            directory: Ino(r.varint()?),
+            owner: match r.u8()? {
+                0 => None,
+                1 => Some((r.varint32()?, r.varint32()?)),
+                _ => return Err(r.corrupt("unknown kind of scope")),
+            },
+        })
+    }
+}
+
+/// What one session has reserved in one scope and not used yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub struct Reservation {
+    /// The only session that can use it.
+    pub session: SessionId,
+    /// The sequence of the session's latest `Reserve`. An earlier one that arrives late is rejected.
+    pub sequence: u64,
+    /// The limits that it counts against.
+    pub scope: Scope,
+    /// Bytes of extents.
+    pub bytes: u64,
+    /// Inodes.
+    pub inodes: u64,
+}
+
+/// All reservations of a volume. Only mounts that are writing under a limit have any.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct ReservationsRecord {
+    /// Sessions with lower numbers have seen the volume without limits, so they may have
+    /// acknowledged data without a reservation.
+    pub unlimited_below: u64,
+    /// At most one for each session and scope. None is empty.
+    pub reservations: Vec<Reservation>,
+}
+
+impl Record for ReservationsRecord {
+    fn encode(&self) -> Bytes {
+        let mut w = Writer::record(1);
+        w.varint(self.unlimited_below)
+            .varint(self.reservations.len() as u64);
+        for it in &self.reservations {
+            w.varint(it.session.0).varint(it.sequence);
+            it.scope.write(&mut w);
+            w.varint(it.bytes).varint(it.inodes);
+        }
+        w.finish()
+    }
+
+    fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
+        let mut r = Reader::record(key, value, 1)?;
+        let (unlimited_below, count) = (r.varint()?, r.varint()?);
+        if count > RESERVATIONS_MAX as u64 {
+            return Err(r.corrupt("number of reservations"));
+        }
+        let read = |_| {
+            Ok(Reservation {
+                session: SessionId(r.varint()?),
+                sequence: r.varint()?,
+                scope: Scope::read(&mut r)?,
+                bytes: r.varint()?,
+                inodes: r.varint()?,
+            })
+        };
+        let reservations = (0..count).map(read).collect::<Result<_, Corruption>>()?;
+        r.end()?;
+        Ok(Self {
+            unlimited_below,
+            reservations,
+        })
+    }
+}
