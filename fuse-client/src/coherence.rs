@@ -37,7 +37,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
 use lru::LruCache;
-use meta_client::{Recalled, Watcher};
+use meta_client::{HolderNotice, Recalled, Watcher};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, watch};
 
@@ -174,6 +174,8 @@ pub struct Coherence {
     unnamed: Mutex<LruCache<u64, Instant>>,
     /// The last time that the cluster asked for everything that is held back; 0: never.
     pub(crate) calls: watch::Sender<u64>,
+    notified: mpsc::UnboundedSender<HolderNotice>,
+    holder_notices: Mutex<Option<mpsc::UnboundedReceiver<HolderNotice>>>,
     recalled: mpsc::UnboundedSender<Recalled>,
     recalls: Mutex<Option<mpsc::UnboundedReceiver<Recalled>>>,
 }
@@ -190,6 +192,7 @@ impl Coherence {
     pub fn new(inodes_max: usize, names_max: usize, buffer_bytes_max: u64) -> Arc<Self> {
         let budget = Arc::new(Budget::new(buffer_bytes_max));
         let (recalled, recalls) = mpsc::unbounded_channel();
+        let (notified, holder_notices) = mpsc::unbounded_channel();
         Arc::new(Self {
             cache: MetaCache::new(inodes_max, names_max),
             nameless: Nameless::default(),
@@ -206,12 +209,19 @@ impl Coherence {
             calls: watch::Sender::new(0),
             recalled,
             recalls: Mutex::new(Some(recalls)),
+            notified,
+            holder_notices: Mutex::new(Some(holder_notices)),
         })
     }
 
     /// Held while an answer is checked and written to the kernel.
     pub fn gate(&self) -> RwLockReadGuard<'_, ()> {
         self.gate.read()
+    }
+
+    /// Attribute queries and revocations. Taken once; a second call returns `None`.
+    pub(crate) fn holder_notices(&self) -> Option<mpsc::UnboundedReceiver<HolderNotice>> {
+        self.holder_notices.lock().take()
     }
 
     /// Write leases that are wanted back. Taken once; a second call returns `None`.
@@ -499,6 +509,14 @@ impl Watcher for Coherence {
     fn recalled(&self, recall: Recalled) {
         // Without a receiver the mount is going, and the lease goes with the session.
         let _: Result<(), _> = self.recalled.send(recall);
+    }
+
+    fn notified(&self, notice: HolderNotice) -> bool {
+        self.notified.send(notice).is_ok()
+    }
+
+    fn accepts_unflushed(&self) -> bool {
+        true
     }
 
     fn store_all(&self, call: u64) -> bool {

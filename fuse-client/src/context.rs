@@ -110,6 +110,10 @@ impl Context {
         at: Position,
         own_content: bool,
     ) {
+        if attr.is_unflushed() {
+            // No invalidation follows the holder's next write.
+            return;
+        }
         self.clock.saw(attr.ctime);
         self.coherence.cache.put_attr(generation, attr, at);
         if attr.nlink == 0 {

@@ -54,6 +54,9 @@ pub(crate) struct Data {
     dropped: Mutex<VecDeque<u64>>,
     /// Data of some file was given up: see [`crate::inode::InodeTable::lost`].
     pub(crate) has_lost: AtomicBool,
+    losses: Arc<write::loss::Losses>,
+    /// Notified when unflushed data may have lost its delegation.
+    pub(crate) unprotected: tokio::sync::Notify,
     /// With writeback, or when an earlier mount has left something there.
     pub(crate) staging: Option<Arc<Staging>>,
 }
@@ -83,6 +86,8 @@ impl Data {
             dirty: Mutex::default(),
             dropped: Mutex::default(),
             has_lost: AtomicBool::new(false),
+            losses: Arc::default(),
+            unprotected: tokio::sync::Notify::new(),
             staging,
         })
     }

@@ -458,6 +458,7 @@ impl Fs {
 
     /// Shows in the metrics what is not stored, as of now. For whoever reads them: it looks at every file that is not stored.
     pub fn show_unsaved(&self) {
+        self.data.show_conflicts();
         self.data.show_unsaved()
     }
 

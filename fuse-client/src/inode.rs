@@ -27,6 +27,8 @@ pub struct Inode {
     /// Its number.
     pub ino: u64,
     state: Mutex<InodeState>,
+    /// The directory and name that this mount created it with, to name it in the log when it is gone.
+    pub(crate) created_as: Mutex<Option<(u64, bytes::Bytes)>>,
     /// Held by whoever changes committed content (commit, truncate, fallocate, copy): one at a time, in order.
     pub changing: tokio::sync::Mutex<()>,
     /// Held by whoever stages its data: records come in order.
@@ -160,6 +162,7 @@ impl Inode {
                 quota_room: u64::MAX,
                 ..InodeState::default()
             }),
+            created_as: Mutex::default(),
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
             promise: Mutex::default(),

@@ -88,6 +88,7 @@ impl Kernel {
             cache.is_fresh(ino, entry.at, None) || cache.attr(ino).is_some_and(is_cached);
         let has_name = cache.is_fresh(0, entry.at, name)
             || name.is_some_and(|(parent, name)| cache.has_name(parent, name, ino));
+        let has_attr = has_attr && !entry.attr.is_unflushed();
         if has_attr && has_name && entry.generation == cache.generation() {
             session.lease_left().min(KERNEL_LIFETIME_MAX)
         } else {

@@ -7,6 +7,8 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
 };
 
+use crate::data::write::loss::Cause;
+
 macro_rules! ops {
     ($($op:ident = $name:literal,)*) => {
         /// Every operation that the kernel may ask for; the label `op`.
@@ -97,6 +99,10 @@ pub struct Metrics {
     pub ahead_batches: IntCounter,
     /// Those of them that did not, and will not.
     pub ahead_lost: IntCounter,
+    /// Losses of a file's acknowledged data, by [`Cause`].
+    data_lost: [IntCounter; Cause::ALL.len()],
+    /// Records in `staging/conflicts`.
+    pub(crate) conflict_records: IntGauge,
 }
 
 fn registered<T: Collector + Clone + 'static>(
@@ -131,7 +137,18 @@ impl Metrics {
         let seconds = registered(registry, seconds)?;
         let errors = registered(registry, errors)?;
         let ops = || Op::ALL.iter().map(|op| [op.name()]);
+        let lost = labelled(
+            "heliofs_fuse_data_lost_total",
+            "Losses of a file's acknowledged data",
+        );
+        let lost = registered(registry, IntCounterVec::new(lost, &["reason"])?)?;
         Ok(Self {
+            // Every series starts at 0, or `increase` would miss the first loss.
+            data_lost: Cause::ALL.map(|cause| lost.with_label_values(&[cause.label()])),
+            conflict_records: gauge(
+                "heliofs_fuse_conflict_records",
+                "Records of rejected data in staging/conflicts",
+            )?,
             seconds: ops().map(|op| seconds.with_label_values(&op)).collect(),
             errors: ops().map(|op| errors.with_label_values(&op)).collect(),
             read_bytes: counter("heliofs_fuse_read_bytes_total", "Bytes that programs read")?,
@@ -182,6 +199,10 @@ impl Metrics {
                 "Changes that were answered ahead and lost",
             )?,
         })
+    }
+
+    pub(crate) fn lost_data(&self, cause: Cause) {
+        self.data_lost[cause as usize].inc();
     }
 
     /// An operation ended.

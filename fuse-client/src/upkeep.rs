@@ -2,6 +2,7 @@
 //!
 //! - this file: follows the session; `adopt`: goes on in a new session
 //! - `recalls`: others want what this mount holds; `calls`: the cluster wants all of it stored
+//! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
 //! - `segments`: deletes dead segments, compacts sparse ones
 //! - `feature_version`: notices when small files must be encrypted
 //! - `space`: follows the limits and returns idle reservations
@@ -9,7 +10,9 @@
 mod adopt;
 mod calls;
 mod feature_version;
+mod queries;
 mod recalls;
+mod reclaim;
 mod segments;
 mod space;
 
@@ -68,6 +71,8 @@ impl Upkeep {
         runtime.spawn(outbox.clone().run_ahead(move |ino| files.orphaned(ino)));
         runtime.spawn(data.clone().run_flusher());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
+        cx.spawn_until_stop(upkeep.clone().run_holder_notices());
+        cx.spawn_until_stop(upkeep.clone().run_reclaims());
         cx.spawn_until_stop(upkeep.clone().run_returns());
         cx.spawn_until_stop(upkeep.clone().run_feature_version());
         cx.spawn_until_stop(upkeep.clone().run_space());

@@ -176,6 +176,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost changes of {{ $labels.volume }}"
           description: "The mount's log names them."
+      - alert: HeliofsDataLost
+        expr: increase(heliofs_fuse_data_lost_total[10m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has lost file data of {{ $labels.volume }} ({{ $labels.reason }})"
+          description: "The mount's log names the files. `heliofs staging ls CACHE-DIR` lists the saved copies."
+      - alert: HeliofsRejectedDataSaved
+        # Also covers losses that no scrape saw: at a forced unmount, or while a mount started.
+        expr: heliofs_fuse_conflict_records > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has saved data that is missing from {{ $labels.volume }}"
+          description: "Recover it with `heliofs staging export`, then remove it with `heliofs staging rm`."
       - alert: HeliofsBucketFails
         expr: rate(heliofs_blockstore_failures_total[5m]) > 0
         for: 5m

@@ -34,6 +34,13 @@ impl v1::Volume {
     }
 }
 
+impl v1::Attr {
+    /// Whether it shows another client's unflushed writes, so that it must not be cached.
+    pub fn is_unflushed(&self) -> bool {
+        self.flags & v1::AttrFlag::Unflushed as u32 != 0
+    }
+}
+
 impl v1::MirrorOf {
     /// Whether the volume was written here and handed over to [`v1::MirrorOf::source`]. Nodes of earlier releases do not note
     /// that; but what is loaded from a source always has a slot there.

@@ -89,7 +89,7 @@ impl Context {
     }
 }
 
-fn unnamed(ino: u64) -> String {
+pub(crate) fn unnamed(ino: u64) -> String {
     format!("inode {ino}, see `find MOUNTPOINT -inum {ino}`")
 }
 

@@ -8,6 +8,7 @@
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
 //! - [`stored`]: segments that no commit has named yet
 //! - [`inline`]: which files are stored in the metadata
+//! - `loss`: counts, logs and saves data that cannot be committed
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
@@ -20,6 +21,7 @@ pub mod conflict;
 pub mod flush;
 pub mod flusher;
 pub mod inline;
+pub(crate) mod loss;
 pub mod pack;
 pub mod pieces;
 mod rate;

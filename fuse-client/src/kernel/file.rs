@@ -247,6 +247,8 @@ impl Kernel {
         };
         let ino = entry.attr.ino;
         if created && let Some(opened) = self.open_made(&entry, quota_room) {
+            let name = bytes::Bytes::copy_from_slice(name);
+            *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));
             return Ok((entry, opened));
         }
         drop(adoption);

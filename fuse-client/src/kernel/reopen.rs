@@ -155,6 +155,8 @@ impl Kernel {
         };
         for _ in 0..LOOKS_MAX {
             match looked {
+                // Opening it would wait for its writer under the kernel's directory lock.
+                Looked::Found(found) if found.attr.is_unflushed() => break,
                 Looked::Found(found) if found.attr.kind() == FileKind::File => {
                     match self.hold(thread, found.attr.ino, looks).await {
                         Err(Errno::STALE) => looked = self.names.lookup(parent, name).await?,

@@ -134,7 +134,7 @@ pub(super) async fn finish(
     lost.extend(fs.coherence().ahead.lock().lost());
     lost.sort_unstable();
     lost.dedup();
-    let lost = describe(&fs, &lost).await;
+    let (lost, ()) = futures::join!(describe(&fs, &lost), fs.data.report_last_losses(&lost));
     fs.stop();
     fs.coherence().close();
     let joined = tokio::task::spawn_blocking(move || {

@@ -8,9 +8,10 @@ use meta_client::{ClientError, Session};
 
 use super::{RENEW_PAUSE, Upkeep};
 use crate::data::write::conflict::Overtaken;
+use crate::data::write::loss::Cause;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::Trouble;
+use crate::inode::{InodeState, Trouble};
 
 impl Upkeep {
     /// Goes on with a new session: changes of names that were answered are sent, what is open or dirty here is opened there, and
@@ -24,6 +25,9 @@ impl Upkeep {
     pub(super) async fn adopt(&self, session: &Session) -> Result<(), ClientError> {
         // First, and without a lock: files that are open here may be yet to be made, and calls that hold locks wait for that.
         self.outbox.send_in(session).await?;
+        self.reclaim_early(session).await;
+        // Another mount may be unable to flush a file that is open here. That must not stall this one.
+        session.set_reopening(true);
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
         self.data.segment_ids.discard().await;
@@ -34,7 +38,7 @@ impl Upkeep {
                 file.lost_lock.store(true, Ordering::Release);
             }
         }
-        let (mut lost, mut set_back) = (Vec::new(), Vec::new());
+        let mut lost = Vec::new();
         for inode in self.cx.coherence.inodes.all() {
             // Not while a flush is under way under the old session.
             let _changing = inode.changing.lock().await;
@@ -58,7 +62,9 @@ impl Upkeep {
                 } else if !session.has(state.changed_at) {
                     state.trouble = Some(Trouble::Superseded(Errno::STALE));
                     self.data.has_lost.store(true, Ordering::Relaxed);
-                    set_back.push(inode.ino);
+                    let committed_only = InodeState::default();
+                    self.data
+                        .report_loss(&inode, &committed_only, Cause::ForcedPromotion);
                 }
                 !state.pieces.is_empty()
             };
@@ -73,28 +79,28 @@ impl Upkeep {
         for (inode, why) in &lost {
             self.data.give_over(inode, *why);
         }
+        session.set_reopening(false);
         self.cx.session.store(Arc::new(session.clone()));
         self.cx.renewals.notify_waiters();
         for (inode, _) in &lost {
             self.data.settle(inode);
         }
         tracing::info!("a new session goes on");
-        for ino in set_back {
-            self.cx.log_of(ino, move |path| {
-                tracing::error!(
-                    ino,
-                    path,
-                    "what was stored of this open file is lost: the volume goes on without it"
-                );
-            });
-        }
+        self.data.unprotected.notify_one();
         Ok(())
     }
 
-    /// Opens a file once more, for as long as it takes.
-    ///
-    /// Without its write lease: a recall would be answered in the old session, and two mounts that adopt at the same time could
-    /// wait for each other. What is dirty is stored at once, staged data only over what it was staged over.
+    /// Protects closed files before the adoption, which may wait for a flush that the bucket stalls.
+    async fn reclaim_early(&self, session: &Session) {
+        let last = self.cx.session();
+        if session.seen().epoch == last.seen().epoch {
+            let (mut inos, locked) = (self.deferred_files(), last.locked());
+            inos.retain(|ino| !locked.iter().any(|locked| locked.0 == *ino));
+            self.reclaim(session, inos).await;
+        }
+    }
+
+    /// Opens a file once more, for as long as it takes. Its delegation is reclaimed separately.
     async fn open_again(&self, session: &Session, ino: u64) -> Result<Reopened, ClientError> {
         loop {
             match reopen(session, ino, false).await {

@@ -6,36 +6,29 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use heliofs_proto::ids::Ino;
-use meta_client::Recalled;
+use meta_client::{Recalled, Session};
 use tokio::task::JoinHandle;
 
 use super::Upkeep;
-use crate::data::write::flusher::{RECALL_WAIT, RETRY_MIN};
-use crate::errno::{Errno, FsResult};
-use crate::inode::{Inode, InodeState, Trouble};
+use crate::data::write::flusher::RETRY_MIN;
+use crate::errno::FsResult;
+use crate::inode::{Inode, InodeState};
 
 /// Recalls answered together.
-const RECALLS_MAX: usize = 256;
+pub(super) const RECALLS_MAX: usize = 256;
 
-/// Longest that somebody waits for a lease while the volume can't be changed. For data that is staged and that the bucket does not
-/// take, see `--recall-wait`. Who waits gets an error before, and may try again.
-const DRAIN_WAIT: Duration = Duration::from_secs(60);
+/// The longest pause between two flushes of a recalled file. Other hosts are waiting for it.
+const RETRY_MAX: Duration = Duration::from_secs(3);
+
+/// Successful flushes after which a file that is still being written goes back. The second one
+/// covers what was written while the first waited for the bucket. A writer that never pauses
+/// would starve other hosts otherwise, and its `close` waits for the rest.
+const FLUSHES_MAX: usize = 2;
 
 impl InodeState {
-    /// Sync has confirmed data that is staged only, and nothing says that the bucket will not take it.
-    fn waits_for_the_bucket(&self) -> bool {
-        !self.records.is_empty() && !self.pieces.is_empty() && self.failure().is_none()
-    }
-
-    /// The cluster took no change when its data was to be committed: a volume whose marker in a fence store can't be renewed is
-    /// read-only until it can.
-    fn waits_to_be_writable(&self) -> bool {
-        !self.pieces.is_empty() && self.failure() == Some(Errno::ROFS)
-    }
-
-    /// What others should see can't be stored now, and may be soon.
-    fn is_worth_waiting(&self) -> bool {
-        self.waits_for_the_bucket() || self.waits_to_be_writable()
+    /// Whether a `close` or `fsync` has succeeded for data that is not committed.
+    fn has_promised(&self) -> bool {
+        self.is_held_back() || !self.records.is_empty()
     }
 }
 
@@ -73,7 +66,7 @@ impl Upkeep {
             let (wanted, mark) = wanted.await;
             join(outbox.settle_up_to(mark), outbox.tell_opens(|_, _| true)).await;
             let directories: Vec<u64> = wanted.iter().map(|it| it.ino).collect();
-            // Most files have holds of their own by now. The others keep other mounts from the directories, and nobody here.
+            // Most files have holds of their own by now. The others get one before the directories go back.
             let covered = self.cx.session().recall_covered();
             {
                 let mut state = ahead.lock();
@@ -83,7 +76,7 @@ impl Upkeep {
             ahead.wake();
             let upkeep = self.clone();
             self.cx.spawn_until_stop(async move {
-                upkeep.clone().return_files(covered).await;
+                upkeep.clone().uncover(covered).await;
                 let session = upkeep.outbox.newest();
                 for recall in wanted {
                     session.return_directory(Ino(recall.ino));
@@ -96,8 +89,9 @@ impl Upkeep {
         }
     }
 
-    /// Stores files and returns their holds, each as soon as it can; gives up waiting, not storing, when the bucket takes nothing.
-    async fn return_files(self: Arc<Self>, recalled: Vec<Recalled>) {
+    /// Flushes files and returns each delegation once its data is committed, however long that
+    /// takes. Only an explicit `--recall-wait` returns one earlier.
+    pub(super) async fn return_files(self: Arc<Self>, recalled: Vec<Recalled>) {
         // A file may have been closed and opened again in between, so that two grants of it are wanted back.
         let mut recalls: BTreeMap<u64, Vec<Recalled>> = BTreeMap::new();
         for recall in recalled {
@@ -111,87 +105,109 @@ impl Upkeep {
         };
         let mut dirty = Vec::new();
         for ino in recalls.keys() {
-            match self.to_be_stored(*ino) {
+            match self.must_flush(*ino) {
                 Some(sized) => dirty.push(sized),
                 None => give_back(*ino),
             }
         }
-        let store = async |inodes: Vec<Arc<Inode>>| {
-            let flush = self.flush_apart(inodes.clone());
-            let flushed = self.data.while_data_moves(RECALL_WAIT, flush).await;
-            let flushed = flushed.and_then(Result::ok);
-            let flushed = flushed.unwrap_or_else(|| vec![Err(Errno::IO); inodes.len()]);
-            let outcomes = inodes.into_iter().zip(flushed);
-            join_all(outcomes.map(async |(inode, flushed)| {
-                if let Err(error) = flushed {
-                    self.give_up(&inode, error).await;
-                }
+        let drain = async |mut inodes: Vec<Arc<Inode>>| {
+            let drained = self.drain(&session, &mut inodes, &give_back);
+            let Some(wait) = self.recall_wait() else {
+                return drained.await;
+            };
+            if self.data.while_data_moves(wait, drained).await.is_some() {
+                return;
+            }
+            for inode in inodes {
+                self.cx.log_of(inode.ino, |path| {
+                    tracing::warn!(path, "--recall-wait has expired, so a write lease is returned without its data: others see what was stored before");
+                });
+                inode.lock().let_others_in();
                 give_back(inode.ino);
-            }))
-            .await;
+            }
         };
-        let groups = self.data.groups(dirty);
-        join_all(groups.into_iter().map(store)).await;
+        join_all(self.data.groups(dirty).into_iter().map(drain)).await;
     }
 
-    /// A recalled file and its bytes, if these can be stored. Otherwise that is known here, and who waits sees what was stored before.
-    fn to_be_stored(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
+    fn recall_wait(&self) -> Option<Duration> {
+        let staging = self.data.staging.as_ref().filter(|it| it.is_active())?;
+        Some(staging.recall_wait()).filter(|wait| *wait != Duration::MAX)
+    }
+
+    /// A file and its unflushed bytes, if other hosts have to wait for them.
+    ///
+    /// They do not wait for data that the cluster rejected for lack of space before any `close` or
+    /// `fsync` succeeded. Its writer gets that error, and other hosts must be able to remove the
+    /// partial file to free space.
+    pub(super) fn unflushed(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
         let inode = self.cx.coherence.inodes.get(ino)?;
-        let mut state = inode.lock();
-        let has_failed = state.failure().is_some() && !state.waits_to_be_writable();
-        if state.pieces.is_empty() || has_failed {
-            state.let_others_in();
-            return None;
+        let state = inode.lock();
+        let is_rejected = state.is_refused() && !state.has_promised();
+        (!state.pieces.is_empty() && !is_rejected).then(|| (inode.clone(), state.pieces.bytes()))
+    }
+
+    /// Like [`Self::unflushed`], for a caller that returns the delegation on `None`. Rejected data
+    /// must not overwrite what other hosts write from then on.
+    fn must_flush(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
+        let unflushed = self.unflushed(ino);
+        if unflushed.is_none()
+            && let Some(inode) = self.cx.coherence.inodes.get(ino)
+        {
+            let mut state = inode.lock();
+            if state.is_refused() {
+                state.let_others_in();
+            }
         }
-        Some((inode.clone(), state.pieces.bytes()))
+        unflushed
+    }
+
+    /// Whether commits go through `session`. They do not while it is taking over from another.
+    pub(super) fn is_in_use(&self, session: &Session) -> bool {
+        self.cx.session().id() == session.id()
     }
 
     /// It goes on when nobody waits any more: broken off, a commit would have no answer here.
-    fn flush_apart(&self, inodes: Vec<Arc<Inode>>) -> JoinHandle<Vec<FsResult<()>>> {
+    pub(super) fn flush_apart(&self, inodes: Vec<Arc<Inode>>) -> JoinHandle<Vec<FsResult<()>>> {
         let data = self.data.clone();
         let flush = async move { data.flush_many(&inodes).await };
         self.cx.runtime.spawn(flush)
     }
 
-    /// A recalled file is not stored. Tries on while that is worth it; what is left then is late.
-    async fn give_up(&self, inode: &Arc<Inode>, error: Errno) {
-        let is_worth_waiting = inode.lock().is_worth_waiting();
-        if is_worth_waiting && self.drain(inode).await {
-            return;
-        }
-        let mut state = inode.lock();
-        if state.pieces.is_empty() {
-            return;
-        }
-        self.cx.log_of(inode.ino, move |path| {
-            tracing::warn!(path, %error, "a write lease is returned without its data: others see what was stored before");
-        });
-        if !is_worth_waiting {
-            // As after a close that failed: here every later sync and open tries again, and says so if it fails.
-            state.trouble.get_or_insert(Trouble::Failed(Errno::IO));
-        }
-        state.let_others_in();
-    }
-
-    /// Stores a file of which sync has confirmed more than the bucket has, for as long as the bucket takes anything of this mount, or
-    /// one whose volume can't be changed now. Whether it has.
-    async fn drain(&self, inode: &Arc<Inode>) -> bool {
-        let stored = async {
-            while inode.lock().is_worth_waiting() {
-                if let Ok([Ok(())]) = self.flush_apart(vec![inode.clone()]).await.as_deref() {
-                    return true;
-                }
-                tokio::time::sleep(RETRY_MIN).await;
+    /// Flushes until every file is taken out of `inodes` and given back, or the session has ended.
+    async fn drain(
+        &self,
+        session: &Session,
+        inodes: &mut Vec<Arc<Inode>>,
+        give_back: &(impl Fn(u64) + Sync),
+    ) {
+        let mut flushes: BTreeMap<u64, usize> = BTreeMap::new();
+        let mut pause = RETRY_MIN / 8;
+        while !inodes.is_empty() && session.gone().is_none() {
+            // Retries do not queue behind each other, or the writer's fsync would wait for all.
+            let mut due = inodes.clone();
+            due.retain(|inode| {
+                let is_retry = inode.lock().retry.is_some();
+                self.is_in_use(session) && (!is_retry || inode.changing.try_lock().is_ok())
+            });
+            let outcomes = self.flush_apart(due.clone()).await.unwrap_or_else(|error| {
+                tracing::error!(%error, "a flush was aborted");
+                Vec::new()
+            });
+            for (inode, outcome) in due.iter().zip(&outcomes) {
+                *flushes.entry(inode.ino).or_default() += usize::from(outcome.is_ok());
             }
-            false
-        };
-        // What is uploaded gets nobody further while nothing can be committed.
-        let is_read_only = inode.lock().waits_to_be_writable();
-        let data = &self.data;
-        let stored = match data.staging.as_ref().filter(|_| !is_read_only) {
-            Some(staging) => data.while_data_moves(staging.recall_wait(), stored).await,
-            None => tokio::time::timeout(DRAIN_WAIT, stored).await.ok(),
-        };
-        stored == Some(true)
+            inodes.retain(|inode| {
+                let is_flushed = flushes.get(&inode.ino) >= Some(&FLUSHES_MAX);
+                let is_done = is_flushed || self.must_flush(inode.ino).is_none();
+                if is_done {
+                    give_back(inode.ino);
+                }
+                !is_done
+            });
+            if !inodes.is_empty() && !outcomes.iter().any(Result::is_ok) {
+                tokio::time::sleep(pause).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! `heliofs staging`: what mounts with `--writeback` have staged in a cache directory, and what they kept aside.
+//! `heliofs staging`: what mounts with `--writeback` have staged in a cache directory, and the rejected data that any mount saved there.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -7,6 +7,7 @@ use std::time::SystemTime;
 
 use blockstore::{SegmentStore, StoreOptions};
 use clap::{Args, Subcommand};
+use fuse_client::write::staging::conflicts;
 use fuse_client::write::staging::look::{self, Found};
 use heliofs_proto::ids::Ino;
 use meta_client::Session;
@@ -60,6 +61,9 @@ pub(crate) struct ExportOptions {
     /// A new file; what the record does not have is a hole in it.
     #[arg(value_name = "FILE")]
     to: PathBuf,
+    /// Export all records of the same file that were kept aside, oldest first. A large file has several.
+    #[arg(long)]
+    all_records: bool,
     /// helio://HOST/VOLUME, whose data it is.
     #[arg(long, value_name = "VOLUME-URL")]
     volume: String,
@@ -160,7 +164,7 @@ async fn list(options: ListOptions, json: bool) -> Outcome {
                 Some(session) => path_of(session, found).await?,
                 None => None,
             };
-            rows.push((folder, found, path));
+            rows.push((folder, found, path.or(saved_path(found)?)));
         }
     }
     if let Some(session) = session {
@@ -212,6 +216,18 @@ async fn path_of(session: &Session, found: &Found) -> Outcome<Option<String>> {
         }
         _ => Ok(None),
     }
+}
+
+fn saved_path(found: &Found) -> Outcome<Option<String>> {
+    conflicts::saved_path(found).while_(format_args!("read the path of {}", found.path.display()))
+}
+
+/// A record and the others of its file that were kept aside, oldest first.
+fn of_same_file<'a>(folders: &'a [Folder], found: &Found) -> Vec<&'a Found> {
+    let records = folders.iter().flat_map(|folder| &folder.records);
+    records
+        .filter(|other| other.path == found.path || conflicts::is_same_file(found, other))
+        .collect()
 }
 
 fn to_json(found: &Found, path: Option<&str>) -> Value {
@@ -275,9 +291,10 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
         ..StoreOptions::default()
     };
     let store = SegmentStore::open(&storage, lookup::prefix(&volume), id, store_options)?;
-    let parts = look::data(&found.path, &store).map_err(|why| {
-        Failure::damaged(format!("record {} can't be read: {why}", options.record))
-    })?;
+    let records = match options.all_records {
+        true => of_same_file(&folders, found),
+        false => vec![found],
+    };
     let doing = || format!("write {}", options.to.display());
     // Whoever may read the file in the volume need not be who may read it here.
     let file: File = OpenOptions::new()
@@ -286,19 +303,37 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
         .mode(0o600)
         .open(&options.to)
         .while_(doing())?;
-    for (offset, bytes) in &parts {
-        file.write_all_at(bytes, *offset).while_(doing())?;
+    let mut ranges = Vec::new();
+    for record in records {
+        let parts = match look::data(&record.path, &store) {
+            Ok(parts) => parts,
+            Err(why) => {
+                fs::remove_file(&options.to).while_(doing())?;
+                let number = record.number;
+                return Err(Failure::damaged(format!(
+                    "record {number:016x} can't be read: {why}"
+                )));
+            }
+        };
+        for (offset, bytes) in parts {
+            file.write_all_at(&bytes, offset).while_(doing())?;
+            ranges.push((offset, bytes.len() as u64));
+        }
     }
     file.sync_all().while_(doing())?;
-    let path = path?;
+    let path = path?.or(saved_path(found)?);
+    let bytes: u64 = ranges.iter().map(|(_, length)| length).sum();
     if json {
-        return output::print_json(&to_json(found, path.as_deref()));
+        let mut shown = to_json(found, path.as_deref());
+        shown["bytes"] = json!(bytes);
+        shown["ranges"] = json!(ranges);
+        return output::print_json(&shown);
     }
     let of = path.unwrap_or_else(|| format!("inode {}", header.ino));
     output::line(format_args!(
         "{} of {of} at {}",
-        show_size(parts.iter().map(|(_, bytes)| bytes.len() as u64).sum()),
-        show_ranges(&header.ranges)
+        show_size(bytes),
+        show_ranges(&ranges)
     ))
 }
 
@@ -323,6 +358,12 @@ fn remove(options: &RemoveOptions, json: bool) -> Outcome {
     }
     for found in &chosen {
         fs::remove_file(&found.path).while_(format_args!("remove {}", found.path.display()))?;
+        if !of_same_file(&folders, found)
+            .iter()
+            .any(|other| other.path.exists())
+        {
+            conflicts::remove_path(found).while_("remove the saved path of a record")?;
+        }
     }
     if json {
         let removed = chosen.iter().map(|found| to_json(found, None));

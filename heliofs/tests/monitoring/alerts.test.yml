@@ -297,6 +297,30 @@ tests:
       - expr: count(ALERTS{alertname="HeliofsChangesLost", alertstate="firing"})
         eval_time: 11m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsDataLost
+    interval: 1m
+    input_series:
+      - series: heliofs_fuse_data_lost_total{job="heliofs-mount", volume="photos", reason="conflict"}
+        values: 0x9 1x19
+    alert_rule_test:
+      - { alertname: HeliofsDataLost, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsDataLost, eval_time: 21m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsDataLost", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsRejectedDataSaved
+    interval: 1m
+    input_series:
+      - series: heliofs_fuse_conflict_records{job="heliofs-mount", volume="photos"}
+        values: 0x9 2x9 0x9
+    alert_rule_test:
+      - { alertname: HeliofsRejectedDataSaved, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsRejectedDataSaved, eval_time: 21m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsRejectedDataSaved", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{ labels: "{}", value: 1 }]
   - name: HeliofsBucketFails
     interval: 1m
     input_series:

@@ -30,7 +30,8 @@ pub use meta_transport::{Dial, Refusal};
 pub use mirror::{ReplayHold, VolumeCopy};
 pub use regions::{Region, newest};
 pub use session::{
-    Arrival, CacheTicket, Event, Recalled, Session, SessionOptions, Watcher, position_of,
+    Arrival, CacheTicket, Event, HolderNotice, Recalled, Session, SessionOptions, Watcher,
+    position_of,
 };
 pub use token::{Token, TokenError};
 pub use url::{MetaUrl, UrlError};

@@ -1,7 +1,7 @@
 //! One client's session with the leader of a volume: a long-lived stream that survives reconnects and failovers.
 //!
 //! - this file: [`Session`], its options and events
-//! - `calls`: reads, opens and locks, typed; mutations
+//! - `calls`: reads, opens and locks, typed; mutations; `holder`: calls that protect unflushed data
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
@@ -15,6 +15,7 @@
 mod calls;
 mod clock;
 mod driver;
+mod holder;
 mod holds;
 pub mod lease;
 pub mod locks;
@@ -42,6 +43,7 @@ use crate::error::{AttachError, ClusterError};
 use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
+pub use holder::HolderNotice;
 
 /// How a session presents itself, and how long its operations wait.
 #[derive(Clone)]
@@ -151,6 +153,18 @@ pub trait Watcher: Send + Sync {
     /// The write lease of a file is wanted back: commit what was written under it, then call [`Session::return_lease`].
     /// Somebody waits.
     fn recalled(&self, recall: Recalled);
+
+    /// Returns whether the watcher acts on the notice. If not, a query is treated as a recall.
+    fn notified(&self, notice: HolderNotice) -> bool {
+        let _ = notice;
+        false
+    }
+
+    /// Whether the watcher's owner never caches attributes that have `AttrFlag::Unflushed`. Its
+    /// lookups and attribute reads then do not wait for writers that cannot flush.
+    fn accepts_unflushed(&self) -> bool {
+        false
+    }
 
     /// Everything that programs were told is written is to be stored: then call [`Session::stored`] with this number. `false`:
     /// nothing is ever held back here.

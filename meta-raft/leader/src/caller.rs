@@ -150,6 +150,8 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
         | Body::ReleaseLocks(_)
         | Body::Summary(_)
         | Body::Stored(_)
+        | Body::Unflushed(_)
+        | Body::Reclaim(_)
         | Body::ReturnLease(_) => None,
     }
 }

@@ -166,6 +166,8 @@ impl Confined {
             moved: _,
             session_ended: _,
             recalls,
+            // They name files, whose numbers are not translated.
+            attr_queries: _,
             store: _,
             peers: _,
         } = frame;
@@ -300,6 +302,9 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
         Body::Lookup(ask) => &mut ask.parent,
         Body::GetAttr(ask) => &mut ask.ino,
         Body::Open(ask) => &mut ask.ino,
+        Body::Reclaim(ask) => &mut ask.ino,
+        // It counts only as the response to a query that this session was sent.
+        Body::Unflushed(_) => return Ok(Numbers::Held(None)),
         Body::ReadDir(ask) => &mut ask.ino,
         Body::ReadLink(ask) => &mut ask.ino,
         Body::GetXattr(ask) => &mut ask.ino,

@@ -48,6 +48,8 @@ pub enum Outgoing {
     Invalidation(v1::Invalidation),
     /// This write lease is to be returned.
     Recall(v1::WriteLease),
+    /// The holder is to return this delegation promptly, or report the file's attributes.
+    AttrQuery(v1::AttrQuery),
     /// Everything that is held back is to be stored: the number of the call.
     Store(u64),
     /// The lease is renewed.
@@ -271,6 +273,10 @@ impl Frames {
                     frame.invalidations.push(invalidation);
                 }
                 Outgoing::Recall(lease) => frame.recalls.push(lease),
+                Outgoing::AttrQuery(query @ v1::AttrQuery { ino, grant, .. }) => {
+                    frame.recalls.push(v1::WriteLease { ino, grant });
+                    frame.attr_queries.push(query);
+                }
                 // A later call is for all that an earlier one was for.
                 Outgoing::Store(call) => frame.store = call,
                 Outgoing::Pong(ping) => frame.pong = ping,

@@ -126,6 +126,8 @@ pub fn answer(
         | Body::Stored(_)
         | Body::Maintain(_)
         | Body::ReturnLease(_)
+        | Body::Unflushed(_)
+        | Body::Reclaim(_)
         | Body::Summary(_) => return Ok(None),
     };
     Ok(Some(Answer {

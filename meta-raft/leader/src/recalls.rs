@@ -2,6 +2,8 @@
 //!
 //! All of it may be lost. Then a record names a hold that its session has forgotten, and that session returns it when it is recalled.
 
+pub(crate) mod queries;
+
 use std::collections::HashMap;
 
 use heliofs_proto::v1::Grant;
@@ -28,6 +30,7 @@ pub(crate) struct Recalls {
     is_urgent: bool,
     /// Which sessions wait for an inode: nobody else is granted it meanwhile.
     wanted: HashMap<u64, Vec<u64>>,
+    pub(crate) queries: queries::Queries,
 }
 
 /// For who has nothing to wait for, but must look again.
@@ -63,14 +66,16 @@ impl Recalls {
 
     /// Whether somebody waits for a hold of this session.
     pub(crate) fn is_waited_for(&self, session: u64) -> bool {
-        self.asked.iter().any(|(hold, waiters)| {
-            hold.session == session && waiters.iter().any(|waiter| !waiter.is_closed())
-        })
+        self.queries.is_waited_for(session)
+            || self.asked.iter().any(|(hold, waiters)| {
+                hold.session == session && waiters.iter().any(|waiter| !waiter.is_closed())
+            })
     }
 
     /// A recall is answered: who waits goes on. Whether there was one.
     pub(crate) fn answered(&mut self, hold: Grant) -> bool {
-        self.asked.remove(&hold).is_some()
+        let was_queried = self.queries.end(hold);
+        self.asked.remove(&hold).is_some() || was_queried
     }
 
     /// A hold that the records name is returned, at seq `at`.
@@ -103,6 +108,7 @@ impl Recalls {
     /// Nobody waits for the session any more.
     pub(crate) fn end_session(&mut self, session: u64) {
         self.asked.retain(|hold, _| hold.session != session);
+        self.queries.end_session(session);
         self.passed_over.remove(&session);
     }
 

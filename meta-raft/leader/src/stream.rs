@@ -5,9 +5,10 @@
 
 mod holds;
 mod mutation;
+mod reclaim;
 mod round;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -71,7 +72,12 @@ enum Done {
     Held(Round, Vec<(Read, Vec<Returned>)>),
     /// … and that is over: they take another round.
     Returned(Round),
+    /// … or one has waited too long, and was rejected.
+    Abandoned,
 }
+
+/// Requests that have not begun, and whether each accepts unflushed attributes.
+type Backlog = VecDeque<(v1::Request, bool)>;
 
 /// What is under way.
 #[derive(Default)]
@@ -151,12 +157,7 @@ impl SessionStream {
     }
 
     /// A frame's parts: what needs no answer at once, requests to the backlog.
-    fn take(
-        self: &Arc<Self>,
-        frame: v1::ClientFrame,
-        backlog: &mut VecDeque<v1::Request>,
-        work: &mut Work,
-    ) {
+    fn take(self: &Arc<Self>, frame: v1::ClientFrame, backlog: &mut Backlog, work: &mut Work) {
         {
             let Some(mut soft) = self.soft() else {
                 return;
@@ -169,7 +170,11 @@ impl SessionStream {
                 soft.cancel(self.ticket(*request));
             }
         }
-        backlog.extend(frame.requests);
+        let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
+        for request in frame.requests {
+            let accepts_unflushed = accepting.contains(&request.id);
+            backlog.push_back((request, accepts_unflushed));
+        }
         if frame.ping != 0 {
             let round = Round {
                 ping: frame.ping,
@@ -180,10 +185,10 @@ impl SessionStream {
     }
 
     /// Begins requests of the backlog, as many as may be under way.
-    fn admit(self: &Arc<Self>, backlog: &mut VecDeque<v1::Request>, work: &mut Work) {
+    fn admit(self: &Arc<Self>, backlog: &mut Backlog, work: &mut Work) {
         let mut round = Round::default();
         while work.weight + round.weight < IN_FLIGHT_MAX
-            && let Some(request) = backlog.pop_front()
+            && let Some((request, accepts_unflushed)) = backlog.pop_front()
         {
             let Some(mut body) = request.body else {
                 // From a newer client; the version check of Hello lets only compatible ones in.
@@ -215,6 +220,14 @@ impl SessionStream {
                         soft.return_lease(self.session, lease);
                     }
                 }
+                Body::Unflushed(report) => {
+                    if let Some(mut soft) = self.soft() {
+                        let at = soft.seen();
+                        soft.recalls.queries.reported(self.session, report, at);
+                    }
+                    self.respond(id, v1::Response::default());
+                }
+                Body::Reclaim(ask) => work.begin(weight, self.clone().reclaim(id, ask).boxed()),
                 Body::Release(release) => {
                     // Mounts of earlier releases say nothing of numbers.
                     let last = release.registration.unwrap_or(u64::MAX);
@@ -252,7 +265,9 @@ impl SessionStream {
                         None => continue,
                     };
                     match registered {
-                        Ok(opened) => round.add(id, Body::Open(open), Some(opened)),
+                        Ok(opened) => {
+                            round.add(id, Body::Open(open), Some(opened), accepts_unflushed)
+                        }
                         Err(error) => self.respond(id, refusal(error)),
                     }
                 }
@@ -272,7 +287,7 @@ impl SessionStream {
                 | Body::StatFs(_)
                 | Body::Walk(_)
                 | Body::Find(_)
-                | Body::ListKeys(_)) => round.add(id, body, None),
+                | Body::ListKeys(_)) => round.add(id, body, None, accepts_unflushed),
             }
         }
         if !round.reads.is_empty() || !round.confirmed.is_empty() {
@@ -317,15 +332,11 @@ impl SessionStream {
                     return Ok(());
                 }
                 work.held += waits.len();
-                let outbox = self.outbox.clone();
-                work.futures.push(Box::pin(async move {
-                    for (read, recalled) in waits {
-                        all_returned(recalled, &outbox).await?;
-                        round.reads.push(read);
-                    }
-                    Ok(Done::Returned(round))
-                }));
+                for (round, recalled) in round.split(waits) {
+                    work.begin(0, self.clone().wait_for_holders(round, recalled).boxed());
+                }
             }
+            Done::Abandoned => work.held -= 1,
             Done::Returned(mut round) => {
                 work.held -= round.reads.len();
                 round.attempt += 1;
@@ -417,6 +428,8 @@ fn weight(body: &Body) -> usize {
         | Body::TestLock(_)
         | Body::ReleaseLocks(_)
         | Body::Stored(_)
+        | Body::Unflushed(_)
+        | Body::Reclaim(_)
         | Body::ReturnLease(_) => 1,
     }
 }

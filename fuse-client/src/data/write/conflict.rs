@@ -6,6 +6,7 @@ use heliofs_proto::ids::{Ino, MountId, Position};
 use heliofs_proto::v1;
 
 use super::flush::Refused;
+use super::loss::Cause;
 
 use crate::data::Data;
 use crate::errno::Errno;
@@ -50,6 +51,8 @@ pub(crate) enum Overtaken {
     Unlocked,
     /// The file was removed while no session of this mount had it open.
     Removed,
+    /// The cluster rejected the deferred create of the file.
+    NotCreated,
     /// The file has no name any more, and nobody has it open.
     Gone,
 }
@@ -93,24 +96,25 @@ impl Data {
         }
     }
 
-    /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. What is staged is kept
-    /// aside, unless this mount has seen the file go.
+    /// A file's uncommitted data will not be stored: every sync says so from now on, as long as it is open. The data is saved in
+    /// `staging/conflicts`, unless this mount has seen the file go.
     pub(crate) fn give_over(&self, inode: &Inode, why: Overtaken) {
         let mut state = inode.lock();
-        let records = std::mem::take(&mut state.records);
-        let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
-        let what = match why {
-            Overtaken::Changed => Some("it was changed by others since"),
-            Overtaken::Superseded => Some("the volume is in a later epoch"),
-            Overtaken::Refused(_) => Some("there is no room for it"),
-            Overtaken::Unlocked => Some("its lock was lost"),
-            Overtaken::Removed => Some("the file is gone"),
+        let cause = match why {
+            Overtaken::Changed => Some(Cause::Conflict),
+            Overtaken::Superseded => Some(Cause::ForcedPromotion),
+            Overtaken::Refused(_) => Some(Cause::NoSpace),
+            Overtaken::Unlocked => Some(Cause::LockLost),
+            Overtaken::Removed => Some(Cause::Removed),
+            Overtaken::NotCreated => Some(Cause::CreateRejected),
             Overtaken::Gone => None,
         };
-        if let Some(why) = what {
-            self.cx.log_of(ino, move |path| {
-                tracing::error!(path, bytes, staged, why, "uncommitted data is not stored");
-            });
+        if let Some(cause) = cause.filter(|_| !state.pieces.is_empty()) {
+            self.report_loss(inode, &state, cause);
+        }
+        let records = std::mem::take(&mut state.records);
+        let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
+        if let Some(why) = cause.map(Cause::explanation) {
             if let Some(staging) = &self.staging {
                 for record in records {
                     staging.dismiss(&record, Some(format!("inode {ino}: {why}")));

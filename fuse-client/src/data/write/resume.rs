@@ -11,6 +11,7 @@ use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
 use super::conflict::{Base, Overtaken};
+use super::loss::Cause;
 use super::pieces::StagedAt;
 use super::staging::record::Header;
 use super::staging::{StagedRecord, Staging};
@@ -101,11 +102,17 @@ impl Data {
                         other if other != volume => Err(format!("it is volume {other}'s")),
                         _ => Ok(read),
                     });
-                read.map_err(|why| staging.put_aside(&path, &format!("it is damaged: {why}")))
+                read.map_err(|why| {
+                    let file = std::fs::File::open(&path).ok();
+                    staging.put_aside(&path, &format!("it is damaged: {why}"));
+                    Header::read(&mut file?)
+                        .ok()
+                        .filter(|it| it.volume == volume)
+                })
             });
             match read.await {
                 Ok(Ok(read)) => files.entry(read.0.ino).or_default().push(read),
-                Ok(Err(())) => {}
+                Ok(Err(header)) => self.report_lost_record(header, Cause::Damaged),
                 Err(error) => return Err(ClientError::Invalid(error.to_string())),
             }
         }
@@ -148,7 +155,8 @@ impl Data {
         };
         // Below core level 11 not even this mount's own commit between two records can be told from another's.
         let first = records.iter().position(stands).unwrap_or(0);
-        for (_, record) in records.drain(..first) {
+        for (header, record) in records.drain(..first) {
+            self.report_lost_record(Some(header), Cause::Conflict);
             staging.put_aside(record.path(), &format!("inode {ino}: it was changed since"));
         }
         put_staged(&inode, &records);
@@ -183,6 +191,10 @@ impl Data {
         self.remove_loose_records(&mut state);
         drop(state);
         self.dirty.lock().insert(inode.ino, inode.clone());
+        // The open brings no delegation while another session has the file open.
+        if !self.cx.session().owes_write_lease(Ino(inode.ino)) {
+            self.unprotected.notify_one();
+        }
     }
 
     /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.

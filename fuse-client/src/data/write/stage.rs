@@ -342,7 +342,7 @@ impl Data {
 }
 
 /// Cuts bytes into frames.
-fn frames(parts: impl Iterator<Item = Bytes>) -> Vec<Vec<Bytes>> {
+pub(super) fn frames(parts: impl Iterator<Item = Bytes>) -> Vec<Vec<Bytes>> {
     let mut frames: Vec<Vec<Bytes>> = Vec::new();
     let mut room = 0;
     for mut bytes in parts {

@@ -2,6 +2,7 @@
 //!
 //! - this file: [`Staging`], the folder: written, read, emptied; one mount at a time
 //! - [`record`]: one file's data, as it is staged
+//! - [`conflicts`]: rejected data that was only in memory
 //! - `leaving`: records that are of no use any more
 //! - [`look`]: what is in a folder, for whoever does not mount it
 //! - [`notes`]: what an earlier release has left beside its records
@@ -13,6 +14,7 @@
 //! overwritten by bytes that are committed or in a later record. Of one inode records go in the order in which they came: were
 //! an earlier one left behind alone, a crash would bring its bytes back over newer ones.
 
+pub mod conflicts;
 mod leaving;
 pub mod look;
 pub mod notes;
@@ -68,7 +70,7 @@ pub struct StagingOptions {
     /// Staged data is uploaded after this time at the latest, if nobody asks for it earlier.
     pub upload_delay: Duration,
     /// Longest that another mount waits for a file with staged data while the bucket takes nothing of this mount. Who waits gets an
-    /// error before, and may try again.
+    /// error before, and may try again. `Duration::MAX` never gives up.
     pub recall_wait: Duration,
 }
 
@@ -280,7 +282,7 @@ impl Staging {
     ) -> io::Result<()> {
         let head = header.encode();
         let bytes = head.len() as u64 + segment.length;
-        if !self.has_room(bytes)? {
+        if !has_room(&self.options, bytes)? {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let part = record.path().with_extension("part");
@@ -312,14 +314,6 @@ impl Staging {
             entries: segment.frames.clone(),
         });
         Ok(())
-    }
-
-    fn has_room(&self, bytes: u64) -> io::Result<bool> {
-        let stat = statvfs(&self.options.directory)?;
-        let block = stat.fragment_size();
-        let free = stat.blocks_available() * block;
-        let reserve = (stat.blocks() * block) as f64 * self.options.free_ratio;
-        Ok(free >= bytes + FREE_BYTES_MIN.max(reserve as u64))
     }
 
     /// Reads a record that an earlier mount has left, and checks every byte of it. Blocks.
@@ -390,6 +384,14 @@ impl Staging {
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
+}
+
+fn has_room(options: &StagingOptions, bytes: u64) -> io::Result<bool> {
+    let stat = statvfs(&options.directory)?;
+    let block = stat.fragment_size();
+    let free = stat.blocks_available() * block;
+    let reserve = (stat.blocks() * block) as f64 * options.free_ratio;
+    Ok(free >= bytes + FREE_BYTES_MIN.max(reserve as u64))
 }
 
 /// `None` if there is no such file.

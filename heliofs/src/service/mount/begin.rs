@@ -312,7 +312,7 @@ impl Serving {
                     // The cache gives way earlier.
                     free_ratio: self.free_space_ratio / 2.0,
                     upload_delay: self.upload_delay,
-                    recall_wait: self.recall_wait,
+                    recall_wait: self.recall_wait.unwrap_or(std::time::Duration::MAX),
                 }),
                 ..fs
             },

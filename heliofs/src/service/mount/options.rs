@@ -77,9 +77,9 @@ pub(crate) struct Serving {
     #[arg(long, value_parser = parse_upload_delay, default_value = "0s", value_name = "TIME")]
     pub(crate) upload_delay: Duration,
     /// With --writeback: how long other mounts wait for a file with staged data while the bucket takes nothing. After that they see
-    /// what was stored before.
-    #[arg(long, value_parser = parse_recall_wait, default_value = "60s", value_name = "TIME")]
-    pub(crate) recall_wait: Duration,
+    /// what was stored before, and a write of theirs rejects the staged data. By default they never see old content.
+    #[arg(long, value_parser = parse_recall_wait, value_name = "TIME")]
+    pub(crate) recall_wait: Option<Duration>,
     /// Written data is stored after this time, if nobody asks for it earlier.
     #[arg(long, value_parser = parse_flush_age, default_value = "1s", value_name = "TIME")]
     pub(crate) flush_age: Duration,
@@ -213,7 +213,9 @@ impl Serving {
                 "upload-delay" => {
                     self.upload_delay = parse_upload_delay(needed()?).map_err(wrong)?;
                 }
-                "recall-wait" => self.recall_wait = parse_recall_wait(needed()?).map_err(wrong)?,
+                "recall-wait" => {
+                    self.recall_wait = Some(parse_recall_wait(needed()?).map_err(wrong)?)
+                }
                 "flush-age" => self.flush_age = parse_flush_age(needed()?).map_err(wrong)?,
                 "threads" => {
                     self.threads = Some(
@@ -328,8 +330,10 @@ impl Serving {
         }
         let upload_delay = format!("{}ms", self.upload_delay.as_millis());
         arguments.extend(["--upload-delay".into(), upload_delay.into()]);
-        let recall_wait = format!("{}ms", self.recall_wait.as_millis());
-        arguments.extend(["--recall-wait".into(), recall_wait.into()]);
+        if let Some(wait) = self.recall_wait {
+            let recall_wait = format!("{}ms", wait.as_millis());
+            arguments.extend(["--recall-wait".into(), recall_wait.into()]);
+        }
         let compact_interval = format!("{}ms", self.compact_interval.as_millis());
         arguments.extend(["--compact-interval".into(), compact_interval.into()]);
         let set = [
@@ -503,7 +507,7 @@ mod tests {
             dir_sync: false,
             writeback: false,
             upload_delay: Duration::ZERO,
-            recall_wait: Duration::from_secs(60),
+            recall_wait: None,
             flush_age: Duration::from_secs(1),
             atime: Atime::Noatime,
             threads: None,

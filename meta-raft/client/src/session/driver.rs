@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use super::holder::{HolderNotice, real_recalls};
 use super::lease::Lease;
 use super::opens::Ticket;
 use super::outgoing::Outgoing;
@@ -168,6 +169,26 @@ impl Shared {
         let mut state = self.state.lock();
         state.return_lease(recall);
         wake(state);
+    }
+
+    pub(super) fn recall(&self, recall: Recalled) {
+        let mut state = self.state.lock();
+        let recalls = state.recalled(recall);
+        wake(state);
+        self.tell_recalls(recalls);
+    }
+
+    pub(super) fn report_unflushed(&self, report: v1::Unflushed) {
+        let mut state = self.state.lock();
+        if let Err(error) = state.submit(Body::Unflushed(report), None, Instant::now()) {
+            tracing::debug!(%error, "a queried delegation has ended with its session");
+        }
+        wake(state);
+    }
+
+    fn notify(&self, notice: HolderNotice) -> bool {
+        let watcher = self.options.watcher.as_ref();
+        watcher.is_some_and(|watcher| watcher.notified(notice))
     }
 
     fn tell_recalls(&self, recalls: Vec<Recalled>) {
@@ -414,6 +435,9 @@ impl Driver {
         let mut state = shared.state.lock();
         state.seen.epoch = epoch;
         let welcome = attached.welcome.clone();
+        let is_revoked = welcome.passed_over > state.welcome.passed_over;
+        let watcher = shared.options.watcher.as_ref();
+        state.accepts_unflushed = watcher.is_some_and(|watcher| watcher.accepts_unflushed());
         let passed_over = state.attach(
             attached.line,
             welcome,
@@ -422,6 +446,9 @@ impl Driver {
         );
         drop(state);
         shared.tell_recalls(passed_over);
+        if is_revoked {
+            shared.notify(HolderNotice::Revoked);
+        }
         attached.accepted.wake();
         attached
     }
@@ -564,7 +591,11 @@ impl Driver {
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);
         }
-        let recalls = frame.recalls.into_iter().map(Recalled::from);
+        let is_revoked = frame
+            .recalls
+            .iter()
+            .any(|it| it.ino == heliofs_proto::ids::ALL_HOLDS);
+        let recalls = real_recalls(frame.recalls, &frame.attr_queries);
         let recalls: Vec<Recalled> = recalls.flat_map(|it| state.recalled(it)).collect();
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
         let store = (frame.store != 0).then(|| state.asked_to_store(frame.store));
@@ -578,6 +609,14 @@ impl Driver {
             let _: Result<(), _> = caller.send(outcome);
         }
         shared.tell_recalls(recalls);
+        if is_revoked {
+            shared.notify(HolderNotice::Revoked);
+        }
+        for query in frame.attr_queries {
+            if !shared.notify(HolderNotice::AttrQuery(query)) {
+                shared.recall(query.into());
+            }
+        }
         if let Some(sent) = sent {
             shared.renew_lease(sent);
         }

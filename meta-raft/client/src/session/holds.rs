@@ -59,6 +59,14 @@ impl Holds {
         self.held.insert(ino, hold);
     }
 
+    /// A reclaimed delegation only protects what is written already, so it starts as recalled.
+    pub(super) fn reclaimed(&mut self, ino: u64, grant: u64) {
+        let hold = self.held.entry(ino).or_insert(Hold::COVERED);
+        if hold.grant <= grant {
+            (hold.grant, hold.is_recalled) = (grant, true);
+        }
+    }
+
     /// A file in a held directory is opened for writing.
     pub(super) fn cover(&mut self, ino: u64) {
         self.held.entry(ino).or_insert(Hold::COVERED);
@@ -107,10 +115,12 @@ impl Holds {
 
     /// Takes the recalls of all that can be answered.
     pub(super) fn answered_calls(&mut self) -> Vec<Recalled> {
-        match self.calls.is_empty() || self.held.values().any(|hold| hold.is_recalled) {
-            true => Vec::new(),
-            false => std::mem::take(&mut self.calls),
-        }
+        // A recall of all directories does not wait for files, which may need the bucket.
+        let is_answered = |call: &mut Recalled| {
+            let mut held = self.held.iter();
+            !held.any(|(ino, hold)| hold.is_recalled && call.is_for(*ino, *hold))
+        };
+        self.calls.extract_if(.., is_answered).collect()
     }
 }
 

@@ -135,6 +135,10 @@ pub(super) struct State {
     window: Window,
     pub(super) opens: Opens,
     pub(super) holds: Holds,
+    /// See `Watcher::accepts_unflushed`.
+    pub(super) accepts_unflushed: bool,
+    /// See `Session::set_reopening`.
+    pub(super) is_reopening: bool,
     locks: HeldLocks,
     /// See [`State::asked_to_store`]; of the stream of now.
     calls: HashMap<u64, u64>,
@@ -166,6 +170,8 @@ impl State {
             window: Window::new(IN_FLIGHT_MAX),
             opens: Opens::default(),
             holds: Holds::default(),
+            accepts_unflushed: false,
+            is_reopening: false,
             locks: HeldLocks::default(),
             pulse: Pulse::new(now),
             proxies: None,
@@ -353,7 +359,16 @@ impl State {
             || asked.recalls.iter().any(|recall| recall.is_for(ino, hold));
         match !is_over && (is_directory || self.opens.has(ino)) {
             true => self.holds.grant(ino, hold),
-            false => self.push(Out::ReturnLease(Recalled { ino, grant })),
+            false => self.decline(ino, grant),
+        }
+    }
+
+    /// Returns a grant that is of no use. If it has replaced a file's earlier grant in the records,
+    /// it now protects the data written under that one, and goes back when it is recalled.
+    fn decline(&mut self, ino: u64, grant: u64) {
+        let protects_data = |hold: Hold| !hold.is_directory && hold.grant != COVERED;
+        if !self.holds.get(ino).is_some_and(protects_data) {
+            self.push(Out::ReturnLease(Recalled { ino, grant }));
         }
     }
 

@@ -107,6 +107,24 @@ impl Soft {
         }
     }
 
+    /// Like [`Soft::recall`], but the wait also ends when the holder reports the attributes.
+    pub(crate) fn query_attr(&mut self, hold: Grant, at: Position) -> Option<Returned> {
+        if !self.knows(hold.session) || self.recalls.meet(hold).is_some() {
+            return self.recall(hold, at);
+        }
+        let (woken, query) = self.recalls.queries.wait(hold);
+        if let Some(query) = query {
+            self.send(hold.session, Outgoing::AttrQuery(query));
+        }
+        Some(woken)
+    }
+
+    /// Whether the session can have a delegation for data that it has already acknowledged.
+    pub(crate) fn may_reclaim(&self, session: u64) -> bool {
+        let known = self.sessions.get(&session);
+        self.has_holders() && known.is_some_and(|it| it.facts.takes_leases && !it.ending)
+    }
+
     /// Waits for a hold; its session is asked once, however many wait.
     pub(super) fn ask(&mut self, hold: Grant) -> Returned {
         let (returned, is_first) = self.recalls.ask(hold);
@@ -163,6 +181,9 @@ impl Soft {
         }
         for hold in self.recalls.asked_of(session) {
             self.send_recall(hold);
+        }
+        for query in self.recalls.queries.in_flight(session) {
+            self.send(session, Outgoing::AttrQuery(query));
         }
     }
 

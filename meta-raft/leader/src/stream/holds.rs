@@ -13,7 +13,7 @@ use super::SessionStream;
 use super::round::Read;
 use crate::hub::VolumeSessions;
 use crate::reads::Answer;
-use crate::recalls::Returned;
+use crate::recalls::{Returned, at_once, queries};
 use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
@@ -24,6 +24,10 @@ pub(super) struct Wanted {
     volume: Arc<VolumeSessions>,
     session: u64,
     inos: Vec<u64>,
+    /// The first attribute query whose report is recent enough for this waiter.
+    first_query: Option<u64>,
+    /// What earlier attempts waited for stays reserved.
+    _earlier: Option<Arc<Self>>,
 }
 
 impl Wanted {
@@ -32,7 +36,47 @@ impl Wanted {
             volume: Arc::clone(volume),
             session,
             inos: Vec::new(),
+            first_query: None,
+            _earlier: None,
         }
+    }
+
+    /// For the next attempt of one of the reads that shared `earlier`.
+    pub(super) fn continuing(earlier: &Arc<Self>) -> Self {
+        let mut wanted = Self::new(&earlier.volume, earlier.session);
+        wanted.first_query = earlier.first_query;
+        wanted._earlier = Some(Arc::clone(earlier));
+        wanted
+    }
+
+    /// Shows the holder's report of a file in `answer`, or asks for one and returns the wait.
+    fn query_attr(&mut self, hold: Grant, at: Position, answer: &mut Answer) -> Option<Returned> {
+        self.add(hold.ino);
+        let mut soft = self.volume.soft();
+        let queries = &soft.recalls.queries;
+        let since = *self.first_query.get_or_insert(queries.next_number());
+        let report = match queries.report_since(hold, since) {
+            // A report leaves out what was committed before it, so the view must not be older.
+            Some((_, arrived)) if at < arrived => return Some(at_once()),
+            Some((report, _)) => report,
+            None => return soft.query_attr(hold, at),
+        };
+        match &mut answer.response.body {
+            Some(response::Body::Attr(attr)) if attr.ino == hold.ino => {
+                queries::overlay(attr, &report);
+            }
+            Some(response::Body::Keys(page)) => {
+                for key in &mut page.keys {
+                    if let Some(attr) = key.attr.as_mut().filter(|attr| attr.ino == hold.ino) {
+                        queries::overlay(attr, &report);
+                        // It is the checksum of the old content.
+                        key.etag.clear();
+                    }
+                }
+            }
+            _ => {}
+        }
+        None
     }
 
     /// `ino`: as in a recall.
@@ -159,7 +203,13 @@ impl<V: View> Look<'_, V> {
                 let holds = self.holds(*ino)?.into_iter().flatten();
                 held.extend(holds.take_while(is_others));
             }
-            recalled = self.wanted.recall(&held, self.at);
+            for hold in held {
+                if read.accepts_unflushed && self.is_file(hold.ino)? {
+                    recalled.extend(self.wanted.query_attr(hold, self.at, answer));
+                } else {
+                    recalled.extend(self.wanted.recall(&[hold], self.at));
+                }
+            }
             let inos = || inos.iter().map(|(ino, _)| *ino).collect();
             let mut soft = self.wanted.volume.soft();
             recalled.extend(soft.wait_for_earlier(self.wanted.session, inos));
@@ -176,6 +226,14 @@ impl<V: View> Look<'_, V> {
             self.sift(ask.ino, page, answer.response.write_lease != 0)?;
         }
         Ok(recalled)
+    }
+
+    fn is_file(&self, ino: u64) -> Result<bool, Corruption> {
+        match query::get_attr(self.view, self.wanted.volume.id, Ino(ino)) {
+            Ok(attr) => Ok(attr.kind() == FileKind::File),
+            Err(query::QueryError::Refused(_)) => Ok(false),
+            Err(query::QueryError::Corrupt(corruption)) => Err(corruption),
+        }
     }
 
     fn holds(&self, ino: u64) -> Result<[Option<Grant>; 2], Corruption> {

@@ -1,13 +1,14 @@
 //! Reads of one frame: they share a linearizable round and a view, and wait for the holds of others.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use heliofs_proto::ids::{ALL_HOLDS, Position};
 use heliofs_proto::v1::{self, FsError, request::Body};
 use meta_core::{Corruption, View};
 
 use super::holds::{Look, Wanted};
-use super::{Done, SessionStream, weight};
+use super::{Done, SessionStream, all_returned, weight};
 use crate::Failed;
 use crate::opens::Registered;
 use crate::outbox::Outgoing;
@@ -19,6 +20,10 @@ const READS_PER_TURN: usize = 64;
 
 /// Times that a read waits for holds of ever new inodes; after that nobody else is granted any until it is answered.
 const RECALLS_MAX: usize = 8;
+
+/// How long a read waits for a delegation. Its client has given up long before, but does not say
+/// so, and abandoned reads would pile up during an outage.
+const WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Requests of one frame that wait for a linearizable round.
 #[derive(Default)]
@@ -34,14 +39,39 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn add(&mut self, id: u64, body: Body, opened: Option<Registered>) {
+    pub(super) fn add(
+        &mut self,
+        id: u64,
+        body: Body,
+        opened: Option<Registered>,
+        accepts_unflushed: bool,
+    ) {
         self.weight += weight(&body);
         self.reads.push(Read {
             id,
             body,
             opened,
             grant: 0,
+            accepts_unflushed,
         });
+    }
+
+    /// Gives each waiting read a round of its own. One may wait for a whole bucket outage, and
+    /// must not delay the others that happened to share its frame.
+    pub(super) fn split(
+        self,
+        waits: Vec<(Read, Vec<Returned>)>,
+    ) -> impl Iterator<Item = (Self, Vec<Returned>)> {
+        let (attempt, wanted) = (self.attempt, self.wanted.map(Arc::new));
+        waits.into_iter().map(move |(read, recalled)| {
+            let round = Self {
+                reads: vec![read],
+                attempt,
+                wanted: wanted.as_ref().map(Wanted::continuing),
+                ..Self::default()
+            };
+            (round, recalled)
+        })
     }
 }
 
@@ -51,6 +81,8 @@ pub(super) struct Read {
     pub opened: Option<Registered>,
     /// The number of the hold that it was granted; 0: none.
     pub grant: u64,
+    /// See `ClientFrame::accepts_unflushed`.
+    pub accepts_unflushed: bool,
 }
 
 impl SessionStream {
@@ -58,6 +90,23 @@ impl SessionStream {
     pub(super) fn refuse_read(&self, read: &Read, error: FsError) {
         self.take_back_open(read);
         self.respond(read.id, refusal(error));
+    }
+
+    /// Waits until the read of a [`Round::split`] round can be tried again, or rejects it.
+    pub(super) async fn wait_for_holders(
+        self: Arc<Self>,
+        round: Round,
+        recalled: Vec<Returned>,
+    ) -> Result<Done, Failed> {
+        match tokio::time::timeout(WAIT_MAX, all_returned(recalled, &self.outbox)).await {
+            Ok(returned) => returned.map(|()| Done::Returned(round)),
+            Err(_) => {
+                for read in &round.reads {
+                    self.refuse_read(read, FsError::Busy);
+                }
+                Ok(Done::Abandoned)
+            }
+        }
     }
 
     fn take_back_open(&self, read: &Read) {

@@ -7,9 +7,8 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
 
-use super::{Completion, Out, Pending, Phase, State};
+use super::{Completion, Pending, Phase, State};
 use crate::error::ClientError;
-use crate::session::Recalled;
 use crate::session::holds::Hold;
 
 /// While the cluster refuses the token, operations fail after so long: not at once, since whoever repeats them would do nothing else.
@@ -75,15 +74,15 @@ impl State {
                 match response.write_lease {
                     0 => {}
                     grant if is_opening => self.granted(&pending, open.ino, grant, false),
-                    grant => self.push(Out::ReturnLease(Recalled {
-                        ino: open.ino,
-                        grant,
-                    })),
+                    grant => self.decline(open.ino, grant),
                 }
                 needs.push((self.opens.opened(open.ino, id, ok, registration), open.ino));
             }
             Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
                 self.granted(&pending, ask.ino, response.write_lease, true);
+            }
+            Body::Reclaim(ask) if response.write_lease != 0 => {
+                self.holds.reclaimed(ask.ino, response.write_lease);
             }
             // An unlock that nobody waits for is still wanted.
             Body::Lock(lock) if ok && pending.given_up && lock.kind() != v1::LockKind::Unlock => {

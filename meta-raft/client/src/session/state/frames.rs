@@ -99,6 +99,16 @@ impl State {
                 };
             }
         }
+        let needs_no_data = match pending.body {
+            // A mutation uses this read to wait for the end of the delegation.
+            Body::GetAttr(_) => pending.wakes.is_none(),
+            Body::Lookup(_) | Body::GetXattr(_) | Body::ListXattr(_) | Body::ListKeys(_) => true,
+            Body::Open(_) | Body::GetExtents(_) => self.is_reopening,
+            _ => false,
+        };
+        if needs_no_data && self.accepts_unflushed {
+            frame.accepts_unflushed.push(id);
+        }
         let body = Some(pending.body.clone());
         let request = v1::Request { id, body };
         *bytes += request.encoded_len();

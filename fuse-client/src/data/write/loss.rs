@@ -1,0 +1,284 @@
+//! The one place where a loss of acknowledged data is counted, logged and saved for recovery.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+
+use blockstore::SegmentStore;
+use bytes::Bytes;
+use heliofs_proto::ids::SegmentId;
+use parking_lot::Mutex;
+
+use super::conflict::Overtaken;
+use super::pieces::Seen;
+use super::stage::frames;
+use super::staging::record::Header;
+use super::staging::{RECORD_BYTES_MAX, StagingOptions, conflicts};
+use crate::context::{Context, paths};
+use crate::data::Data;
+use crate::inode::{Inode, InodeState};
+
+/// Why acknowledged data is lost.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    Conflict,
+    Removed,
+    CreateRejected,
+    LockLost,
+    NoSpace,
+    ForcedPromotion,
+    ForcedUnmount,
+    Damaged,
+}
+
+impl Cause {
+    pub(crate) const ALL: [Self; 8] = [
+        Self::Conflict,
+        Self::Removed,
+        Self::CreateRejected,
+        Self::LockLost,
+        Self::NoSpace,
+        Self::ForcedPromotion,
+        Self::ForcedUnmount,
+        Self::Damaged,
+    ];
+
+    /// The value of the metric's label `reason`.
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Conflict => "conflict",
+            Self::Removed => "removed",
+            Self::CreateRejected => "create_rejected",
+            Self::LockLost => "lock_lost",
+            Self::NoSpace => "no_space",
+            Self::ForcedPromotion => "forced_promotion",
+            Self::ForcedUnmount => "forced_unmount",
+            Self::Damaged => "damaged",
+        }
+    }
+
+    pub(crate) fn explanation(self) -> &'static str {
+        match self {
+            Self::Conflict => "it was changed by others since",
+            Self::Removed => "the file is gone",
+            Self::CreateRejected => "the cluster rejected the file's creation",
+            Self::LockLost => "its lock was lost",
+            Self::NoSpace => "there is no room for it",
+            Self::ForcedPromotion => "the volume is in a later epoch",
+            Self::ForcedUnmount => "the mount was forced to end",
+            Self::Damaged => "its staged record is damaged",
+        }
+    }
+}
+
+/// One file's loss.
+struct Loss {
+    cause: Cause,
+    /// The header of its records, without number and ranges.
+    header: Header,
+    bytes: u64,
+    /// How many staged records the file has.
+    staged: usize,
+    /// What was in memory, by file offset.
+    parts: Vec<(u64, Bytes)>,
+    /// The directory and name to log if the volume does not have the file.
+    name: Option<(u64, Bytes)>,
+}
+
+/// Losses that are counted, but not yet logged and saved.
+#[derive(Default)]
+pub(crate) struct Losses {
+    waiting: Mutex<Vec<Loss>>,
+    /// Held while a batch is handled. Batches share the search for paths.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Data {
+    /// Reports the loss of what `state` holds. Call it before that data is dropped.
+    pub(crate) fn report_loss(&self, inode: &Inode, state: &InodeState, cause: Cause) {
+        let mut parts = Vec::new();
+        let is_in_memory_only = state.pieces.has_unsafe() || state.records.is_empty();
+        if is_in_memory_only && self.cx.options.staging.is_some() {
+            state.pieces.visit(0..state.pieces.end(), |offset, seen| {
+                if let Seen::Bytes(bytes) = seen {
+                    parts.push((offset, Bytes::copy_from_slice(bytes)));
+                }
+            });
+        }
+        self.queue_loss(Loss {
+            cause,
+            header: Header {
+                volume: self.cx.volume.0,
+                epoch: self.cx.epoch(),
+                ino: inode.ino,
+                number: 0,
+                base_seq: state.base.data_seq,
+                known_seq: state.base.known_seq,
+                mtime: state.mtime_on_wire(),
+                ranges: Vec::new(),
+            },
+            bytes: state.pieces.bytes(),
+            staged: state.records.len(),
+            parts,
+            name: inode.created_as.lock().clone(),
+        });
+    }
+
+    /// Reports a record that an earlier mount staged and that was moved to `conflicts`. Without a
+    /// readable header nobody knows its file, and the log names only the record.
+    pub(super) fn report_lost_record(&self, header: Option<Header>, cause: Cause) {
+        let Some(header) = header else {
+            return self.cx.metrics.lost_data(cause);
+        };
+        self.queue_loss(Loss {
+            cause,
+            bytes: header.ranges.iter().map(|(_, length)| length).sum(),
+            header,
+            staged: 1,
+            parts: Vec::new(),
+            name: None,
+        });
+    }
+
+    fn queue_loss(&self, loss: Loss) {
+        self.cx.metrics.lost_data(loss.cause);
+        self.losses.waiting.lock().push(loss);
+        let (losses, cx, store) = (self.losses.clone(), self.cx.clone(), self.store());
+        let handled = async move { losses.handle(&cx, &store).await };
+        self.cx.runtime.spawn(handled);
+    }
+
+    /// The cluster has rejected the deferred create of `name` in `parent`.
+    pub(crate) fn create_rejected(&self, ino: u64, parent: u64, name: &[u8]) {
+        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
+            *inode.created_as.lock() = Some((parent, Bytes::copy_from_slice(name)));
+            self.give_over(&inode, Overtaken::NotCreated);
+            self.settle(&inode);
+        }
+    }
+
+    /// The mount ends without having flushed these files. Returns when all losses are logged and
+    /// saved. Staged records stay where they are, because the next mount can still commit them.
+    pub(crate) async fn report_last_losses(&self, unflushed: &[u64]) {
+        let inodes = &self.cx.coherence.inodes;
+        for inode in unflushed.iter().filter_map(|ino| inodes.get(*ino)) {
+            let state = inode.lock();
+            if state.pieces.has_unsafe() {
+                self.report_loss(&inode, &state, Cause::ForcedUnmount);
+            }
+        }
+        self.losses.handle(&self.cx, &self.store()).await;
+    }
+
+    /// Updates the gauge of saved records. Unlike the counter, it outlives a forced unmount.
+    pub(crate) fn show_conflicts(&self) {
+        let Some(options) = &self.cx.options.staging else {
+            return;
+        };
+        match conflicts::count(&options.directory) {
+            Ok(count) => self.cx.metrics.conflict_records.set(count as i64),
+            Err(error) => tracing::warn!(%error, "cannot list staging/conflicts"),
+        }
+    }
+}
+
+impl Losses {
+    async fn handle(&self, cx: &Context, store: &Arc<SegmentStore>) {
+        let _turn = self.turn.lock().await;
+        let mut losses = std::mem::take(&mut *self.waiting.lock());
+        if losses.is_empty() {
+            return;
+        }
+        let mut inos: Vec<u64> = losses.iter().map(|loss| loss.header.ino).collect();
+        inos.extend(losses.iter().filter_map(|loss| Some(loss.name.as_ref()?.0)));
+        // The data does not wait for the paths, since the cluster may be unreachable.
+        let save_all = async {
+            let mut saved = Vec::new();
+            for loss in &mut losses {
+                saved.push(match &cx.options.staging {
+                    Some(options) => loss.save(options, store).await,
+                    None => Ok(0),
+                });
+            }
+            saved
+        };
+        let (saved, paths) = futures::join!(save_all, cx.paths(&inos));
+        for (loss, saved) in losses.iter().zip(saved) {
+            loss.log(cx, loss.path(&paths), saved).await;
+        }
+    }
+}
+
+impl Loss {
+    /// Returns the number of records written. The store encrypts them as it does segments.
+    async fn save(&mut self, options: &StagingOptions, store: &SegmentStore) -> io::Result<usize> {
+        let mut parts = std::mem::take(&mut self.parts).into_iter().peekable();
+        let mut records = 0;
+        while parts.peek().is_some() {
+            let mut header = self.header.clone();
+            header.number = conflicts::next_number();
+            let (mut data, mut bytes) = (Vec::new(), 0);
+            while let Some((offset, part)) = parts.next_if(|_| bytes < RECORD_BYTES_MAX) {
+                bytes += part.len() as u64;
+                header.ranges.push((offset, part.len() as u64));
+                data.push(part);
+            }
+            let built = store.build(SegmentId(header.number), frames(data.into_iter()));
+            let (segment, _) = built.await.map_err(io::Error::other)?;
+            let options = options.clone();
+            blocking(move || conflicts::save(&options, &header, &segment)).await?;
+            records += 1;
+        }
+        Ok(records)
+    }
+
+    fn path(&self, paths: &HashMap<u64, String>) -> Option<String> {
+        paths.get(&self.header.ino).cloned().or_else(|| {
+            let (parent, name) = self.name.as_ref()?;
+            let name = String::from_utf8_lossy(name);
+            Some(match paths.get(parent) {
+                Some(parent) => format!("{}/{name}", parent.trim_end_matches('/')),
+                None => format!("(directory {parent})/{name}"),
+            })
+        })
+    }
+
+    async fn log(&self, cx: &Context, path: Option<String>, saved: io::Result<usize>) {
+        let (ino, bytes, staged) = (self.header.ino, self.bytes, self.staged);
+        let has_records = staged > 0 || saved.as_ref().is_ok_and(|records| *records > 0);
+        let folder = cx.options.staging.as_ref().filter(|_| has_records);
+        let folder = folder.map(|options| options.directory.clone());
+        if let (Some(folder), Some(path)) = (folder.clone(), path.clone())
+            && let Err(error) = blocking(move || conflicts::save_path(&folder, ino, &path)).await
+        {
+            tracing::warn!(ino, %error, "cannot save the path of rejected data");
+        }
+        let copy = match (saved, folder.as_ref().and_then(|folder| folder.parent())) {
+            (Err(error), _) => format!("could not be saved: {error}"),
+            (Ok(_), Some(volume)) => format!("see `heliofs staging ls {}`", volume.display()),
+            (Ok(_), None) => "none".to_owned(),
+        };
+        let path = path.unwrap_or_else(|| paths::unnamed(ino));
+        let why = self.cause.explanation();
+        if bytes == 0 && self.cause == Cause::ForcedPromotion {
+            tracing::error!(
+                ino,
+                path,
+                "what was stored of this open file is lost: the volume goes on without it"
+            );
+        } else {
+            tracing::error!(
+                path,
+                bytes,
+                staged,
+                why,
+                copy,
+                "uncommitted data is not stored"
+            );
+        }
+    }
+}
+
+async fn blocking(work: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    tokio::task::spawn_blocking(work).await?
+}
