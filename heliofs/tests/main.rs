@@ -80,6 +80,7 @@ mod proxy_group;
 mod proxy_writeback;
 mod released;
 mod rolling_upgrade;
+mod safe_close;
 mod store_faults;
 mod store_habits;
 mod store_s3;

@@ -9,8 +9,9 @@ use heliofs_proto::v1::{FileKind, VolumeSettings};
 use meta_core::records::{
     Accounting, CookieRecord, CountersRecord, EraseRecord, ErasedRange, ExtentData, ExtentRecord,
     HeadRecord, Holder, InodeRecord, MountRecord, NameRecord, OrphanRecord, QuotaCounters,
-    QuotaRecord, QuotaState, QuotaWalkRecord, Record, RemoveTreeRecord, SegmentBlockRecord,
-    SegmentRecord, SessionRecord, SettingsRecord, Version,
+    QuotaRecord, QuotaState, QuotaWalkRecord, Record, RemoveTreeRecord, Reservation,
+    ReservationsRecord, Scope, SegmentBlockRecord, SegmentRecord, SessionRecord, SettingsRecord,
+    Version,
 };
 
 /// splitmix64
@@ -200,6 +201,20 @@ fn corpus() -> Vec<Bytes> {
         }
         .encode(),
         QuotaWalkRecord { after: 300 }.encode(),
+        ReservationsRecord {
+            unlimited_below: 9,
+            reservations: vec![Reservation {
+                session: SessionId(7),
+                sequence: 300,
+                scope: Scope {
+                    directory: Ino(5),
+                    owner: Some((1000, 100)),
+                },
+                bytes: 1 << 20,
+                inodes: 3,
+            }],
+        }
+        .encode(),
         MountRecord {
             inos: vec![5..9, 300..400],
             batch: 7,
@@ -234,6 +249,7 @@ fn records_of_any_bytes_are_refused_or_read_back() {
         let bytes = Bytes::from(bytes);
         reads_back::<InodeRecord>(&bytes);
         reads_back::<MountRecord>(&bytes);
+        reads_back::<ReservationsRecord>(&bytes);
         reads_back::<ExtentRecord>(&bytes);
         reads_back::<NameRecord>(&bytes);
         reads_back::<CookieRecord>(&bytes);

@@ -397,6 +397,8 @@ async fn the_directory_is_the_root() {
     // The feature version is no secret: the welcome has it, too.
     if let Some(response::Body::StatFs(usage)) = &mut usage.body {
         assert!(std::mem::take(&mut usage.core_level) >= CORE_LEVEL_ENCLOSURES);
+        // The mount must know whether to reserve space.
+        usage.limits = 0;
     }
     assert_eq!(
         usage.body,

@@ -248,7 +248,6 @@ impl Volume {
                 }),
                 time: words.or("at", 0)? as i64,
                 known_seq: None,
-                reservation: None,
                 ino: words.or("expect", 0)?,
                 replaces: match words.options.contains_key("replaces") {
                     true => Some(words.or("replaces", 0)?),

@@ -223,6 +223,7 @@ impl Reference {
             | Op::Yielded(_) => Ok(()),
             Op::EpochBegin(_) => Ok(()),
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
+            Op::Reserve(_) => unreachable!("`ops/reservations.rs` has the reference for it"),
         }
     }
 

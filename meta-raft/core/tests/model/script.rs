@@ -568,7 +568,6 @@ impl Writer {
                 ino,
                 replaces,
                 known_seq: None,
-                reservation: None,
                 caller: command.caller,
                 time: match at % 7 {
                     0 => 0,

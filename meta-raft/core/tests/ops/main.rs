@@ -12,6 +12,7 @@ mod objects;
 mod quota;
 mod random;
 mod remove_tree;
+mod reservations;
 mod versions;
 
 use std::collections::BTreeMap;
