@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from caches import Caches
+from closes import Closes, Script
 from maps import Maps
 from protocol import Protocol
 from quota import Quota
@@ -59,9 +60,11 @@ COPY = Scene(
 # There is room for the new x, or for a file in d.
 CROWDED = replace(COPY, menu=(*SAVE, "create d/u", "unlink d/u"), names=("d", "x", "t", "d/u"), keeps=1)
 
-SCENES = {
+SCENES: dict[str, Case | Script] = {
     # Two mounts write one file.
     "file": Case(Scene((4, 4), WRITE), (2, 1)),
+    # The same with --writeback and --recall-wait.
+    "recall-wait": Case(Scene((3, 3), WRITE, recall_wait=True), (1, 1)),
     # Three mounts write one file.
     "three": Case(Scene((2, 1, 1), WRITE), (1, 1, 0)),
     # Programs write a new file and rename it over the old one. The volume may be full.
@@ -104,6 +107,12 @@ SCENES = {
     "forgotten": Case(Scene((2, 2), WRITE), (1, 1), Records),
     # A mount loses its record while it replaces a file.
     "forgotten-save": Case(Scene((2, 1), SAVE, XT, (1, -1), keeps=0), (2, 0), Records),
+    # A mount closes files and syncs their directory.
+    "closes": Script(("close d/f", "close d/g", "close h", "fsync d")),
+    # It closes files while another mount fills the volume.
+    "closes-full": Script(("close f", "close g", "rename g"), capacity=3),
+    # It publishes files in each of the three ways.
+    "publish": Script(("close f", "rename f", "close g", "link g", "close d/e/h", "rename d")),
 }
 
 
@@ -174,11 +183,27 @@ VARIANTS = {
     "same-id": Variant("forgotten", "covers", Rules(new_id=False), (2, 1)),
     "doubt-is-loss": Variant("forgotten", "reported as lost", Rules(doubt_is_told=False)),
     "own-is-enough": Variant("forgotten", "twice", Rules(check="loose")),
+    # Closed data.
+    "outage-yield": Variant("closes", "reads old content", Rules(keeps_unflushed=False)),
+    "old-size": Variant("closes", "old size", Rules(size_comes_from="record")),
+    "listing-waits": Variant("closes", "waits for the bucket", Rules(size_comes_from="flush")),
+    "no-reservation": Variant("closes-full", "without a conflict", Rules(room="told")),
+    "leader-forgets": Variant("closes-full", "without a conflict", Rules(reservations_are_replicated=False)),
+    "hasty-close": Variant("closes", "more than a second", Rules(backlog_is_bounded=False)),
+    "rename-first": Variant("publish", "'rename f' has published", Rules(overtakes_data="rename")),
+    "link-first": Variant("publish", "'link g' has published", Rules(overtakes_data="link")),
+    "ancestor-first": Variant("publish", "'rename d' has published", Rules(overtakes_data="ancestor")),
+    "hollow-sync": Variant("closes", "in spite of the fsync", Rules(fsync_flushes_files=False)),
+    "shared-fate": Variant("closes", "without a conflict", Rules(rejection_cancels="all")),
+    "no-dependencies": Variant("publish", "half-written", Rules(rejection_cancels="nothing")),
+    "uncounted": Variant("closes", "not reported", Rules(lost_data_is_reported=False)),
 }
 
 
-def build(variant: Variant, quick: bool) -> Protocol:
+def build(variant: Variant, quick: bool) -> Protocol | Closes:
     """A quick search still finds each counter-example: only scenes that must hold become smaller."""
     case = SCENES[variant.scene]
+    if isinstance(case, Script):
+        return Closes(variant.rules, case)
     changes = case.quick if quick and not variant.breaks else variant.changes or case.scene.changes
     return case.protocol(variant.rules, replace(case.scene, changes=changes))

@@ -29,6 +29,7 @@ class Rules:
     yield_is_last: bool = True  # A Yield follows all changes that name the inode.
     hold_is_clean: bool = True  # A mount takes a hold when no change or Yield of the inode is on its way.
     own_first: bool = True  # A change that is not deferred follows deferred ones that name the same inodes.
+    keeps_unflushed: bool = True  # A mount in contact does not yield over data that it cannot upload.
     # Deferred changes.
     check: str = "version"  # "version", "loose" (holder or mount or version), or "none".
     if_held: str = "refuse"  # The fate of a change if another mount holds its inode: "refuse", "wait", "ignore".
@@ -66,6 +67,14 @@ class Rules:
     # Quotas. Room for a deferred change is "reserved"; or the mount ignores room ("none"); or it goes by what is
     # free, and the cluster refuses what does not fit ("told") or admits it ("trusted").
     room: str = "reserved"
+    # Closed data.
+    size_comes_from: str = "holder"  # For a stat of unflushed data: the "holder", the old "record", or a "flush".
+    reservations_are_replicated: bool = True  # A new leader knows them.
+    backlog_is_bounded: bool = True  # A close waits if the uploads would take more than a second.
+    overtakes_data: str = ""  # What does not wait for the upload: "rename", "link", or the rename of an "ancestor".
+    fsync_flushes_files: bool = True  # An fsync of a directory waits for the closed files in it.
+    rejection_cancels: str = "dependents"  # Of the queue behind it: "dependents", "all" or "nothing".
+    lost_data_is_reported: bool = True  # Rejected data is counted and logged, like a rejected name.
     # Mount records.
     new_id: bool = True  # A mount without a record takes a new id, so that no version comes twice.
     doubt_is_told: bool = True  # Without a record, the refusal of an old change means "unknown", not "lost".
@@ -81,6 +90,7 @@ class Scene:
     start: tuple[int, ...] = (1,)  # The inode of each name.
     uses: frozenset[int] = NONE  # Files that programs open and close, and LOCK.
     full: bool = False  # The volume may have no room for a write.
+    recall_wait: bool = False  # Mounts have --writeback with --recall-wait, and may yield over staged data.
     keeps: int = NOTHING  # This name always means a file with content.
     # Leaves out states that only delay others: a mount gives an idle hold back at once, and is back at once
     # after it was silent. Sessions do not end. For scenes with several inodes.

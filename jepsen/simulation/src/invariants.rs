@@ -6,9 +6,12 @@
 //! 4. a file is replaced whole: [`histories`]
 //! 5. an open file exists: [`open_files`]
 //! 6. a lock has one holder: [`locks`], [`histories`]
-//! 7. a live writer's closed data is seen and stored: [`closes`], [`histories`], [`blocks`]
-//! 8. a published file is whole: [`published`]
-//! 9. every loss is reported: [`losses`]
+//!
+//! And those about closed data:
+//!
+//! 10. a live writer's closed data is seen and stored: [`closes`], [`histories`], [`blocks`]
+//! 11. a published file is whole: [`published`]
+//! 12. every loss is reported: [`losses`]
 
 pub(crate) mod blocks;
 pub(crate) mod closes;

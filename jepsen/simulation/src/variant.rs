@@ -1,5 +1,5 @@
 //! One rule that is broken on purpose, between the product's parts: the invariants must notice. The names are the model's, but for
-//! `forgetful` and `lost-disk`.
+//! `forgetful`, `name-first` and `lost-disk`.
 //!
 //! - [`frames`]: between a mount and the leader; [`log`]: between the leader and the core; [`crate::mount`]: between programs and a mount
 
