@@ -152,6 +152,13 @@ impl VolumeSessions {
             }
         }
     }
+
+    /// Waits until the soft state reflects all commands up to `position`.
+    pub(crate) async fn until_seen(&self, position: Position) {
+        let mut seen = self.seen.subscribe();
+        // The sender lives as long as `self`.
+        let _ = seen.wait_for(|seen| *seen >= position.seq).await;
+    }
 }
 
 struct Shared {

@@ -21,6 +21,8 @@ pub struct Orphans {
     search: Option<u64>,
     /// Something came up that the search may have passed.
     search_again: bool,
+    /// Files that were linked during a search, whose current page may still list them.
+    linked: HashSet<u64>,
 }
 
 impl Default for Orphans {
@@ -32,6 +34,7 @@ impl Default for Orphans {
             held_unnamed: false,
             search: Some(0),
             search_again: false,
+            linked: HashSet::new(),
         }
     }
 }
@@ -43,6 +46,15 @@ impl Orphans {
             self.candidates.insert(ino);
         } else {
             self.search_all();
+        }
+    }
+
+    /// `ino` was given a name. If it was an unnamed file, it is no longer an orphan.
+    pub fn linked(&mut self, ino: u64) {
+        self.candidates.remove(&ino);
+        self.held.remove(&ino);
+        if self.search.is_some() && self.linked.len() < NAMED_MAX {
+            self.linked.insert(ino);
         }
     }
 
@@ -94,9 +106,10 @@ impl Orphans {
     /// What the search found; `more`: there may be further ones.
     pub fn found(&mut self, inos: impl IntoIterator<Item = u64>, more: bool) {
         let mut last = None;
+        let linked = std::mem::take(&mut self.linked);
         for ino in inos {
             last = Some(ino);
-            if !self.held.contains(&ino) {
+            if !self.held.contains(&ino) && !linked.contains(&ino) {
                 self.candidates.insert(ino);
             }
         }
@@ -151,6 +164,19 @@ mod tests {
             [3, 5, 9],
             "held ones wait for their release"
         );
+    }
+
+    #[test]
+    fn a_linked_file_is_not_reaped_even_if_a_search_still_lists_it() {
+        let mut orphans = Orphans::default();
+        orphans.add(7);
+        orphans.hold(8);
+        for ino in [7, 8, 9] {
+            orphans.linked(ino);
+        }
+        orphans.found([7, 8, 9, 10], false);
+        assert!(!orphans.freed(&[8]));
+        assert_eq!(drain(&mut orphans), [10]);
     }
 
     #[test]

@@ -22,7 +22,11 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             format!("the symlink target of {ino} is missing, too much or long")
         });
 
-        let mut flags = 0;
+        // Only a regular file without a name may be linkable.
+        let mut flags = match (inode.kind, inode.nlink) {
+            (FileKind::File, 0) => inode.flags & AttrFlag::Linkable as u32,
+            _ => 0,
+        };
         let (mut count, mut bytes) = (0, 0);
         for ((_, name), value) in records
             .xattrs

@@ -84,6 +84,12 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
 
 fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {
     match &change.op {
+        // The reply to a batch could not tell the leader about the new orphan.
+        Some(Op::Create(op))
+            if op.unnamed && txn.core_level >= crate::limits::CORE_LEVEL_SAFE_CLOSE =>
+        {
+            Err(FsError::Invalid.into())
+        }
         Some(Op::Create(op)) => match create::create(txn, op)? {
             done if done.created => Ok(done),
             // The mount has answered that it made a file.

@@ -185,6 +185,10 @@ pub(crate) fn settle<V: View>(
                     | Op::Batch(_)
             )
         );
+    // The first link of an unnamed file may move it to another quota, like a rename.
+    let is_first_link =
+        matches!(command.op, Some(Op::Link(_))) && reply.attr.is_some_and(|attr| attr.nlink == 1);
+    let refuses = refuses || is_first_link && txn.session != SessionId::SYSTEM;
     let unasked = charges.unasked;
     let mut totals: BTreeMap<(QuotaKind, u64), (QuotaRecord, Delta)> = BTreeMap::new();
     for charge in charges.list {

@@ -13,18 +13,24 @@ use crate::change::Corruption;
 use crate::keys;
 use crate::limits::{
     CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_MOUNTS, CORE_LEVEL_QUOTAS,
+    CORE_LEVEL_SAFE_CLOSE,
 };
 use crate::query::deferring;
 use crate::records::{Holder, InodeRecord, SNAPSHOT, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
-/// Creates an inode and its first name.
+/// Creates an inode and its first name, or an unnamed file.
 pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     let parent = Ino(op.parent);
     let mut dir = dir::live_directory(txn, parent)?;
-    dir::check_name(&op.name)?;
     let kind = op.kind();
+    let unnamed = op.unnamed && txn.core_level >= CORE_LEVEL_SAFE_CLOSE;
+    if !unnamed {
+        dir::check_name(&op.name)?;
+    } else if kind != FileKind::File || !op.name.is_empty() {
+        return Err(FsError::Invalid.into());
+    }
     if let Some(entry) = txn.entry(parent, &op.name)? {
         return if op.exclusive || kind != FileKind::File {
             Err(FsError::Exists.into())
@@ -102,8 +108,15 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     if kind != FileKind::Symlink {
         inherit_acl(txn, (parent, &dir), ino, &mut inode, op.umask)?;
     }
-    dir::add_entry(txn, parent, &mut dir, &op.name, ino, kind)?;
-    txn.put_inode(parent, &dir)?;
+    if unnamed {
+        dir::orphan(txn, ino, &mut inode)?;
+        if !op.exclusive {
+            inode.flags |= AttrFlag::Linkable as u32;
+        }
+    } else {
+        dir::add_entry(txn, parent, &mut dir, &op.name, ino, kind)?;
+        txn.put_inode(parent, &dir)?;
+    }
     txn.charges.inode(ino, &inode, 1);
     txn.charges.reserved(ino, &inode, 0, reserved);
     let deferrable = deferring::in_directory(&inode) && volume_may_defer(txn)?;

@@ -2,14 +2,15 @@
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, AttrFlag};
 
 use super::{dir, quota, trash};
+use crate::keys;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// Adds a name. Refused for directories (`NOT_PERMITTED`) and for inodes without a name (`NOT_FOUND`): those are on their way
-/// out.
+/// out. The exception is a file that was created unnamed and linkable, which stops being an orphan.
 pub(crate) fn link<V: View>(txn: &mut Txn<V>, op: &v1::Link) -> OpResult {
     let (ino, parent) = (Ino(op.ino), Ino(op.parent));
     let mut dir = dir::live_directory(txn, parent)?;
@@ -23,11 +24,16 @@ pub(crate) fn link<V: View>(txn: &mut Txn<V>, op: &v1::Link) -> OpResult {
         return Err(FsError::NotPermitted.into());
     }
     txn.changeable(&inode)?;
-    if inode.nlink == 0 {
-        return Err(FsError::NotFound.into());
+    let is_first = inode.nlink == 0;
+    if is_first {
+        if !inode.has(AttrFlag::Linkable) {
+            return Err(FsError::NotFound.into());
+        }
+        inode.flags &= !(AttrFlag::Linkable as u32);
+        txn.remove(keys::orphan(txn.volume, ino))?;
     }
     dir::stays_enclosed(ino, &inode, &dir)?;
-    quota::adopt(txn, ino, &mut inode, dir.quota, false)?;
+    quota::adopt(txn, ino, &mut inode, dir.quota, is_first)?;
     dir::gain_name(txn, &mut inode)?;
     inode.parent = parent;
     dir::add_entry(txn, parent, &mut dir, &op.name, ino, inode.kind)?;

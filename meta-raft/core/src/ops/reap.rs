@@ -73,6 +73,8 @@ pub(crate) fn reap<V: View>(txn: &mut Txn<V>, op: &v1::Reap) -> OpResult {
         })?;
         txn.touch(ino, true, true, true);
     } else {
+        // A file that has lost part of its data must never get a name.
+        inode.flags &= !(v1::AttrFlag::Linkable as u32);
         txn.put_inode(ino, &inode)?;
     }
     Ok(v1::Reply {

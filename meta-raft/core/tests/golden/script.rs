@@ -309,6 +309,7 @@ impl Volume {
                 };
                 Op::Create(v1::Create {
                     hold: false,
+                    unnamed: false,
                     parent,
                     name,
                     kind: kind as i32,

@@ -108,7 +108,7 @@ fn refused_by_quotas(command: &Command, error: FsError, quotas: &[v1::Quota]) ->
                 Op::Create(_) => (0, 1),
                 Op::Batch(_) => (1 << 40, 1 << 40),
                 // A directory with a quota of its own takes along what is charged to it.
-                Op::Rename(_) | Op::SetAttr(_) => (1 << 40, 1 << 40),
+                Op::Rename(_) | Op::Link(_) | Op::SetAttr(_) => (1 << 40, 1 << 40),
                 op => panic!("over quota by {op:?}"),
             };
             let over = |used: u64, more: u64, max: u64| max != 0 && more > 0 && used + more > max;

@@ -28,6 +28,7 @@ pub(crate) struct Node {
     pub(crate) target: Bytes,
     pub(crate) xattrs: BTreeMap<Bytes, Bytes>,
     pub(crate) orphan: bool,
+    pub(crate) linkable: bool,
 }
 
 impl Node {
@@ -46,6 +47,7 @@ impl Node {
             target: Bytes::new(),
             xattrs: BTreeMap::new(),
             orphan: false,
+            linkable: false,
         }
     }
 
@@ -417,7 +419,9 @@ impl Reference {
 
     fn create(&mut self, op: &v1::Create, reply: &Reply, caller: v1::Caller) -> Verdict {
         let time = self.time;
-        if let Some(ino) = self.entry(op.parent, &op.name)? {
+        if op.unnamed {
+            self.directory(op.parent)?;
+        } else if let Some(ino) = self.entry(op.parent, &op.name)? {
             return match self.kind(ino) {
                 _ if op.exclusive || op.kind() != FileKind::File => Err(FsError::Exists),
                 FileKind::Directory => Err(FsError::IsDirectory),
@@ -446,7 +450,12 @@ impl Reference {
         // Without a reply to take the number from, any will do: the reply is found wrong.
         let ino = reply.attr.map_or(u64::MAX, |attr| attr.ino);
         assert!(self.nodes.insert(ino, node).is_none(), "a fresh number");
-        self.point(op.parent, &op.name, Some(ino));
+        if op.unnamed {
+            self.lose_name(ino);
+            self.node(ino)?.linkable = !op.exclusive;
+        } else {
+            self.point(op.parent, &op.name, Some(ino));
+        }
         Ok(())
     }
 
@@ -459,9 +468,10 @@ impl Reference {
         if node.is_directory() {
             return Err(FsError::NotPermitted);
         }
-        if node.nlink == 0 {
+        if node.nlink == 0 && !node.linkable {
             return Err(FsError::NotFound);
         }
+        (node.orphan, node.linkable) = (false, false);
         node.nlink += 1;
         node.ctime = time;
         node.parent = op.parent;
@@ -679,7 +689,7 @@ impl Reference {
             Some(_) if reply.done => {
                 self.nodes.remove(&op.ino);
             }
-            Some(_) => {}
+            Some(_) => self.node(op.ino)?.linkable = false,
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ pub(crate) struct Piece {
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
     Create(Pick, u8, u8, bool),
+    Unnamed(Pick, bool),
     Link(Pick, Pick, u8),
     Unlink(Pick, u8, bool),
     Rename(Pick, u8, Pick, u8, u8),
@@ -93,6 +94,7 @@ pub(crate) fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
             .prop_map(|(a, b, c, d, e)| Step::Copy(a, b, c, d, e)),
         4 => (prop::collection::vec((pick(), 0u16..1500, 1u16..60, any::<u8>()), 1..4), any::<u8>())
             .prop_map(|(a, b)| Step::Relocate(a, b)),
+        1 => (pick(), prop::bool::weighted(0.2)).prop_map(|(a, b)| Step::Unnamed(a, b)),
         3 => pick().prop_map(Step::Reap),
         3 => pick().prop_map(Step::EraseSome),
         1 => (pick(), name).prop_map(|(a, b)| Step::RemoveTree(a, b)),
@@ -148,6 +150,7 @@ pub(crate) fn quota_steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => (pick(), any::<u16>(), any::<u8>()).prop_map(|(a, b, c)| Step::Mode(a, b, c)),
         5 => (prop::collection::vec(file, 1..4), any::<u8>()).prop_map(|(a, b)| Step::Write(a, b)),
         1 => (pick(), 0u16..90).prop_map(|(a, b)| Step::Truncate(a, b)),
+        1 => (pick(), prop::bool::weighted(0.2)).prop_map(|(a, b)| Step::Unnamed(a, b)),
         2 => pick().prop_map(Step::Reap),
         1 => (pick(), name()).prop_map(|(a, b)| Step::RemoveTree(a, b)),
         2 => pick().prop_map(Step::RemoveSome),
@@ -343,6 +346,15 @@ impl Writer {
                     ..v1::Create::default()
                 })
             }
+            Step::Unnamed(dir, exclusive) => Op::Create(v1::Create {
+                parent: self.dir(reference, *dir),
+                kind: FileKind::File as i32,
+                mode: 0o666,
+                umask: 0o022,
+                exclusive: *exclusive,
+                unnamed: true,
+                ..v1::Create::default()
+            }),
             Step::Link(node, dir, index) => Op::Link(v1::Link {
                 ino: self.any(reference, *node),
                 parent: self.dir(reference, *dir),

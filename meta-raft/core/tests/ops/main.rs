@@ -13,6 +13,7 @@ mod quota;
 mod random;
 mod remove_tree;
 mod reservations;
+mod tmpfile;
 mod versions;
 
 use std::collections::BTreeMap;

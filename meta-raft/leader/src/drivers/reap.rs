@@ -10,9 +10,9 @@ use heliofs_proto::v1::{self, FsError, command::Op};
 use meta_core::{Corruption, query};
 
 use super::{Step, rest};
-use crate::Leader;
 use crate::hub::VolumeSessions;
 use crate::soft::Wake;
+use crate::{Leader, reads};
 
 /// Orphans with a Reap under way at once: they share an entry of the log. Small enough that one group of steps, each with
 /// hundreds of records, does not hold up the apply task for long.
@@ -23,6 +23,9 @@ const PAGE: usize = 512;
 
 /// After a first orphan the reaper waits this long for others: they share the entries of the log.
 const GATHER: Duration = Duration::from_millis(20);
+
+/// A search reads its page again after this time, since the volume may have been destroyed.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 
 /// Runs until dropped.
 pub(super) async fn run(leader: Arc<Leader>) {
@@ -57,7 +60,7 @@ async fn serve(leader: &Leader, volume: &VolumeSessions) -> Step {
         return Step::Idle;
     }
     loop {
-        let inos = match candidates(leader, volume) {
+        let inos = match candidates(leader, volume).await {
             Ok(inos) if inos.is_empty() => return Step::Idle,
             Ok(inos) => inos,
             Err(corruption) => {
@@ -75,7 +78,7 @@ async fn serve(leader: &Leader, volume: &VolumeSessions) -> Step {
 }
 
 /// Some orphans that nobody holds; from now on nobody can open them. None: there are no others.
-fn candidates(leader: &Leader, volume: &VolumeSessions) -> Result<Vec<u64>, Corruption> {
+async fn candidates(leader: &Leader, volume: &VolumeSessions) -> Result<Vec<u64>, Corruption> {
     loop {
         let after = {
             let mut soft = volume.soft();
@@ -85,9 +88,17 @@ fn candidates(leader: &Leader, volume: &VolumeSessions) -> Result<Vec<u64>, Corr
                 _ => return Ok(inos),
             }
         };
-        let page = leader
-            .records()
-            .snapshot_view(|view| query::orphans(view, volume.id, Ino(after), PAGE))?;
+        let (page, position) = leader.records().snapshot_view(|view| {
+            let page = query::orphans(view, volume.id, Ino(after), PAGE)?;
+            Ok::<_, Corruption>((page, reads::position(view, volume.id)?))
+        })?;
+        // The record of a new unnamed file is visible before its creator's open is registered.
+        if let Some(position) = position {
+            let caught_up = volume.until_seen(position);
+            if tokio::time::timeout(CATCH_UP_MAX, caught_up).await.is_err() {
+                continue;
+            }
+        }
         let more = page.len() == PAGE;
         let inos = page.into_iter().map(|(ino, _)| ino.0);
         volume.soft().orphans_found(inos, more);
@@ -103,6 +114,11 @@ async fn reap(leader: &Leader, volume: &VolumeSessions, ino: u64) -> Step {
             return Step::More;
         }
         Ok(reply) if reply.error() == FsError::None => Step::More,
+        // An unnamed file was linked before the reap was applied.
+        Ok(reply) if reply.error() == FsError::Invalid => {
+            volume.soft().end_reap(ino);
+            return Step::More;
+        }
         Ok(reply) => {
             tracing::warn!(volume = leader.records().name(volume.id), ino, error = ?reply.error(), "a reap was refused");
             Step::Failed

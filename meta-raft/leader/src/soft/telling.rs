@@ -78,6 +78,7 @@ impl Soft {
                     self.opens.pin(command.session, command.sequence, ino);
                 }
             }
+            let unnamed = !repeated && self.track_unnamed(command, reply);
             for ino in &reply.orphans {
                 self.orphans.add(*ino);
             }
@@ -87,7 +88,7 @@ impl Soft {
                     None => self.orphans.search_all(),
                 }
             }
-            let reap = reply.orphaned || !reply.orphans.is_empty() || wake.reap;
+            let reap = reply.orphaned || !reply.orphans.is_empty() || unnamed || wake.reap;
             let work = matches!(
                 command.op,
                 Some(
@@ -120,6 +121,26 @@ impl Soft {
             _ => {}
         }
         Wake::default()
+    }
+
+    /// Follows unnamed files from their creation to their link. Returns whether one was created.
+    fn track_unnamed(&mut self, command: &v1::Command, reply: &v1::Reply) -> bool {
+        match (&command.op, &reply.attr) {
+            (Some(Op::Create(_)), Some(attr)) if attr.nlink == 0 => {
+                self.orphans.add(attr.ino);
+                return true;
+            }
+            (Some(Op::Link(link)), _) => self.orphans.linked(link.ino),
+            (Some(Op::Batch(batch)), _) => {
+                for change in batch.changes.iter().take(reply.applied as usize) {
+                    if let Some(v1::change::Op::Link(link)) = &change.op {
+                        self.orphans.linked(link.ino);
+                    }
+                }
+            }
+            _ => {}
+        }
+        false
     }
 
     /// Sends a command's reply on its stream: the files that it `makes` count as open from here on.
