@@ -406,15 +406,15 @@ impl Fs {
         self.kernel.close_all().await
     }
 
-    /// Places or removes a lock, for the open file `handle`. `wait`: until it is granted or the caller has a signal to handle (`INTR`).
+    /// Places or removes a lock, for the open file `handle`. `wait`: until it is granted or the kernel interrupts it (`INTR`).
     pub async fn lock(
         &self,
         file: (u64, u64),
         lock: LockRange,
         wait: bool,
-        caller: Caller,
+        _caller: Caller,
     ) -> FsResult<()> {
-        self.kernel.lock(file, lock, wait, caller).await
+        self.kernel.lock(file, lock, wait).await
     }
 
     /// The first lock in the way of `lock`.

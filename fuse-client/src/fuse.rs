@@ -4,45 +4,46 @@
 //! request: what the caches can answer is answered without another thread, and what needs the network has sent its question by
 //! then; the rest goes on on the runtime. So an event loop never waits.
 
+mod abandoned;
 mod access_log;
+mod arguments;
+mod capabilities;
+mod dispatch;
+mod interrupts;
 mod listing;
 mod reply;
+mod scope;
+mod signals;
 
 use std::ffi::OsStr;
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::task::{Context, Waker};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags,
-    IoctlFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate,
-    ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock,
-    ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, StatxMask,
+    BsdFileFlags, CopyFileRangeFlags, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags,
+    KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData,
+    ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
+    ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, StatxMask,
     TimeOrNow, WriteFlags,
 };
-use heliofs_proto::v1::{FileKind, LockKind};
+use heliofs_proto::v1::FileKind;
 
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Fs};
+use crate::fs::Fs;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
-use crate::kernel::file::OpenHow;
 use crate::kernel::lock::LockRange;
 use crate::metrics::Op;
-use crate::names::attr::{AttrChange, SetTime};
+use crate::names::attr::AttrChange;
 use crate::names::namespace::{Looked, NewNode};
 use crate::names::xattr::SetXattrHow;
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
-use reply::Reply;
-
-/// Largest write and read request: what the kernel's default limit of 256 pages per request allows.
-const REQUEST_BYTES_MAX: u32 = 1 << 20;
-
-/// Requests that the kernel may have under way on its own account (read-ahead, asynchronous I/O).
-const BACKGROUND_MAX: u16 = 128;
+use arguments::{bytes, caller, kind_of_mode, lock_kind, locking, open_how, set_time};
+use dispatch::Requests;
+use scope::{Kind, Scope};
 
 /// Shortest entries of listings: fuse_direntplus or fuse_dirent with a name of up to 8 bytes.
 const DIRENT_PLUS_BYTES: usize = 160;
@@ -52,19 +53,7 @@ const DIRENT_BYTES: usize = 32;
 pub(crate) struct Adapter {
     fs: Arc<Fs>,
     access_log: Arc<AccessLog>,
-}
-
-fn caller(request: &Request) -> Caller {
-    // The kernel omits the ids only for idmapped mounts, which are not enabled.
-    Caller {
-        uid: request.uid().unwrap_or(u32::MAX),
-        gid: request.gid().unwrap_or(u32::MAX),
-        pid: request.pid(),
-    }
-}
-
-fn bytes(name: &OsStr) -> Bytes {
-    Bytes::copy_from_slice(name.as_bytes())
+    requests: Arc<Requests>,
 }
 
 impl Adapter {
@@ -72,6 +61,7 @@ impl Adapter {
         Self {
             fs,
             access_log: Arc::default(),
+            requests: Arc::default(),
         }
     }
 
@@ -84,40 +74,6 @@ impl Adapter {
     fn answered<T: Answer>(&self, mut asked: Asked, result: &FsResult<T>) {
         asked.met(result);
         asked.ended(self.fs.metrics(), result.is_err());
-    }
-
-    /// Runs an operation: here as far as it gets, then on the runtime.
-    fn run(&self, operation: impl Future<Output = ()> + Send + 'static) {
-        let runtime = self.fs.runtime();
-        let _entered = runtime.enter();
-        let mut operation = Box::pin(operation);
-        let mut context = Context::from_waker(Waker::noop());
-        if operation.as_mut().poll(&mut context).is_pending() {
-            // Its wakers are registered anew when it is polled there.
-            runtime.spawn(operation);
-        }
-    }
-
-    /// As [`Adapter::run`], measured: `operation` makes the result, `answer` gives it to the kernel.
-    fn answer<T: Answer + Send + 'static, F>(
-        &self,
-        mut asked: Asked,
-        answer: impl Reply<T>,
-        operation: impl FnOnce(Arc<Fs>) -> F,
-    ) where
-        F: Future<Output = FsResult<T>> + Send + 'static,
-    {
-        let fs = self.fs.clone();
-        let operation = operation(fs.clone());
-        self.run(async move {
-            // What was not begun need not fail with a session that has just ended.
-            fs.cx.renewed(&fs.session()).await;
-            let result = operation.await;
-            let failed = result.is_err();
-            asked.met(&result);
-            answer(&fs, result);
-            asked.ended(fs.metrics(), failed);
-        });
     }
 
     fn read_access_log(&self, handle: FileHandle, size: u32, reply: ReplyData) {
@@ -144,7 +100,8 @@ impl Adapter {
         let arguments = format_args!("{parent},{},0{:o}", Name(&name), node.mode);
         let asked = self.asked(request, op, arguments);
         let answer = reply::entry(reply, parent.0, name.clone());
-        self.answer(asked, answer, |fs| async move {
+        let scope = Scope::of(Kind::Change).name(parent, &name);
+        self.answer_in(scope, asked, answer, move |fs| async move {
             let made = fs.make_node(parent.0, &name, node, caller);
             fs.kernel.by_path(caller.pid, &[parent.0], made).await
         });
@@ -153,81 +110,22 @@ impl Adapter {
     fn remove(&self, op: Op, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let (caller, name) = (caller(request), bytes(name));
         let asked = self.asked(request, op, format_args!("{parent},{}", Name(&name)));
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change).name(parent, &name);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
             fs.kernel.by_path(caller.pid, &[parent.0], removed).await
         });
     }
 }
 
-/// Converts a time of `utimensat`, clamped to the range that a volume stores.
-fn set_time(time: TimeOrNow) -> SetTime {
-    let TimeOrNow::SpecificTime(time) = time else {
-        return SetTime::Now;
-    };
-    SetTime::At(match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
-        Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |nanos| -nanos),
-    })
-}
-
-fn open_how(flags: i32, kill_suidgid: bool) -> OpenHow {
-    OpenHow {
-        truncate: flags & libc::O_TRUNC != 0,
-        kill_suidgid,
-        write: flags & libc::O_ACCMODE != libc::O_RDONLY,
-    }
-}
-
-/// Kind of the inode that mknod asks for.
-fn kind_of_mode(mode: u32) -> FsResult<FileKind> {
-    Ok(match mode & libc::S_IFMT {
-        0 | libc::S_IFREG => FileKind::File,
-        libc::S_IFIFO => FileKind::Fifo,
-        libc::S_IFSOCK => FileKind::Socket,
-        libc::S_IFCHR => FileKind::CharDevice,
-        libc::S_IFBLK => FileKind::BlockDevice,
-        _ => return Err(Errno::INVAL),
-    })
-}
-
-fn lock_kind(kind: i32) -> FsResult<LockKind> {
-    Ok(match kind {
-        libc::F_RDLCK => LockKind::Read,
-        libc::F_WRLCK => LockKind::Write,
-        libc::F_UNLCK => LockKind::Unlock,
-        _ => return Err(Errno::INVAL),
-    })
-}
-
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
-        let wanted = [
-            InitFlags::FUSE_ASYNC_READ,
-            InitFlags::FUSE_BIG_WRITES,
-            InitFlags::FUSE_ATOMIC_O_TRUNC,
-            InitFlags::FUSE_PARALLEL_DIROPS,
-            InitFlags::FUSE_DO_READDIRPLUS,
-            InitFlags::FUSE_READDIRPLUS_AUTO,
-            InitFlags::FUSE_CACHE_SYMLINKS,
-            InitFlags::FUSE_EXPORT_SUPPORT,
-            // The kernel checks ACLs; the umask is applied by the server, unless a default ACL takes its place.
-            InitFlags::FUSE_POSIX_ACL,
-            InitFlags::FUSE_DONT_MASK,
-            // Without it the kernel asks for security.capability at every write.
-            InitFlags::FUSE_HANDLE_KILLPRIV_V2,
-            // Not FUSE_EXPLICIT_INVAL_DATA: a length that others have changed comes with an old last page then.
-            InitFlags::FUSE_POSIX_LOCKS,
-            InitFlags::FUSE_FLOCK_LOCKS,
-        ];
-        for flag in wanted {
-            if config.add_capabilities(flag).is_err() {
-                tracing::debug!(?flag, "the kernel does not have this");
-            }
-        }
-        // An error tells the nearest possible value, which is already the default then.
-        let _ = config.set_max_write(REQUEST_BYTES_MAX);
-        let _ = config.set_max_background(BACKGROUND_MAX);
+        capabilities::negotiate(config);
+        Ok(())
+    }
+
+    fn interrupt(&self, _request: &Request, id: RequestId) -> Result<(), fuser::Errno> {
+        self.requests.interrupts.deliver(id.0);
         Ok(())
     }
 
@@ -236,7 +134,8 @@ impl Filesystem for Adapter {
         let arguments = format_args!("{parent},{}", Name(&name));
         let asked = self.asked(request, Op::Lookup, arguments);
         let answer = reply::looked(reply, parent.0, name.clone());
-        self.answer(asked, answer, |fs| async move {
+        let scope = Scope::of(Kind::Query).name(parent, &name);
+        self.answer_in(scope, asked, answer, move |fs| async move {
             // Asked by the kernel for file handles that outlived its memory of the inode (FUSE_EXPORT_SUPPORT).
             let ino = match &name[..] {
                 b"." => parent.0,
@@ -265,7 +164,11 @@ impl Filesystem for Adapter {
             }
             reply::attr(reply)(fs, entry);
         };
-        self.answer(asked, answer, |fs| async move { fs.get_attr(ino.0).await });
+        self.answer(
+            asked,
+            answer,
+            move |fs| async move { fs.get_attr(ino.0).await },
+        );
     }
 
     fn statx(
@@ -316,7 +219,9 @@ impl Filesystem for Adapter {
         };
         let arguments = format_args!("{ino},{}", Changes(&change));
         let asked = self.asked(request, Op::SetAttr, arguments);
-        self.answer(asked, reply::attr(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change).inode(ino);
+        let scope = handle.into_iter().fold(scope, Scope::handle);
+        self.answer_in(scope, asked, reply::attr(reply), move |fs| async move {
             // As a write, ftruncate fails after a lost lock.
             if let Some(handle) = size.and(handle) {
                 fs.file(handle.0)?;
@@ -327,7 +232,7 @@ impl Filesystem for Adapter {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let asked = self.asked(request, Op::ReadLink, format_args!("{ino}"));
-        self.answer(asked, reply::data(reply), |fs| async move {
+        self.answer(asked, reply::data(reply), move |fs| async move {
             fs.read_link(ino.0).await
         });
     }
@@ -417,7 +322,15 @@ impl Filesystem for Adapter {
             flags.bits()
         );
         let asked = self.asked(request, Op::Rename, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let kind = if flags.contains(RenameFlags::RENAME_EXCHANGE) {
+            Kind::Exchange
+        } else {
+            Kind::Change
+        };
+        let scope = Scope::of(kind)
+            .name(parent, &name)
+            .name(newparent, &newname);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             if !known.contains(flags) {
                 return Err(Errno::INVAL);
             }
@@ -445,7 +358,9 @@ impl Filesystem for Adapter {
         let arguments = format_args!("{ino},{newparent},{}", Name(&name));
         let asked = self.asked(request, Op::Link, arguments);
         let answer = reply::entry(reply, newparent.0, name.clone());
-        self.answer(asked, answer, |fs| async move {
+        let scope = Scope::of(Kind::Change).inode(ino).name(newparent, &name);
+        self.answer_in(scope, asked, answer, move |fs| async move {
+            fs.kernel.prepare_link(ino.0)?;
             let linked = fs.link(ino.0, newparent.0, &name, caller);
             fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
         });
@@ -468,7 +383,13 @@ impl Filesystem for Adapter {
             };
         }
         let asked = self.asked(request, Op::Open, format_args!("{ino},{:#x}", flags.0));
-        self.answer(asked, reply::opened(reply), |fs| async move {
+        let kind = if how.truncate {
+            Kind::Change
+        } else {
+            Kind::Query
+        };
+        let scope = Scope::of(kind).inode(ino);
+        self.answer_in(scope, asked, reply::opened(reply), move |fs| async move {
             let opened = fs.open(ino.0, how, caller).await?;
             fs.coherence().kernel_knows(ino.0).await;
             Ok(opened)
@@ -494,12 +415,33 @@ impl Filesystem for Adapter {
         let arguments = format_args!("{parent},{},0{mode:o}", Name(&name));
         let asked = self.asked(request, Op::Create, arguments);
         let answer = reply::created(reply, parent.0, name.clone());
-        self.answer(asked, answer, |fs| async move {
+        let scope = Scope::of(Kind::Change).name(parent, &name);
+        self.answer_in(scope, asked, answer, move |fs| async move {
             let created = fs
                 .create(parent.0, &name, modes, exclusive, how, caller)
                 .await?;
             fs.coherence().kernel_knows(created.0.attr.ino).await;
             Ok(created)
+        });
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suidgid: bool,
+        _owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        let (caller, modes) = (caller(request), (mode & 0o7777, umask));
+        let exclusive = flags & libc::O_EXCL != 0;
+        let asked = self.asked(request, Op::Create, format_args!("{parent},,0{mode:o}"));
+        self.answer(asked, reply::unnamed(reply), move |fs| async move {
+            let created = fs.kernel.create_unnamed(parent.0, modes, exclusive, caller);
+            fs.kernel.by_path(caller.pid, &[parent.0], created).await
         });
     }
 
@@ -511,14 +453,17 @@ impl Filesystem for Adapter {
         offset: u64,
         size: u32,
         _flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
         if ino.0 == access_log::INO {
             return self.read_access_log(handle, size, reply);
         }
         let asked = self.asked(request, Op::Read, format_args!("{ino},{size},{offset}"));
-        self.answer(asked, reply::data(reply), |fs| async move {
+        // Only direct I/O has a lock owner.
+        let kind = lock_owner.map_or(Kind::PageRead, |_| Kind::Query);
+        let scope = Scope::of(kind).inode(ino);
+        self.answer_in(scope, asked, reply::data(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             fs.read(&file, offset, u64::from(size)).await
         });
@@ -553,10 +498,12 @@ impl Filesystem for Adapter {
             kill_suidgid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             uid: request.uid().filter(|_| !is_mapped),
         };
-        let written = {
+        let written = if self.requests.abandoned.is_empty() {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
+        } else {
+            None
         };
         let answer = reply::written(reply);
         if let Some(written) = written {
@@ -564,7 +511,8 @@ impl Filesystem for Adapter {
             return self.answered(asked, &written);
         }
         let (caller, data) = (caller(request), Bytes::copy_from_slice(data));
-        self.answer(asked, answer, |fs| async move {
+        let scope = Scope::of(Kind::Write).inode(ino).handle(handle);
+        self.answer_in(scope, asked, answer, move |fs| async move {
             fs.write(&file, how, data, caller).await
         });
     }
@@ -581,7 +529,8 @@ impl Filesystem for Adapter {
             return reply.ok();
         }
         let asked = self.asked(request, Op::Flush, format_args!("{ino}"));
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Close).handle(handle).locks(ino, lock_owner);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             let closed = fs.close(&file).await;
             // After the data: who gets the lock next must see it.
@@ -604,7 +553,8 @@ impl Filesystem for Adapter {
             return reply::empty(reply)(&self.fs, self.access_log.release(handle.0));
         }
         let asked = self.asked(request, Op::Release, format_args!("{ino}"));
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Release).handle(handle);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.release(handle.0).await
         });
     }
@@ -618,7 +568,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let asked = self.asked(request, Op::Fsync, format_args!("{ino}"));
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Write).inode(ino).handle(handle);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             fs.sync(&file).await
         });
@@ -641,9 +592,15 @@ impl Filesystem for Adapter {
     ) {
         let entries_max = reply.remaining_capacity() / DIRENT_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
-        self.answer(asked, listing::names(reply, ino.0), |fs| async move {
-            listing::page(&fs, ino.0, handle.0, offset, entries_max, false).await
-        });
+        let scope = Scope::of(Kind::Query).inode(ino);
+        self.answer_in(
+            scope,
+            asked,
+            listing::names(reply, ino.0),
+            move |fs| async move {
+                listing::page(&fs, ino.0, handle.0, offset, entries_max, false).await
+            },
+        );
     }
 
     fn readdirplus(
@@ -656,9 +613,15 @@ impl Filesystem for Adapter {
     ) {
         let entries_max = reply.remaining_capacity() / DIRENT_PLUS_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
-        self.answer(asked, listing::entries(reply, ino.0), |fs| async move {
-            listing::page(&fs, ino.0, handle.0, offset, entries_max, true).await
-        });
+        let scope = Scope::of(Kind::Query).inode(ino);
+        self.answer_in(
+            scope,
+            asked,
+            listing::entries(reply, ino.0),
+            move |fs| async move {
+                listing::page(&fs, ino.0, handle.0, offset, entries_max, true).await
+            },
+        );
     }
 
     fn releasedir(
@@ -684,14 +647,15 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Write).inode(ino);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.settled_all(Some(ino.0)).await
         });
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let asked = self.asked(request, Op::StatFs, format_args!("{ino}"));
-        self.answer(asked, reply::statfs(reply), |fs| async move {
+        self.answer(asked, reply::statfs(reply), move |fs| async move {
             fs.stat_fs(ino.0).await
         });
     }
@@ -709,7 +673,8 @@ impl Filesystem for Adapter {
         let (caller, name, value) = (caller(request), bytes(name), Bytes::copy_from_slice(value));
         let arguments = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
         let asked = self.asked(request, Op::SetXattr, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change).inode(ino);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             if flags & !(libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
                 return Err(Errno::INVAL);
             }
@@ -736,7 +701,7 @@ impl Filesystem for Adapter {
         let name = bytes(name);
         let arguments = format_args!("{ino},{},{size}", Name(&name));
         let asked = self.asked(request, Op::GetXattr, arguments);
-        self.answer(asked, reply::xattr(reply, size), |fs| async move {
+        self.answer(asked, reply::xattr(reply, size), move |fs| async move {
             fs.get_xattr(ino.0, &name).await
         });
     }
@@ -747,7 +712,7 @@ impl Filesystem for Adapter {
         }
         let caller = caller(request);
         let asked = self.asked(request, Op::ListXattr, format_args!("{ino},{size}"));
-        self.answer(asked, reply::xattr(reply, size), |fs| async move {
+        self.answer(asked, reply::xattr(reply, size), move |fs| async move {
             fs.list_xattr_as(ino.0, caller).await
         });
     }
@@ -756,7 +721,8 @@ impl Filesystem for Adapter {
         let (caller, name) = (caller(request), bytes(name));
         let arguments = format_args!("{ino},{}", Name(&name));
         let asked = self.asked(request, Op::RemoveXattr, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change).inode(ino);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.remove_xattr(ino.0, &name, caller).await
         });
     }
@@ -775,7 +741,7 @@ impl Filesystem for Adapter {
     ) {
         let arguments = format_args!("{ino},{typ},{start},{end}");
         let asked = self.asked(request, Op::GetLock, arguments);
-        self.answer(asked, reply::conflict(reply), |fs| async move {
+        self.answer(asked, reply::conflict(reply), move |fs| async move {
             let lock = LockRange {
                 owner: lock_owner.0,
                 kind: lock_kind(typ)?,
@@ -804,7 +770,10 @@ impl Filesystem for Adapter {
         let caller = caller(request);
         let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
         let asked = self.asked(request, Op::SetLock, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(locking(typ, sleep))
+            .handle(handle)
+            .locks(ino, lock_owner);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let lock = LockRange {
                 owner: lock_owner.0,
                 kind: lock_kind(typ)?,
@@ -831,7 +800,10 @@ impl Filesystem for Adapter {
         let (caller, start, end) = (caller(request), 0, i64::MAX as u64);
         let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
         let asked = self.asked(request, Op::SetLock, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(locking(typ, sleep))
+            .handle(handle)
+            .locks(ino, lock_owner);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let lock = LockRange {
                 owner: lock_owner.0,
                 kind: lock_kind(typ)?,
@@ -871,7 +843,8 @@ impl Filesystem for Adapter {
         let caller = caller(request);
         let arguments = format_args!("{ino},{mode},{offset},{length}");
         let asked = self.asked(request, Op::Fallocate, arguments);
-        self.answer(asked, reply::empty(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change).inode(ino).handle(handle);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             let how = Allocation::from_mode(mode)?;
             fs.fallocate(&file, (offset, length), how, caller).await?;
@@ -891,7 +864,8 @@ impl Filesystem for Adapter {
         reply: ReplyLseek,
     ) {
         let asked = self.asked(request, Op::Lseek, format_args!("{ino},{offset},{whence}"));
-        self.answer(asked, reply::offset(reply), |fs| async move {
+        let scope = Scope::of(Kind::Query).inode(ino).handle(handle);
+        self.answer_in(scope, asked, reply::offset(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             let seek = match whence {
                 libc::SEEK_DATA => Seek::Data,
@@ -920,7 +894,12 @@ impl Filesystem for Adapter {
         let caller = caller(request);
         let arguments = format_args!("{ino_in},{offset_in},{ino_out},{offset_out},{length}");
         let asked = self.asked(request, Op::CopyFileRange, arguments);
-        self.answer(asked, reply::written(reply), |fs| async move {
+        let scope = Scope::of(Kind::Change)
+            .inode(ino_in)
+            .inode(ino_out)
+            .handle(handle_in)
+            .handle(handle_out);
+        self.answer_in(scope, asked, reply::written(reply), move |fs| async move {
             let (source, target) = (fs.file(handle_in.0)?, fs.file(handle_out.0)?);
             let copied = fs
                 .copy_range((&source, offset_in), (&target, offset_out), length, caller)
@@ -929,19 +908,5 @@ impl Filesystem for Adapter {
             fs.coherence().kernel_knows(ino_out.0).await;
             Ok(copied)
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn kinds_are_what_mknod_and_fcntl_say() {
-        assert_eq!(kind_of_mode(libc::S_IFIFO | 0o644), Ok(FileKind::Fifo));
-        assert_eq!(kind_of_mode(0o644), Ok(FileKind::File));
-        assert_eq!(kind_of_mode(libc::S_IFDIR), Err(Errno::INVAL));
-        assert_eq!(lock_kind(libc::F_UNLCK), Ok(LockKind::Unlock));
-        assert_eq!(lock_kind(77), Err(Errno::INVAL));
     }
 }

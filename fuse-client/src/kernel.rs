@@ -8,6 +8,7 @@ pub mod content;
 pub mod file;
 pub mod lock;
 mod reopen;
+mod tmpfile;
 mod vanished;
 
 use std::num::NonZeroUsize;

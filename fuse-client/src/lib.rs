@@ -24,6 +24,7 @@
 //! # Ok(()) }
 //! ```
 
+mod cancel;
 pub mod clock;
 pub mod coherence;
 pub mod compact;

@@ -6,7 +6,7 @@
 use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use fuser::{FileAttr, Request};
@@ -14,6 +14,7 @@ use heliofs_proto::v1::{self, FileKind};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::interrupts::Origin;
 use super::listing::DirPage;
 use super::reply;
 use crate::errno::{Errno, FsResult};
@@ -101,7 +102,7 @@ impl AccessLog {
         });
         Asked {
             op,
-            since: Instant::now(),
+            origin: Origin::of(request),
             line,
         }
     }
@@ -162,8 +163,8 @@ pub(super) fn attr() -> FileAttr {
 
 /// An operation that the kernel waits for.
 pub(super) struct Asked {
-    op: Op,
-    since: Instant,
+    pub(super) op: Op,
+    pub(super) origin: Origin,
     /// The beginning of its line, if anybody reads.
     line: Option<(Arc<AccessLog>, String)>,
 }
@@ -183,7 +184,7 @@ impl Asked {
 
     /// It was answered.
     pub(super) fn ended(self, metrics: &Metrics, failed: bool) {
-        let took = self.since.elapsed();
+        let took = self.origin.since.elapsed();
         metrics.ended(self.op, took, failed);
         if let Some((log, line)) = self.line {
             log.tell(&format!("{line} <{:.6}>", took.as_secs_f64()));
@@ -193,6 +194,11 @@ impl Asked {
 
 /// What an operation answers with.
 pub(super) trait Answer {
+    /// The file handle that it gives to the kernel.
+    fn handle(&self) -> Option<u64> {
+        None
+    }
+
     /// As a line says it.
     fn describe(&self, line: &mut String) -> fmt::Result {
         line.write_str("OK")
@@ -245,12 +251,20 @@ impl Answer for Looked {
 }
 
 impl Answer for Opened {
+    fn handle(&self) -> Option<u64> {
+        Some(self.handle)
+    }
+
     fn describe(&self, line: &mut String) -> fmt::Result {
         write!(line, "OK [fh:{}]", self.handle)
     }
 }
 
 impl Answer for (Entry, Opened) {
+    fn handle(&self) -> Option<u64> {
+        Some(self.1.handle)
+    }
+
     fn describe(&self, line: &mut String) -> fmt::Result {
         let (entry, opened) = self;
         write!(line, "OK ({}) [fh:{}]", entry.attr.ino, opened.handle)

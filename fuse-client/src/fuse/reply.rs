@@ -146,6 +146,18 @@ pub(super) fn created(
     }
 }
 
+/// The answer to an open with O_TMPFILE.
+pub(super) fn unnamed(reply: fuser::ReplyCreate) -> impl Reply<(Entry, Opened)> {
+    move |fs, created| match created {
+        Ok((entry, opened)) => with_lifetime(fs, &entry, None, |lifetime, attr| {
+            fs.coherence().kernel_given(entry.attr.ino);
+            let handle = FileHandle(opened.handle);
+            reply.created(&lifetime, attr, GENERATION, handle, open_flags(&opened));
+        }),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
 pub(super) fn opened(reply: fuser::ReplyOpen) -> impl Reply<Opened> {
     move |_, opened| match opened {
         Ok(opened) => reply.opened(FileHandle(opened.handle), open_flags(&opened)),

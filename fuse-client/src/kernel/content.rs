@@ -11,6 +11,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 
 use super::Kernel;
+use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
 use crate::data::write::stage::Stage;
@@ -77,7 +78,7 @@ pub enum Seek {
 /// Data is shared from this length on: both files must be stored for that, and the cluster asked.
 const SHARED_MIN: u64 = 64 << 10;
 
-/// Longest that a write waits while the buffer is full and nothing is stored. Nobody can end a program that waits in it.
+/// Longest that a write waits while the buffer is full and nothing is stored.
 const ROOM_WAIT: Duration = Duration::from_secs(120);
 
 impl Kernel {
@@ -179,6 +180,8 @@ impl Kernel {
             }
             let mut freed = std::pin::pin!(budget.freed());
             freed.as_mut().enable();
+            // An interrupted write must have no effect, because the program may repeat it.
+            cancel::check()?;
             if let Some(written) = self.buffer(file, how, &data, true)? {
                 return Ok(written);
             }
@@ -192,7 +195,7 @@ impl Kernel {
                 hope = (Instant::now(), progress());
             }
             let deadline = hope.0 + ROOM_WAIT;
-            let waited = tokio::time::timeout_at(deadline.into(), freed).await;
+            let waited = cancel::point(tokio::time::timeout_at(deadline.into(), freed)).await?;
             if waited.is_err() && progress() <= hope.1 {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(

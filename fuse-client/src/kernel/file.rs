@@ -83,7 +83,7 @@ impl Kernel {
     }
 
     /// `again`: it is just this file that is wanted, whether it has lost a name or not.
-    async fn open_by(
+    pub(super) async fn open_by(
         &self,
         ino: u64,
         how: OpenHow,
@@ -274,7 +274,7 @@ impl Kernel {
 
     /// Opens a file that this mount has just made, as an empty one. `None`: others may have written to it, since the answer was
     /// long on its way or is the repetition of a lost one.
-    fn open_made(&self, entry: &Entry, quota_room: Option<u64>) -> Option<Opened> {
+    pub(super) fn open_made(&self, entry: &Entry, quota_room: Option<u64>) -> Option<Opened> {
         let (ino, cache) = (entry.attr.ino, &self.cx.coherence.cache);
         // First: from here on invalidations reach it.
         let inode = self.cx.coherence.inodes.acquire(ino);

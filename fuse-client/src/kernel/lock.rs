@@ -12,12 +12,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use super::Kernel;
+use crate::cancel;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
-
-/// How often a blocked caller is looked at. fuser 0.18 answers the kernel's interrupt requests with ENOSYS, after which the
-/// kernel sends no more of them, so that a signal can only be noticed by looking.
-const SIGNAL_POLL: Duration = Duration::from_millis(50);
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
 /// after this time: the kernel tells of a last close long before, however busy the machine is.
@@ -195,7 +191,6 @@ impl Kernel {
         (handle, ino): (u64, u64),
         lock: LockRange,
         wait: bool,
-        caller: Caller,
     ) -> FsResult<()> {
         if lock.kind == v1::LockKind::Unlock {
             return self.unlock((handle, ino), lock).await;
@@ -213,10 +208,12 @@ impl Kernel {
             self.sync(&*self.file(handle)?).await?;
             self.data.store_closed().await?;
         }
+        // Dropping either future takes the request back, and also a grant that is under way.
         match wait {
-            true => self.wait_for_lock(ino, lock, caller).await?,
-            false => self.try_lock(ino, lock).await?,
+            true => cancel::point(self.cx.session().lock(lock.to_wire(ino, true))).await??,
+            false => cancel::point(self.try_lock(ino, lock)).await??,
         }
+        cancel::too_late();
         self.locks.granted(handle, ino, &lock);
         self.cx.coherence.locked(ino);
         // What the last holder wrote was announced before the grant.
@@ -263,22 +260,6 @@ impl Kernel {
                 Err(ClientError::Verdict(FsError::WouldBlock))
                     if self.locks.have_ended(ino, ended).await => {}
                 answer => return Ok(answer?),
-            }
-        }
-    }
-
-    async fn wait_for_lock(&self, ino: u64, lock: LockRange, caller: Caller) -> FsResult<()> {
-        let session = self.cx.session();
-        let mut granted = std::pin::pin!(session.lock(lock.to_wire(ino, true)));
-        loop {
-            tokio::select! {
-                answer = &mut granted => return Ok(answer?),
-                // Dropping the future takes the request back.
-                () = tokio::time::sleep(SIGNAL_POLL) => {
-                    if has_signal(caller.pid) {
-                        return Err(Errno::INTR);
-                    }
-                }
             }
         }
     }
@@ -330,27 +311,6 @@ impl Kernel {
             answer => Ok(answer?),
         }
     }
-}
-
-/// Whether a thread has a signal that it neither blocks nor ignores, or is gone. Source: proc_pid_status(5).
-fn has_signal(thread: u32) -> bool {
-    if thread == 0 {
-        // It lives in another process name space and can't be looked at.
-        return false;
-    }
-    match std::fs::read_to_string(format!("/proc/{thread}/status")) {
-        Ok(status) => is_signalled(&status),
-        Err(error) => error.kind() == std::io::ErrorKind::NotFound,
-    }
-}
-
-fn is_signalled(status: &str) -> bool {
-    let mask = |name: &str| {
-        let value = status.lines().find_map(|line| line.strip_prefix(name));
-        value.map_or(0, |mask| u64::from_str_radix(mask.trim(), 16).unwrap_or(0))
-    };
-    let pending = mask("SigPnd:") | mask("ShdPnd:");
-    pending & !mask("SigBlk:") & !mask("SigIgn:") != 0
 }
 
 #[cfg(test)]
@@ -405,22 +365,6 @@ mod tests {
             assert!(!locks.have_ended(100, 0).await);
         }
         assert!((CLOSE_WAIT..CLOSE_WAIT * 2).contains(&asked.elapsed()));
-    }
-
-    #[test]
-    fn only_signals_that_would_be_delivered_interrupt() {
-        let status = |pending: &str, blocked: &str, ignored: &str| {
-            format!(
-                "Name:\tx\nSigPnd:\t0000000000000000\nShdPnd:\t{pending}\nSigBlk:\t{blocked}\nSigIgn:\t{ignored}\n"
-            )
-        };
-        let (none, int) = ("0000000000000000", "0000000000000002");
-        assert!(is_signalled(&status(int, none, none)));
-        assert!(!is_signalled(&status(int, int, none)));
-        assert!(!is_signalled(&status(int, none, int)));
-        assert!(!is_signalled(&status(none, none, none)));
-        assert!(!has_signal(std::process::id()));
-        assert!(!has_signal(0));
     }
 
     #[test]

@@ -52,6 +52,22 @@ impl Mount {
 
     /// Mounts whatever the URL names.
     pub fn at(url: &str, token_file: &Path, cache: Option<&Path>, flags: &[&str]) -> Self {
+        Self::launch(&[HELIOFS], url, token_file, cache, flags)
+    }
+
+    /// Mounts through a program such as `unshare` or `env`, which `wrapper` names with its arguments.
+    pub fn wrapped(wrapper: &[&str], cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
+        let (program, url) = ([wrapper, &[HELIOFS]].concat(), cluster.volume_url(volume));
+        Self::launch(&program, &url, &cluster.token_file, None, flags)
+    }
+
+    fn launch(
+        program: &[&str],
+        url: &str,
+        token_file: &Path,
+        cache: Option<&Path>,
+        flags: &[&str],
+    ) -> Self {
         need_root_and_fuse();
         let scratch = scratch();
         let path = scratch.path().join("mnt");
@@ -60,9 +76,10 @@ impl Mount {
         let mut process = Process::start(
             &format!("mount of {url}"),
             &log,
-            Path::new(HELIOFS),
+            Path::new(program[0]),
             |command| {
                 command
+                    .args(&program[1..])
                     .args(["mount", url])
                     .arg(&path)
                     .arg("--cache-dir")

@@ -7,9 +7,11 @@
 
 use std::sync::atomic::Ordering;
 
+use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{CORE_LEVEL_PRIVACY, INLINE_BYTES_MAX};
 
 use crate::data::Data;
+use crate::errno::FsResult;
 
 impl Data {
     /// The size of the largest file that is stored inline, in bytes.
@@ -23,6 +25,14 @@ impl Data {
     /// Whether the volume is encrypted, but its feature version still keeps small files inline.
     pub(crate) fn awaits_inline_encryption(&self) -> bool {
         self.is_encrypted && self.feature_version.load(Ordering::Relaxed) < CORE_LEVEL_PRIVACY
+    }
+
+    /// Whether the volume has feature version `wanted`. Asks the cluster unless that is known.
+    pub(crate) async fn reaches_feature_version(&self, wanted: u32) -> FsResult<bool> {
+        if self.feature_version.load(Ordering::Relaxed) < wanted {
+            self.saw_feature_version(self.cx.session().stat_fs(Ino(0)).await?.core_level);
+        }
+        Ok(self.feature_version.load(Ordering::Relaxed) >= wanted)
     }
 
     /// Records the volume's feature version. Older nodes report 0, and the version never falls.

@@ -1,0 +1,69 @@
+//! Cooperative cancellation of an operation whose caller was interrupted.
+//!
+//! Most operations must not be dropped half way. An operation marks the waits at which it can stop
+//! without any effect by wrapping them in [`point`]. Outside [`scope`], nothing is ever cancelled.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+
+use crate::errno::{Errno, FsResult};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    Cancelled,
+    TooLate,
+}
+
+tokio::task_local! {
+    static STATE: Cell<State>;
+}
+
+fn is(state: State) -> bool {
+    STATE.try_with(Cell::get).ok() == Some(state)
+}
+
+/// Gives `operation` its own cancellation state.
+pub(crate) fn scope<F: Future>(operation: F) -> impl Future<Output = F::Output> {
+    STATE.scope(Cell::new(State::Running), operation)
+}
+
+/// Cancels the current operation, unless that is too late. Nothing is woken: the caller runs in the
+/// same task and polls the operation next.
+pub(crate) fn request() {
+    if is(State::Running) {
+        STATE.with(|state| state.set(State::Cancelled));
+    }
+}
+
+/// Records that the operation has taken effect, so that EINTR would mislead its caller.
+pub(crate) fn too_late() {
+    if is(State::Running) {
+        STATE.with(|state| state.set(State::TooLate));
+    }
+}
+
+pub(crate) fn is_too_late() -> bool {
+    is(State::TooLate)
+}
+
+/// Fails with EINTR if the operation was cancelled.
+pub(crate) fn check() -> FsResult<()> {
+    match is(State::Cancelled) {
+        true => Err(Errno::INTR),
+        false => Ok(()),
+    }
+}
+
+/// Awaits `wait`, or drops it and fails with EINTR. A result that is ready wins over cancellation.
+pub(crate) async fn point<F: Future>(wait: F) -> FsResult<F::Output> {
+    check()?;
+    let mut wait = pin!(wait);
+    poll_fn(|context| match wait.as_mut().poll(context) {
+        Poll::Pending if is(State::Cancelled) => Poll::Ready(Err(Errno::INTR)),
+        polled => polled.map(Ok),
+    })
+    .await
+}

@@ -1,0 +1,46 @@
+//! Negotiates features and limits with the kernel.
+
+use fuser::{InitFlags, KernelConfig, Version};
+
+/// Largest write and read request: what the kernel's default limit of 256 pages per request allows.
+const REQUEST_BYTES_MAX: u32 = 1 << 20;
+
+/// Requests that the kernel may have under way on its own account (read-ahead, asynchronous I/O).
+const BACKGROUND_MAX: u16 = 128;
+
+/// FUSE_HAS_SYNCFS, which fuser has no name for, and the protocol version that defines it. The kernel
+/// offers it only to a mount with CAP_SYS_ADMIN in the initial user namespace.
+const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+const HAS_SYNCFS_SINCE: Version = Version(7, 47);
+
+pub(super) fn negotiate(config: &mut KernelConfig) {
+    let wanted = [
+        InitFlags::FUSE_ASYNC_READ,
+        InitFlags::FUSE_BIG_WRITES,
+        InitFlags::FUSE_ATOMIC_O_TRUNC,
+        InitFlags::FUSE_PARALLEL_DIROPS,
+        InitFlags::FUSE_DO_READDIRPLUS,
+        InitFlags::FUSE_READDIRPLUS_AUTO,
+        InitFlags::FUSE_CACHE_SYMLINKS,
+        InitFlags::FUSE_EXPORT_SUPPORT,
+        // The kernel checks ACLs; the umask is applied by the server, unless a default ACL takes its place.
+        InitFlags::FUSE_POSIX_ACL,
+        InitFlags::FUSE_DONT_MASK,
+        // Without it the kernel asks for security.capability at every write.
+        InitFlags::FUSE_HANDLE_KILLPRIV_V2,
+        // Not FUSE_EXPLICIT_INVAL_DATA: a length that others have changed comes with an old last page then.
+        InitFlags::FUSE_POSIX_LOCKS,
+        InitFlags::FUSE_FLOCK_LOCKS,
+    ];
+    for flag in wanted {
+        if config.add_capabilities(flag).is_err() {
+            tracing::debug!(?flag, "the kernel does not have this");
+        }
+    }
+    // An error tells the nearest possible value, which is already the default then.
+    let _ = config.set_max_write(REQUEST_BYTES_MAX);
+    let _ = config.set_max_background(BACKGROUND_MAX);
+    if config.kernel_abi() < HAS_SYNCFS_SINCE || config.add_capabilities(HAS_SYNCFS).is_err() {
+        tracing::debug!("the kernel does not pass sync and syncfs to this mount");
+    }
+}

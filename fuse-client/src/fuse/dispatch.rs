@@ -1,0 +1,108 @@
+//! Runs an operation and answers the kernel exactly once, with its result or with EINTR.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use futures::future::poll_immediate;
+
+use super::Adapter;
+use super::abandoned::Abandoned;
+use super::access_log::{Answer, Asked};
+use super::interrupts::Interrupts;
+use super::reply::Reply;
+use super::scope::{Kind, Scope};
+use crate::cancel;
+use crate::errno::{Errno, FsResult};
+use crate::fs::Fs;
+
+/// The requests in flight.
+#[derive(Default)]
+pub(super) struct Requests {
+    pub(super) interrupts: Interrupts,
+    pub(super) abandoned: Abandoned,
+}
+
+impl Adapter {
+    /// Runs an operation: here as far as it gets, then on the runtime.
+    pub(super) fn run(&self, operation: impl Future<Output = ()> + Send + 'static) {
+        let runtime = self.fs.runtime();
+        let _entered = runtime.enter();
+        let mut operation = Box::pin(operation);
+        let mut context = Context::from_waker(Waker::noop());
+        if operation.as_mut().poll(&mut context).is_pending() {
+            // Its wakers are registered anew when it is polled there.
+            runtime.spawn(operation);
+        }
+    }
+
+    /// Like [`Adapter::answer_in`], for a query that may overtake abandoned requests.
+    pub(super) fn answer<T: Answer + Send + 'static, F>(
+        &self,
+        asked: Asked,
+        answer: impl Reply<T>,
+        operation: impl FnOnce(Arc<Fs>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = FsResult<T>> + Send + 'static,
+    {
+        self.answer_in(Scope::default(), asked, answer, operation);
+    }
+
+    /// Runs and measures `operation`, and passes its result to the kernel through `answer`.
+    pub(super) fn answer_in<T: Answer + Send + 'static, F>(
+        &self,
+        scope: Scope,
+        mut asked: Asked,
+        answer: impl Reply<T>,
+        operation: impl FnOnce(Arc<Fs>) -> F + Send + 'static,
+    ) where
+        F: Future<Output = FsResult<T>> + Send + 'static,
+    {
+        let (fs, requests) = (self.fs.clone(), self.requests.clone());
+        let (op, origin, kind) = (asked.op, asked.origin, scope.kind);
+        let earlier = requests.abandoned.before(&scope, origin.thread);
+        self.run(cancel::scope(async move {
+            let fs = &fs;
+            let mut work = pin!(async {
+                let turn = async {
+                    for end in earlier {
+                        end.cancelled().await;
+                    }
+                    // What was not begun need not fail with a session that has just ended.
+                    fs.cx.renewed(&fs.session()).await;
+                };
+                match kind {
+                    Kind::Close | Kind::Release => turn.await,
+                    _ => cancel::point(turn).await?,
+                }
+                operation(fs.clone()).await
+            });
+            let respond = move |result: FsResult<T>| {
+                let failed = result.is_err();
+                asked.met(&result);
+                answer(fs, result);
+                asked.ended(fs.metrics(), failed);
+            };
+            tokio::select! {
+                // An operation that is ready at once is never registered for interrupts.
+                biased;
+                result = &mut work => return respond(result),
+                () = requests.interrupts.give_up(origin, kind) => cancel::request(),
+            }
+            if let Some(result) = poll_immediate(&mut work).await {
+                return respond(result);
+            }
+            let is_awaited = scope.mutates() || kind == Kind::Close;
+            let _running = requests.abandoned.add(scope, origin.thread, fs.coherence());
+            respond(Err(Errno::INTR));
+            let outcome = match work.await.map(|answer| answer.handle()) {
+                // The kernel does not know the handle and will never release it.
+                Ok(Some(handle)) => Box::pin(fs.release(handle)).await,
+                outcome => outcome.map(drop),
+            };
+            if is_awaited && let Err(error) = outcome {
+                tracing::warn!(op = op.name(), pid = origin.thread, %error, "an interrupted operation failed in the background");
+            }
+        }));
+    }
+}

@@ -1,0 +1,102 @@
+//! Decides when an interrupted request is answered with EINTR. See docs/design/interrupts.md.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+use fuser::Request;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::scope::Kind;
+use super::signals::{self, Pending};
+use crate::cancel;
+
+/// A healthy request ends within this time, so it ends before its killed caller does, and a fast
+/// timer cannot cancel every attempt to take a free lock.
+const GRACE: Duration = Duration::from_millis(250);
+
+/// A program that handles the signal may go on working, and few expect EINTR from a file.
+const GRACE_HANDLED: Duration = Duration::from_secs(1);
+
+/// A signal that cannot be identified may be harmless. This outlasts a change of leader.
+const GRACE_UNKNOWN: Duration = Duration::from_secs(5);
+
+/// The kernel reports only the first signal of a request, so later ones are found by polling.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// Identifies a request and the thread that waits for it.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    id: u64,
+    pub(super) thread: u32,
+    pub(super) since: Instant,
+}
+
+impl Origin {
+    pub(super) fn of(request: &Request) -> Self {
+        Self {
+            id: request.request_id().0,
+            thread: request.pid(),
+            since: Instant::now(),
+        }
+    }
+}
+
+/// The requests that could not be answered at once.
+#[derive(Default)]
+pub(super) struct Interrupts {
+    waiting: Mutex<HashMap<u64, oneshot::Sender<()>>>,
+    /// The last thread that was found dying. It gets no further grace for each file that it closes.
+    dying: AtomicU32,
+}
+
+impl Interrupts {
+    /// Handles FUSE_INTERRUPT. If it comes too early, fuser repeats it when the handler returns.
+    pub(super) fn deliver(&self, id: u64) {
+        self.waiting.lock().remove(&id);
+    }
+
+    /// Returns when the request should stop waiting. Poll it once before the handler returns.
+    pub(super) async fn give_up(&self, origin: Origin, kind: Kind) {
+        let (sender, interrupted) = oneshot::channel();
+        self.waiting.lock().insert(origin.id, sender);
+        scopeguard::defer!(self.deliver(origin.id));
+        // Dropping the sender is the message.
+        let _ = interrupted.await;
+        if origin.thread == 0 || self.dying.load(Ordering::Relaxed) != origin.thread {
+            tokio::time::sleep_until((origin.since + GRACE).into()).await;
+        }
+        if kind == Kind::LockWait {
+            // POSIX lets every signal end this wait, and the kernel honours SA_RESTART for it.
+            cancel::request();
+            tokio::task::yield_now().await;
+        }
+        loop {
+            let pending = signals::pending(origin.thread);
+            if pending == Pending::Fatal {
+                return self.dying.store(origin.thread, Ordering::Relaxed);
+            }
+            let is_over = |grace| origin.since.elapsed() >= grace;
+            if grace(kind, pending).is_some_and(is_over) && !cancel::is_too_late() {
+                return;
+            }
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+    }
+}
+
+/// How long a request runs before a caller that may survive gets EINTR. `None`: to its end.
+fn grace(kind: Kind, pending: Pending) -> Option<Duration> {
+    let can_be_repeated = match kind {
+        Kind::Query | Kind::Write | Kind::LockWait => true,
+        Kind::Change | Kind::Close => false,
+        Kind::PageRead | Kind::Exchange | Kind::Release => return None,
+    };
+    match pending {
+        Pending::CtrlC => Some(GRACE_HANDLED),
+        Pending::Shutdown if can_be_repeated => Some(GRACE_HANDLED),
+        Pending::Unknown if can_be_repeated => Some(GRACE_UNKNOWN),
+        _ => None,
+    }
+}

@@ -1,0 +1,306 @@
+//! Signals end calls that wait for the cluster, the bucket or a lock, and nothing is lost by it.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use nix::sys::statvfs::statvfs;
+
+use crate::support::outage::Outage;
+use crate::support::{Cluster, Mount, Process, scratch, wait_for};
+
+/// Shorter than every timeout of the mount, so only an interrupt can end a call within it.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// `c` calls libc directly, because Python hides EINTR by retrying.
+const PRELUDE: &str = "
+import ctypes, errno, fcntl, mmap, os, signal, sys, time
+libc = ctypes.CDLL(None, use_errno=True)
+def c(name, *args): return ctypes.get_errno() if getattr(libc, name)(*args) < 0 else 0
+def handle(number): signal.signal(number, lambda *_: None)
+def dirty(name):
+    f = os.open(name, os.O_RDWR | os.O_CREAT)
+    os.write(f, b'x' * 100000)
+    return f
+signal.signal(signal.SIGINT, signal.default_int_handler)
+os.chdir(sys.argv[1])
+";
+
+/// A Python program that works in a mount.
+struct Program {
+    process: Process,
+    scratch: tempfile::TempDir,
+}
+
+impl Program {
+    /// Runs `setup`, and stops before `calls`.
+    fn prepare(mount: &Mount, setup: &str, calls: &str) -> Self {
+        let scratch = scratch();
+        let (script, log) = (scratch.path().join("run.py"), scratch.path().join("log"));
+        let pause = "print('ready')\nwhile not os.path.exists(sys.argv[2]): time.sleep(.01)";
+        fs::write(&script, [PRELUDE, setup, pause, calls].join("\n")).unwrap();
+        let process = Process::start(calls, &log, Path::new("python3"), |command| {
+            command
+                .arg("-u")
+                .args([&script, &mount.path, &scratch.path().join("go")]);
+        });
+        process.wait_for_line("ready");
+        Self { process, scratch }
+    }
+
+    fn blocked(mount: &Mount, setup: &str, calls: &str) -> Self {
+        let mut program = Self::prepare(mount, setup, calls);
+        program.block();
+        program
+    }
+
+    /// Lets it go on until it stays in one request to the mount.
+    fn block(&mut self) {
+        fs::write(self.scratch.path().join("go"), "").unwrap();
+        let pid = self.process.pid();
+        let read = |name| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
+        let (mut last, mut unchanged) = (String::new(), 0);
+        wait_for("a blocked call", PATIENCE, || {
+            assert!(self.process.ended().is_none(), "{}", self.process.log());
+            let status = read("status");
+            let switches = status.split_once("voluntary_ctxt")?.1;
+            let waits = ["request_wait", "fuse", "folio_wait"]
+                .iter()
+                .any(|it| read("wchan").contains(it));
+            unchanged = if waits && switches == last {
+                unchanged + 1
+            } else {
+                0
+            };
+            switches.clone_into(&mut last);
+            (unchanged >= 10).then_some(())
+        });
+    }
+
+    fn dies_of(mut self, signal: Signal) {
+        self.process.signal(signal);
+        let ended = self.process.wait(PATIENCE);
+        assert_eq!(ended.code(), None, "{}", self.process.log());
+    }
+
+    /// Sends Ctrl-C, and waits until the program says that its call has failed.
+    fn interrupt(&self) {
+        self.process.signal(Signal::SIGINT);
+        self.process.wait_for_line("interrupted");
+    }
+
+    fn succeeds(mut self) {
+        let ended = self.process.wait(PATIENCE * 3);
+        assert!(ended.success(), "{}", self.process.log());
+    }
+}
+
+fn start(flags: &[&str]) -> (Cluster, Mount) {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("signals", &[]);
+    let flags = [&["--io-timeout", "300s"], flags].concat();
+    let mount = Mount::of(&cluster, "signals", &flags);
+    (cluster, mount)
+}
+
+fn outage(cluster: &Cluster) -> Outage {
+    Outage::begin(&cluster.directory.join("bucket/signals"))
+}
+
+fn node(cluster: &Cluster) -> &Process {
+    cluster.nodes[0].process.as_ref().unwrap()
+}
+
+#[test]
+fn calls_that_wait_for_the_cluster_end_on_sigkill_and_ctrl_c() {
+    let (cluster, writer) = start(&["--close-sync"]);
+    fs::write(writer.join("file"), [7; 100_000]).unwrap();
+    let mount = cluster.mount("signals");
+    let setup = "f = os.open('file', os.O_RDWR | os.O_DIRECT); d = os.open('.', 0)";
+    let calls = [
+        ("os.fchmod(f, 0o600)", Signal::SIGKILL),
+        ("os.stat('missing')", Signal::SIGINT),
+        ("os.statvfs(f)", Signal::SIGTERM),
+        (
+            "fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB)",
+            Signal::SIGINT,
+        ),
+        ("os.fstat(f)", Signal::SIGKILL),
+        ("os.listdir(d)", Signal::SIGKILL),
+        ("os.readv(f, [mmap.mmap(-1, 4096)])", Signal::SIGINT),
+        ("open('file')", Signal::SIGINT),
+    ];
+    let programs = calls.map(|(call, signal)| (Program::prepare(&mount, setup, call), signal));
+    node(&cluster).freeze();
+    for (mut program, signal) in programs {
+        program.block();
+        program.dies_of(signal);
+    }
+    node(&cluster).signal(Signal::SIGCONT);
+    assert_eq!(fs::read(mount.join("file")).unwrap(), [7; 100_000]);
+}
+
+#[test]
+fn harmless_signals_cause_no_eintr_and_do_not_hide_a_later_sigkill() {
+    let (cluster, mount) = start(&[]);
+    let outage = outage(&cluster);
+    let setup = "
+for name in 'URG', 'CHLD', 'ALRM', 'PROF': handle(getattr(signal, 'SIG' + name))
+f = dirty(str(os.getpid()))";
+    let [patient, killed, stopped] = [(); 3].map(|()| {
+        let program = Program::blocked(&mount, setup, "assert c('fsync', f) == 0");
+        for signal in [
+            Signal::SIGURG,
+            Signal::SIGCHLD,
+            Signal::SIGALRM,
+            Signal::SIGPROF,
+        ] {
+            program.process.signal(signal);
+        }
+        program
+    });
+    // This one came last, so the grace periods of the others are over when it ends.
+    stopped.dies_of(Signal::SIGINT);
+    killed.dies_of(Signal::SIGKILL);
+    outage.end();
+    patient.succeeds();
+}
+
+#[test]
+fn a_killed_close_stores_the_data_and_then_releases_the_locks() {
+    let (cluster, mount) = start(&["--close-sync"]);
+    let other = cluster.mount("signals");
+    fs::write(mount.join("file"), "").unwrap();
+    let open = "f = os.open('file', os.O_RDWR)";
+    let lock = "fcntl.lockf(f, fcntl.LOCK_EX); fcntl.flock(f, fcntl.LOCK_EX)";
+    let read = format!("{lock}; assert os.read(f, 200000) == b'x' * 100000");
+    let mut next = Program::prepare(&other, open, &read);
+    let outage = outage(&cluster);
+    let write = format!("{open}; {lock}; os.write(f, b'x' * 100000)");
+    Program::blocked(&mount, &write, "os.close(f)").dies_of(Signal::SIGKILL);
+    next.block();
+    outage.end();
+    next.succeeds();
+}
+
+#[test]
+fn an_interrupted_write_can_be_repeated_without_writing_twice() {
+    let (cluster, mount) = start(&["--buffer-size", "4M"]);
+    let outage = outage(&cluster);
+    let setup = "handle(signal.SIGINT); f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND)";
+    let append = "
+for n in range(100):
+    while error := c('write', f, bytes([n]) * 65536, 65536):
+        assert error == errno.EINTR
+        print('interrupted')
+os.fsync(f)";
+    let mut program = Program::blocked(&mount, setup, append);
+    program.interrupt();
+    program.block();
+    outage.end();
+    program.succeeds();
+    let expected: Vec<u8> = (0..100).flat_map(|n| [n; 65536]).collect();
+    assert!(fs::read(cluster.mount("signals").join("log")).unwrap() == expected);
+}
+
+#[test]
+fn later_calls_do_not_overtake_an_interrupted_rename() {
+    let (cluster, mount) = start(&[]);
+    fs::write(mount.join("file"), "old").unwrap();
+    fs::create_dir(mount.join("elsewhere")).unwrap();
+    let outage = outage(&cluster);
+    let calls = "
+assert c('rename', b'part', b'file') == errno.EINTR
+print('interrupted')
+os.mkdir('elsewhere/done')
+assert os.stat('file').st_size == 100000";
+    let mut program = Program::blocked(&mount, "handle(signal.SIGINT); dirty('part')", calls);
+    program.interrupt();
+    program.block();
+    let next = Program::blocked(&mount, "", "with open('part', 'w') as f: f.write('next')");
+    outage.end();
+    program.succeeds();
+    next.succeeds();
+    assert_eq!(fs::read(mount.join("file")).unwrap(), [b'x'; 100_000]);
+    assert_eq!(fs::read(mount.join("part")).unwrap(), b"next");
+}
+
+#[test]
+fn an_exchange_that_a_retry_would_undo_ignores_a_handled_signal() {
+    let (cluster, mount) = start(&[]);
+    fs::write(mount.join("old"), "old").unwrap();
+    let outage = outage(&cluster);
+    let mut later = Program::prepare(&mount, "f = dirty('other')", "os.fsync(f)");
+    let exchange = "assert c('renameat2', -100, b'new', -100, b'old', 2) == 0";
+    let program = Program::blocked(&mount, "handle(signal.SIGINT); dirty('new')", exchange);
+    program.process.signal(Signal::SIGINT);
+    later.block();
+    later.dies_of(Signal::SIGINT);
+    outage.end();
+    program.succeeds();
+    assert_eq!(fs::read(mount.join("new")).unwrap(), b"old");
+}
+
+#[test]
+fn cached_pages_are_dropped_when_an_abandoned_change_completes() {
+    let (cluster, mount) = start(&[]);
+    let outage = outage(&cluster);
+    let setup =
+        "handle(signal.SIGINT); f = dirty('file'); pages = mmap.mmap(f, 4096, prot=mmap.PROT_READ)";
+    let punch = "
+assert pages[0] != 0
+assert c('fallocate', f, 3, ctypes.c_long(0), ctypes.c_long(4096)) == errno.EINTR
+print('interrupted')
+while pages[0] != 0: time.sleep(.01)";
+    let program = Program::blocked(&mount, setup, punch);
+    program.interrupt();
+    outage.end();
+    program.succeeds();
+}
+
+#[test]
+fn an_abandoned_open_does_not_keep_a_removed_file() {
+    let (cluster, mount) = start(&[]);
+    let other = cluster.mount("signals");
+    let free = || statvfs(&other.path).unwrap().files_free();
+    let before = free();
+    let outage = outage(&cluster);
+    let writer = Program::blocked(&mount, "f = dirty('file')", "os.fsync(f)");
+    Program::blocked(&other, "", "open('file')").dies_of(Signal::SIGKILL);
+    outage.end();
+    writer.succeeds();
+    assert_eq!(fs::read(other.join("file")).unwrap().len(), 100_000);
+    fs::remove_file(other.join("file")).unwrap();
+    wait_for("the reaper", PATIENCE, || (free() == before).then_some(()));
+}
+
+#[test]
+fn callers_outside_the_pid_namespace_of_the_mount_can_be_interrupted() {
+    let (cluster, mount) = start(&[]);
+    let unshare = ["unshare", "--pid", "--fork", "--kill-child"];
+    let hidden = Mount::wrapped(&unshare, &cluster, "signals", &[]);
+    let open = "f = os.open('file', os.O_RDWR | os.O_CREAT); handle(signal.SIGALRM)";
+    let lock = "assert c('flock', f, fcntl.LOCK_EX) == 0";
+    let holder = Program::prepare(&mount, &format!("{open}; {lock}"), "");
+    let restart = format!("{open}; signal.siginterrupt(signal.SIGALRM, False)");
+    let restarted = Program::blocked(&hidden, &restart, lock);
+    restarted.process.signal(Signal::SIGALRM);
+    Program::blocked(&hidden, open, lock).dies_of(Signal::SIGKILL);
+    let timed = Program::blocked(
+        &hidden,
+        open,
+        "assert c('flock', f, fcntl.LOCK_EX) == errno.EINTR",
+    );
+    timed.process.signal(Signal::SIGALRM);
+    timed.succeeds();
+    holder.dies_of(Signal::SIGKILL);
+    restarted.succeeds();
+    // No interrupted request has left a lock behind.
+    Program::prepare(&mount, &format!("{open}; {lock}"), "").dies_of(Signal::SIGKILL);
+
+    let mut lookup = Program::prepare(&hidden, "", "os.stat('missing')");
+    node(&cluster).freeze();
+    lookup.block();
+    lookup.dies_of(Signal::SIGKILL);
+}
