@@ -166,6 +166,20 @@ impl Fs {
         self.outbox.settled_all(ino).await
     }
 
+    /// `fsync` of a directory: commits all deferred namespace operations and makes the closed files
+    /// in the directory as durable as [`Fs::sync`] does.
+    ///
+    /// Errors: one of those files cannot be flushed, or an acknowledged change in the directory has
+    /// been lost. Each loss is reported once.
+    pub async fn sync_dir(&self, ino: u64) -> FsResult<()> {
+        self.names.sync_dir(ino).await
+    }
+
+    /// `syncfs`: like [`Fs::sync_dir`], for all open and closed files of the mount.
+    pub async fn sync_fs(&self) -> FsResult<()> {
+        self.names.sync_fs().await
+    }
+
     /// Attributes of an inode, with uncommitted data shown.
     pub async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
         self.names.get_attr(ino).await

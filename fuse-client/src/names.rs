@@ -2,10 +2,13 @@
 //!
 //! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings
 //! - [`attr`]: getattr, setattr; [`xattr`]: extended attributes and ACLs
+//! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
 
 pub mod attr;
 pub mod dir;
 pub mod namespace;
+mod publish;
+mod sync;
 pub mod xattr;
 
 use std::sync::Arc;

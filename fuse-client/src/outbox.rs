@@ -1,12 +1,18 @@
 //! The way of every change to the cluster. Changes in held directories are answered first and sent later, in order; all others wait
 //! until those have taken effect.
 //!
-//! - [`ahead`]: what is known of held directories, what may be answered, and the changes that wait
-//! - `send`: sends these, in one session after the other; `holding`: asks for directories where that pays
+//! - [`ahead`]: what is known of held directories, and what may be answered
+//! - `queue`: orders namespace operations and data commits; `turn`: waits for a place in it
+//! - `rejection`: what a rejected operation cancels; `losses`: what programs have yet to be told
+//! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
 
 pub mod ahead;
 mod holding;
+pub(crate) mod losses;
+pub(crate) mod queue;
+mod rejection;
 mod send;
+mod turn;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,6 +27,9 @@ use parking_lot::Mutex;
 use scopeguard::guard;
 
 use self::ahead::{Plan, State};
+use self::losses::Lost;
+use self::queue::Request;
+pub(crate) use self::send::Fate;
 use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
@@ -61,15 +70,15 @@ impl Outbox {
         loop {
             let (planned, queued, answered, at) = {
                 let mut state = ahead.lock();
-                let mark = state.mark();
+                let before = state.queued();
                 let planned = match state.is_idle() || !self.cx.trusted() {
                     true => Plan::Usual,
                     false => plan(&mut state),
                 };
-                (planned, state.queued(), state.mark() - mark, state.at())
+                (planned, state.queued(), state.queued() - before, state.at())
             };
             if answered > 0 {
-                self.cx.metrics.ahead_changes.inc_by(answered);
+                self.cx.metrics.ahead_changes.inc_by(answered as u64);
             }
             let mut moved = match planned {
                 Plan::Answered(answer) => {
@@ -91,50 +100,15 @@ impl Outbox {
         }
     }
 
-    /// Waits until the changes up to `mark` have an outcome.
-    pub(crate) async fn settle_up_to(&self, mark: u64) {
-        let ahead = &self.cx.coherence.ahead;
-        {
-            let mut state = ahead.lock();
-            if state.has_settled(mark) {
-                return;
-            }
-            state.waits(1);
-        }
-        scopeguard::defer!(ahead.lock().waits(-1));
-        ahead.work.notify_one();
-        ahead
-            .until(|state| state.has_settled(mark).then_some(()))
-            .await;
-    }
-
-    async fn settle_soon(&self, mark: u64) -> FsResult<()> {
-        if mark == 0 {
-            return Ok(());
-        }
-        let settled = tokio::time::timeout(WAIT_MAX, self.settle_up_to(mark));
-        settled.await.map_err(|_| Errno::IO)
-    }
-
-    /// Waits until what was answered about these inodes, and about names in them, has taken effect: for questions to the cluster.
-    pub(crate) async fn settled(&self, inos: &[u64]) -> FsResult<()> {
-        let mark = self.cx.coherence.ahead.lock().mark_of(inos);
-        self.settle_soon(mark).await
-    }
-
-    pub(crate) async fn settled_all(&self, ino: Option<u64>) -> FsResult<()> {
-        let mark = self.cx.coherence.ahead.lock().mark();
-        self.settle_soon(mark).await?;
-        let failure = ino.and_then(|ino| self.cx.coherence.ahead.lock().failure(ino));
-        failure.map_or(Ok(()), Err)
-    }
-
-    /// Before something is proposed in the usual way: gives back what is leased of the directories whose names it changes, and
-    /// waits until all that was answered before has taken effect (data: what was answered about its files). Those directories are not
-    /// asked for while the result lives.
-    pub(crate) async fn make_way(&self, op: &Op) -> FsResult<impl Drop + use<'_>> {
+    /// Queues an operation that is not deferred, returns the delegations of the directories that it
+    /// changes, and waits for its turn. They are not requested again while the result lives.
+    pub(crate) async fn admit(&self, op: &Op) -> FsResult<impl Sized + use<'_>> {
         let ahead = &self.cx.coherence.ahead;
         let (mut directories, inos) = named(op);
+        let turn = self.enqueue(Request::Operation {
+            inos: inos.clone(),
+            names: taken_names(op),
+        });
         if let Op::Link(op) = op {
             // It is to have more than one name, and then the directory of the first covers it no longer.
             let cached = self.cx.coherence.cache.attr(op.ino);
@@ -143,30 +117,19 @@ impl Outbox {
         }
         ahead.lock().wishes.proposing(&directories);
         let proposing = guard(directories.clone(), |it| ahead.lock().wishes.proposed(&it));
-        let mark = {
-            let state = ahead.lock();
-            if state.is_idle() {
-                return Ok(proposing);
-            }
+        if !ahead.lock().is_idle() {
             directories.extend(self.moved_directories(op));
-            // Changes of names take effect in the order in which they are answered, wherever they are. Data has its own order.
-            match op {
-                Op::Commit(_) => state.mark_of(&inos),
-                _ => state.mark(),
-            }
-        };
-        self.give_back(&directories).await?;
-        self.settle_soon(mark).await?;
-        let mut state = ahead.lock();
-        // Perhaps a moment ago: nothing may be there that was made after what is missing.
-        // No program waits for an access time.
-        if !matches!(op, Op::SetAttr(op) if op.keep_ctime)
-            && let Some(errno) = directories.iter().find_map(|ino| state.failure_once(*ino))
-        {
-            return Err(errno);
+            self.give_back(&directories).await?;
         }
-        state.ask_about(&inos);
-        Ok(proposing)
+        turn.wait().await?;
+        ahead.lock().ask_about(&inos);
+        Ok((turn, proposing))
+    }
+
+    /// Acknowledged data of a file is lost. Syncs of its directory and of the mount report that.
+    pub(crate) fn data_lost(&self, ino: u64, errno: Errno) {
+        let mut state = self.cx.coherence.ahead.lock();
+        state.losses.record(Lost::Data(ino), errno, true);
     }
 
     /// Inodes that the names of a rename or a rmdir stand for, as far as known.
@@ -247,6 +210,17 @@ impl Outbox {
 
     /// Proposes a change and keeps every attribute that the reply tells.
     pub(crate) async fn mutate(&self, caller: Caller, op: Op) -> FsResult<Changed> {
+        self.mutate_if(caller, op, async { Ok(()) }).await
+    }
+
+    /// Like [`Self::mutate`], if `check` succeeds. It runs when all earlier deferred operations have
+    /// their outcome.
+    pub(crate) async fn mutate_if(
+        &self,
+        caller: Caller,
+        op: Op,
+        check: impl Future<Output = FsResult<()>>,
+    ) -> FsResult<Changed> {
         self.cx.writable()?;
         let generation = self.cx.generation();
         let own_content = match &op {
@@ -255,7 +229,8 @@ impl Outbox {
             Op::SetAttr(change) => change.size.map(|_| change.ino),
             _ => None,
         };
-        let _proposing = self.make_way(&op).await?;
+        let _turn = self.admit(&op).await?;
+        check.await?;
         let begun = Instant::now();
         let answer = self.cx.session().mutate(caller.into(), op).await;
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer
@@ -267,11 +242,19 @@ impl Outbox {
         Ok(self.replied(asked, answer?, own_content.is_some()).await)
     }
 
-    /// Proposes a commit. What it says about each file is in the reply, unless it is refused as a whole.
-    pub(crate) async fn commit(&self, op: Op) -> Result<(v1::Reply, Position), ClientError> {
+    /// Queues a commit of these files. `build` runs when its turn has come, because a file has its
+    /// delegation and version only once it has been created. The reply has a verdict for each file,
+    /// unless the commit is rejected as a whole.
+    pub(crate) async fn commit(
+        &self,
+        inos: &[u64],
+        build: impl FnOnce() -> v1::Commit,
+    ) -> Result<(v1::Reply, Position), ClientError> {
+        let turn = self.enqueue(Request::Commit(inos.to_vec()));
+        turn.wait().await.map_err(unsettled)?;
+        self.cx.coherence.ahead.lock().ask_about(inos);
         let generation = self.cx.generation();
-        let caller = Caller::default().into();
-        let _proposing = self.make_way(&op).await.map_err(unsettled)?;
+        let (caller, op) = (Caller::default().into(), Op::Commit(build()));
         let reply = self.cx.session().mutate_raw(caller, op).await?;
         let at = position_of(reply.position);
         for attr in reply.files.iter().filter_map(|file| file.attr.as_ref()) {
@@ -291,15 +274,27 @@ fn named(op: &Op) -> (Vec<u64>, Vec<u64>) {
         Op::SetAttr(op) => (vec![op.ino], vec![op.ino]),
         Op::SetXattr(op) => (vec![op.ino], vec![op.ino]),
         Op::RemoveXattr(op) => (vec![op.ino], vec![op.ino]),
-        Op::Commit(op) => (vec![], op.files.iter().map(|file| file.ino).collect()),
         Op::Fallocate(op) => (vec![], vec![op.ino]),
         Op::CopyRange(op) => (vec![], vec![op.source, op.target]),
         _ => (vec![], vec![]),
     }
 }
 
+/// The names whose inodes a command moves or removes.
+fn taken_names(op: &Op) -> Vec<(u64, Bytes)> {
+    match op {
+        Op::Unlink(op) => vec![(op.parent, op.name.clone())],
+        Op::Rename(op) if op.exchange => vec![
+            (op.parent, op.name.clone()),
+            (op.new_parent, op.new_name.clone()),
+        ],
+        Op::Rename(op) => vec![(op.parent, op.name.clone())],
+        _ => Vec::new(),
+    }
+}
+
 /// Why a commit is not proposed; the next flush tries again.
-pub(crate) fn unsettled(errno: Errno) -> ClientError {
+fn unsettled(errno: Errno) -> ClientError {
     ClientError::Unavailable {
         waited: WAIT_MAX,
         detail: format!("what was answered before has not taken effect: {errno}"),

@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::kernel::Kernel;
-use crate::outbox::Outbox;
+use crate::outbox::{Fate, Outbox};
 
 /// How often open files and unused delegations are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
@@ -68,7 +68,10 @@ impl Upkeep {
             return;
         }
         let files = data.clone();
-        runtime.spawn(outbox.clone().run_ahead(move |ino| files.orphaned(ino)));
+        runtime.spawn(outbox.clone().run_ahead(move |fate| match fate {
+            Fate::Orphaned(ino) => files.orphaned(ino),
+            Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
+        }));
         runtime.spawn(data.clone().run_flusher());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());

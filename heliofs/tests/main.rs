@@ -79,6 +79,7 @@ mod packaging;
 mod privacy;
 mod proxy_group;
 mod proxy_writeback;
+mod publishing;
 mod released;
 mod rolling_upgrade;
 mod safe_close;

@@ -221,6 +221,9 @@ impl Kernel {
                 }
             }
         }
+        if !how.truncate {
+            self.cx.coherence.ahead.lock().losses.opened(ino);
+        }
         // It stays open.
         ScopeGuard::into_inner(opened);
         Ok(self.cx.coherence.cache.keep_pages(ino, data_seq))

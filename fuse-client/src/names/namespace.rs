@@ -1,7 +1,7 @@
 //! Names: lookup, create, link, unlink, rename, symlinks.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -204,7 +204,7 @@ impl Names {
         };
         let session = self.cx.session();
         let changed = if open {
-            let _proposing = self.outbox.make_way(&Op::Create(create.clone())).await?;
+            let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
             let asked = (self.cx.generation(), Instant::now());
             let reply = self.cx.session().create_open(caller.into(), create).await?;
             self.outbox.replied(asked, reply, false).await
@@ -222,7 +222,7 @@ impl Names {
     }
 
     pub(crate) async fn unlink(
-        &self,
+        self: &Arc<Self>,
         parent: u64,
         name: &[u8],
         directory: bool,
@@ -243,7 +243,8 @@ impl Names {
             name: name.clone(),
             directory,
         });
-        let changed = self.outbox.mutate(caller, op).await?;
+        let removable = self.check_removable(parent, &name);
+        let changed = self.outbox.mutate_if(caller, op, removable).await?;
         self.named(&changed, parent, &name, 0);
         if changed.reply.orphaned
             && let Some(attr) = &changed.reply.attr
@@ -281,9 +282,9 @@ impl Names {
         directories.dedup();
         self.outbox.hold_to_defer(&directories).await;
         let (from, to) = ((parent, &name[..]), (new_parent, &new_name[..]));
-        self.store_before_renaming(from, to).await?;
+        self.commit_named(from).await?;
         if exchange {
-            self.store_before_renaming(to, from).await?;
+            self.commit_named(to).await?;
         }
         let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
         let plan = |ahead: &mut State| {
@@ -302,7 +303,13 @@ impl Names {
             no_replace,
             exchange,
         });
-        let changed = self.outbox.mutate(caller, op).await?;
+        let complete = async {
+            if exchange {
+                self.check_complete(to).await?;
+            }
+            self.check_complete(from).await
+        };
+        let changed = self.outbox.mutate_if(caller, op, complete).await?;
         told();
         let reply = &changed.reply;
         let moved = reply.attr.ok_or(Errno::IO)?;
@@ -331,42 +338,6 @@ impl Names {
         Ok(())
     }
 
-    /// Whoever writes a file aside and then gives it its name wants others to find it whole, or the one of before, whatever becomes of this
-    /// machine or the bucket: its data is stored first. Where nobody else has ever looked, only if it takes the place of something.
-    async fn store_before_renaming(
-        self: &Arc<Self>,
-        (parent, name): (u64, &[u8]),
-        (new_parent, new_name): (u64, &[u8]),
-    ) -> FsResult<()> {
-        if self.data.dirty.lock().is_empty() && !self.data.has_lost.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let cache = &self.cx.coherence.cache;
-        let is_leased = |ino| self.cx.coherence.ahead.lock().is_leased(ino);
-        let was_never_shared = self.cx.coherence.ahead.lock().was_never_shared(new_parent);
-        if was_never_shared && let Looked::Absent = self.lookup(new_parent, new_name).await? {
-            return Ok(());
-        }
-        let ino = match cache.lookup(parent, name) {
-            Found::Attr(attr, _) if !is_leased(parent) => attr.ino,
-            _ => match self.lookup(parent, name).await? {
-                Looked::Found(found) => found.attr.ino,
-                Looked::Absent => return Ok(()),
-            },
-        };
-        let inodes = &self.cx.coherence.inodes;
-        match (inodes.get(ino), inodes.lost(ino)) {
-            (Some(inode), _) => self.data.flush(&inode).await,
-            // It can still be moved out of the way.
-            (None, Some(lost))
-                if let Looked::Found(_) = self.lookup(new_parent, new_name).await? =>
-            {
-                Err(lost)
-            }
-            (None, _) => Ok(()),
-        }
-    }
-
     pub(crate) async fn link(
         &self,
         ino: u64,
@@ -380,15 +351,12 @@ impl Names {
             parent,
             name: name.clone(),
         });
-        // Who comes by the new name waits for no directory: what was closed early has a hold of its own by then, or is stored.
-        let _proposing = self.outbox.make_way(&op).await?;
-        if let Some(inode) = self.cx.coherence.inodes.get(ino)
-            && inode.lock().is_held_back()
-            && !self.cx.holds_write_lease(ino)
-        {
-            self.data.flush(&inode).await?;
-        }
-        let changed = self.outbox.mutate(caller, op).await?;
+        // The delegation of the file's directory has been returned by then, so no later close can
+        // rely on it. It would not protect readers who use the new name.
+        let changed = self
+            .outbox
+            .mutate_if(caller, op, self.commit_file(ino))
+            .await?;
         self.named(&changed, parent, &name, ino);
         changed.entry(&self.cx)
     }

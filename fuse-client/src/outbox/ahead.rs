@@ -9,7 +9,7 @@
 //! An inode in here has exactly one name, in a leased directory (or is a leased directory). Its attributes are known here
 //! ([`Node::attr`]) until something is proposed about it in the usual way; from then on they are asked for in the usual way.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
 use std::time::Instant;
 
@@ -20,6 +20,9 @@ use meta_client::Recalled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
+use super::losses::{Losses, Lost, Observer};
+use super::queue::Queue;
+use super::rejection::{Rejected, reject};
 use crate::errno::Errno;
 use crate::fs::Caller;
 use crate::names::namespace::NewNode;
@@ -84,14 +87,6 @@ struct Node {
     known_seq: u64,
 }
 
-/// What came of a deferred change, for whoever asks later.
-#[derive(Clone, Copy, Debug)]
-struct Failure {
-    errno: Errno,
-    /// An operation was refused because of it.
-    told: bool,
-}
-
 /// See the module.
 #[derive(Debug, Default)]
 pub struct State {
@@ -100,17 +95,7 @@ pub struct State {
     /// Names in all of them.
     names: usize,
     uses: u64,
-    /// Answered and not sent.
-    queue: VecDeque<Queued>,
-    /// When the first of them was answered.
-    since: Option<Instant>,
-    /// Changes that were ever answered, and those of them of which the outcome is known.
-    answered: u64,
-    settled: u64,
-    /// The last change that is about an inode, or about names in a directory.
-    pending: HashMap<u64, u64>,
-    /// How many wait for changes to be settled: then they are not held back to be gathered.
-    waiting: usize,
+    pub(crate) queue: Queue,
     /// Directories that are being given back, each with the recall to be answered (grant 0: none). Meanwhile nothing is answered here.
     returning: BTreeSet<Recalled>,
     /// They are given back since they can't be relied on: others may have been let in.
@@ -123,7 +108,7 @@ pub struct State {
     time: i64,
     /// Everything that this mount was told reflects this position or an earlier one.
     at: Position,
-    failures: HashMap<u64, Failure>,
+    pub(crate) losses: Losses,
     /// Which directories are worth asking for.
     pub(crate) wishes: holding::Wishes,
 }
@@ -203,7 +188,7 @@ pub enum Listed {
 impl State {
     /// Whether nothing is leased, and nothing under way: the usual way is the only one.
     pub fn is_idle(&self) -> bool {
-        self.directories.is_empty() && self.pending.is_empty() && self.failures.is_empty()
+        self.directories.is_empty() && self.queue.pending().len() == 0
     }
 
     /// Whether this mount has the directory's write lease.
@@ -223,7 +208,7 @@ impl State {
 
     /// Whether changes about the inode are under way.
     pub fn is_pending(&self, ino: u64) -> bool {
-        self.pending.contains_key(&ino)
+        self.queue.last_on(&[ino]) != 0
     }
 
     /// The position that answers of now reflect.
@@ -357,53 +342,45 @@ impl State {
 
     /// All changes that were answered so far have an outcome.
     pub fn is_settled(&self) -> bool {
-        self.settled == self.answered
+        self.has_settled(self.mark())
     }
 
     /// Changes that were answered and not sent.
     pub fn queued(&self) -> usize {
-        self.queue.len()
+        self.queue.unsent()
     }
 
     /// What has to be settled for everything that was answered until now to be.
     pub fn mark(&self) -> u64 {
-        self.answered
+        self.queue.last_deferred()
     }
 
     /// As [`State::mark`], for what concerns these inodes; 0: nothing does.
     pub fn mark_of(&self, inos: &[u64]) -> u64 {
-        let marks = inos.iter().filter_map(|ino| self.pending.get(ino));
-        marks.max().copied().unwrap_or(0)
+        self.queue.last_on(inos)
     }
 
     /// Whether the outcome of the changes up to `mark` is known.
     pub fn has_settled(&self, mark: u64) -> bool {
-        self.settled >= mark
+        mark <= self.mark() && self.queue.is_done_up_to(mark)
     }
 
     /// Somebody waits for changes to be settled (1), or does no longer (-1).
     pub fn waits(&mut self, change: isize) {
-        self.waiting = self.waiting.saturating_add_signed(change);
+        if change > 0 {
+            self.queue.hurry();
+        }
     }
 
     /// When what is queued is to be sent at the latest; `None`: at once. Nothing is queued: `Err`.
     #[expect(clippy::result_unit_err, reason = "there is nothing to say")]
     pub fn due(&self, batch: usize, gather: std::time::Duration) -> Result<Option<Instant>, ()> {
-        match self.since {
-            _ if self.queue.is_empty() => Err(()),
-            Some(since) if self.waiting == 0 && self.queue.len() < batch => {
-                Ok(Some(since + gather))
-            }
-            _ => Ok(None),
-        }
+        self.queue.due(batch, gather).ok_or(())
     }
 
     /// Takes up to `count` changes to be sent.
     pub fn take(&mut self, count: usize) -> Vec<Queued> {
-        let count = count.min(self.queue.len());
-        let taken = self.queue.drain(..count).collect();
-        self.since = (!self.queue.is_empty()).then(Instant::now);
-        taken
+        self.queue.take(count, Instant::now())
     }
 
     /// Changes took effect at `at`, in the order in which they were taken. Returns attributes that are known now, and
@@ -412,7 +389,6 @@ impl State {
         self.saw(at);
         let (mut known, mut made) = (Vec::new(), Vec::new());
         for queued in changes {
-            self.settled = self.settled.max(queued.number);
             if let Some(Op::Create(create)) = &queued.change.op {
                 if let Some(attr) = self.attr_mut(create.ino) {
                     attr.data_seq = at.seq;
@@ -423,12 +399,11 @@ impl State {
             }
         }
         for queued in changes {
-            for ino in queued.all_inos() {
-                if self.pending.get(&ino) == Some(&queued.number) {
-                    self.pending.remove(&ino);
-                    known.extend(self.known(ino).filter(|_| !self.suspended));
-                }
-            }
+            self.queue.finish(queued.number);
+            let done = queued
+                .all_inos()
+                .filter(|ino| !self.suspended && !self.is_pending(*ino));
+            known.extend(done.filter_map(|ino| self.known(ino)));
         }
         (known, made)
     }
@@ -437,57 +412,48 @@ impl State {
         self.nodes.get_mut(&ino)?.attr.as_mut()
     }
 
-    /// Of the changes that were `taken`, the first is refused, and with it all that build on it: those that name an inode which a lost
-    /// one names. `all`: every change is. The others wait to be sent again. Whatever was known here is forgotten. Returns the lost
-    /// changes, and the directories that were leased.
+    /// The first of the changes that were `taken` is rejected, or `all` changes are. Those that
+    /// depend on it are lost too, and the others are sent again. Whatever was known here is
+    /// forgotten. Returns the lost changes and the directories that were delegated.
     pub fn refused_from(
         &mut self,
         taken: &[Queued],
         all: bool,
         errno: Errno,
     ) -> (Vec<Queued>, Vec<u64>) {
-        let mut spoilt: HashSet<u64> = taken.iter().take(1).flat_map(Queued::all_inos).collect();
-        let unsettled = taken.iter().cloned().chain(std::mem::take(&mut self.queue));
-        let mut lost = Vec::new();
-        self.pending.clear();
-        for queued in unsettled {
-            if all || queued.all_inos().any(|ino| spoilt.contains(&ino)) {
-                spoilt.extend(queued.all_inos());
-                lost.push(queued);
-            } else {
-                self.pending
-                    .extend(queued.all_inos().map(|ino| (ino, queued.number)));
-                self.queue.push_back(queued);
-            }
-        }
-        let failure = Failure { errno, told: false };
-        self.failures
-            .extend(spoilt.into_iter().map(|ino| (ino, failure)));
+        let rejected = match all {
+            true => Rejected::All,
+            false => Rejected::One(taken.first().map_or(0, |first| first.number)),
+        };
+        self.reject(rejected, errno)
+    }
+
+    /// See [`State::refused_from`].
+    pub(crate) fn reject(&mut self, rejected: Rejected, errno: Errno) -> (Vec<Queued>, Vec<u64>) {
+        let parent_of = |ino| Some(self.nodes.get(&ino)?.parent).filter(|it| *it != 0);
+        let (queue, losses) = (&mut self.queue, &mut self.losses);
+        let lost = reject(queue, losses, (rejected, errno), parent_of, Instant::now());
         let leased = self.leased();
         self.directories.clear();
         self.nodes.clear();
         self.names = 0;
         self.inos.clear();
-        self.since = self.queue.front().map(|_| Instant::now());
-        self.settle_before_queue();
         (lost, leased)
     }
 
     /// Nothing is under way: all before the first change that waits has its outcome.
     pub fn settle_before_queue(&mut self) {
-        let next = self.queue.front();
-        self.settled = next.map_or(self.answered, |next| next.number - 1);
+        self.queue.finish_sent();
     }
 
     /// Inodes and directories of which answered changes were lost, and those of which it isn't known yet.
     pub fn lost(&self) -> Vec<u64> {
-        let known = self.failures.keys();
-        known.chain(self.pending.keys()).copied().collect()
+        self.losses.affected().chain(self.queue.pending()).collect()
     }
 
     /// Inodes and directories of which changes were answered that have no outcome yet.
     pub fn unsettled(&self) -> Vec<u64> {
-        self.pending.keys().copied().collect()
+        self.queue.pending().collect()
     }
 
     /// The numbers that were reserved may not be what the cluster knows.
@@ -495,21 +461,15 @@ impl State {
         self.inos.clear();
     }
 
-    /// What became of changes of this inode, or of names in this directory, that were answered and could not be made. For fsync,
-    /// which says so every time.
+    /// The error that `fsync` has yet to report for lost changes of this inode or of names in it.
     pub fn failure(&self, ino: u64) -> Option<Errno> {
-        self.failures.get(&ino).map(|failure| failure.errno)
+        let unreported = self.losses.unreported(Observer::Fsync);
+        unreported.get(&Lost::Operation(ino)).copied()
     }
 
-    /// As [`State::failure`], for operations in a directory: said once. Never as what is true of the refused name only: after
-    /// ESTALE or EEXIST the kernel would try again, and `rm -f` takes ENOENT for success.
+    /// Like [`State::failure`], but the error counts as reported.
     pub fn failure_once(&mut self, ino: u64) -> Option<Errno> {
-        let failure = self.failures.get_mut(&ino)?;
-        let errno = match failure.errno {
-            errno @ (Errno::NOSPC | Errno::DQUOT | Errno::ROFS) => errno,
-            _ => Errno::IO,
-        };
-        (!std::mem::replace(&mut failure.told, true)).then_some(errno)
+        self.losses.report(Observer::Fsync, Lost::Operation(ino))
     }
 
     // ---- what is known
@@ -582,13 +542,13 @@ impl State {
         leased.copied().collect()
     }
 
-    /// Directory and name of each inode in a leased directory.
+    /// Directory and name of each inode that is in a leased directory or was never created.
     pub fn names(&self) -> HashMap<u64, (u64, Bytes)> {
         let names = self.directories.iter().flat_map(|(parent, directory)| {
             let names = directory.names.iter();
             names.map(|(name, entry)| (entry.ino, (*parent, name.clone())))
         });
-        names.collect()
+        names.chain(self.losses.names()).collect()
     }
 
     /// The leased directory that names this inode.
@@ -612,8 +572,18 @@ impl Queued {
     }
 
     /// Everything that it is about.
-    fn all_inos(&self) -> impl Iterator<Item = u64> {
+    pub(crate) fn all_inos(&self) -> impl Iterator<Item = u64> {
         self.parents().chain(self.inos.iter().copied())
+    }
+
+    /// The name that it creates.
+    pub(crate) fn new_name(&self) -> Option<(u64, Bytes)> {
+        match self.change.op.as_ref()? {
+            Op::Create(op) => Some((op.parent, op.name.clone())),
+            Op::Link(op) => Some((op.parent, op.name.clone())),
+            Op::Rename(op) => Some((op.new_parent, op.new_name.clone())),
+            Op::Unlink(_) | Op::SetAttr(_) => None,
+        }
     }
 
     /// What loses its name.

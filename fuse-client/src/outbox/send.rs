@@ -13,6 +13,7 @@ use meta_client::{ClientError, Session, Watcher};
 use tokio::time::sleep_until;
 
 use super::ahead::Queued;
+use super::rejection::Rejected;
 use super::{BATCH, Outbox};
 use crate::context::{all_of, paths};
 use crate::data::write::conflict::Base;
@@ -28,9 +29,17 @@ const GATHER: Duration = Duration::from_millis(10);
 const INOS: u32 = 4096;
 const INOS_LOW: u64 = 2048;
 
+/// What the data path has to know about a file after a deferred operation.
+pub(crate) enum Fate<'a> {
+    /// It has lost its last name.
+    Orphaned(u64),
+    /// Its creation was rejected.
+    NotCreated(&'a v1::Create),
+}
+
 impl Outbox {
-    /// Sends what was answered ahead, until the mount ends. `orphaned` is told of inodes that have lost their last names.
-    pub(crate) async fn run_ahead(self: Arc<Self>, orphaned: impl Fn(u64)) {
+    /// Sends what was answered ahead, until the mount ends.
+    pub(crate) async fn run_ahead(self: Arc<Self>, notify: impl Fn(Fate<'_>)) {
         let ahead = &self.cx.coherence.ahead;
         let stop = self.cx.stop.clone();
         loop {
@@ -47,7 +56,7 @@ impl Outbox {
                 }
             }
             let changes = ahead.lock().take(BATCH);
-            self.send_changes(changes, &orphaned).await;
+            self.send_changes(changes, &notify).await;
         }
     }
 
@@ -105,7 +114,7 @@ impl Outbox {
         }
     }
 
-    async fn send_changes(&self, changes: Vec<Queued>, orphaned: impl Fn(u64)) {
+    async fn send_changes(&self, changes: Vec<Queued>, notify: impl Fn(Fate<'_>)) {
         if changes.is_empty() {
             return;
         }
@@ -115,7 +124,7 @@ impl Outbox {
         let generation = self.cx.generation();
         let (session, reply) = match self.send_surely(&changes).await {
             Ok(answered) => answered,
-            Err(errno) => return self.changes_failed(&changes, true, errno),
+            Err(errno) => return self.changes_failed(Rejected::All, errno, &notify),
         };
         let at = position_of(reply.position);
         self.cx.metrics.ahead_batches.inc();
@@ -125,9 +134,6 @@ impl Outbox {
         let known = {
             let mut state = self.cx.coherence.ahead.lock();
             let (known, mut made) = state.took_effect(done, at);
-            if refused.is_empty() {
-                state.settle_before_queue();
-            }
             // Without a lease of its own it is this mount's only as long as the directory that names it is.
             made.retain(|ino| !session.holds_directory(Ino(*ino)));
             state.give_back(made);
@@ -157,13 +163,21 @@ impl Outbox {
                 session.return_directory(Ino(queued.inos[0]));
             }
         }
-        if !refused.is_empty() {
-            self.changes_failed(refused, false, reply.refused().into());
+        if let Some(first) = refused.first() {
+            self.cx.coherence.ahead.wake();
+            match self.examine(&session, first, reply.refused()).await {
+                Some(rejected) => self.changes_failed(rejected, reply.refused().into(), &notify),
+                None => drop(self.cx.coherence.ahead.lock().queue.revise(|_| true)),
+            }
         } else if !reply.deferrable {
             self.cx.coherence.ahead.suspend();
         }
         self.cx.coherence.ahead.wake();
-        reply.orphans.into_iter().for_each(orphaned);
+        reply
+            .orphans
+            .into_iter()
+            .map(Fate::Orphaned)
+            .for_each(notify);
     }
 
     /// What the caches know from before these changes is outdated; files that they made have a content now.
@@ -199,18 +213,64 @@ impl Outbox {
         }
     }
 
-    /// The first of these changes is refused, or `all` that were answered are. What builds on them is lost, too.
-    fn changes_failed(&self, changes: &[Queued], all: bool, errno: Errno) {
+    /// Looks for the directory that a rejected `mkdir` has lost against, if entries wait to go
+    /// there. Returns `None` if contact was lost meanwhile: then the operation is sent again.
+    async fn examine(
+        &self,
+        session: &Session,
+        queued: &Queued,
+        verdict: FsError,
+    ) -> Option<Rejected> {
+        let (ahead, number) = (&self.cx.coherence.ahead, queued.number);
+        // Nothing more is deferred on top of the rejected operation.
+        ahead.suspend();
+        let is_used = ahead.lock().queue.last_on(&queued.inos) > number;
+        let mkdir = match &queued.change.op {
+            Some(change::Op::Create(op))
+                if op.kind() == v1::FileKind::Directory
+                    && verdict == FsError::Exists
+                    && is_used =>
+            {
+                op
+            }
+            _ => return Some(Rejected::One(number)),
+        };
+        match session
+            .try_lookup(Ino(mkdir.parent), mkdir.name.clone())
+            .await
+        {
+            Ok((Some(winner), _)) => Some(Rejected::Mkdir { number, winner }),
+            Ok((None, _)) | Err(ClientError::Verdict(_)) => Some(Rejected::One(number)),
+            Err(_) => session.lease_valid().then_some(Rejected::One(number)),
+        }
+    }
+
+    /// Counts and logs the rejected operations and those that depend on them.
+    fn changes_failed(&self, rejected: Rejected, errno: Errno, notify: impl Fn(Fate<'_>)) {
         let lost = {
             let mut state = self.cx.coherence.ahead.lock();
-            let (lost, leased) = state.refused_from(changes, all, errno);
+            let (lost, leased) = state.reject(rejected, errno);
             state.give_back(leased);
             lost
         };
         self.cx.metrics.ahead_lost.inc_by(lost.len() as u64);
         for queued in lost {
             let (ino, change) = paths::describe(&queued.change);
+            let name = match queued.change.op {
+                Some(change::Op::Create(op)) => {
+                    notify(Fate::NotCreated(&op));
+                    Some(op.name)
+                }
+                Some(change::Op::Link(op)) => Some(op.name),
+                Some(change::Op::Unlink(op)) => Some(op.name),
+                Some(change::Op::Rename(op)) => Some(op.name),
+                Some(change::Op::SetAttr(_)) | None => None,
+            };
             self.cx.log_of(ino, move |path| {
+                let path = match name.filter(|_| path.starts_with('/')) {
+                    Some(name) => format!("{}/{}", path.trim_end_matches('/'), String::from_utf8_lossy(&name)),
+                    None => path.to_owned(),
+                };
                 tracing::error!(path, change, %errno, "a change that was answered did not take effect");
             });
         }

@@ -57,10 +57,7 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
     let synced = File::open(&top).and_then(|top| top.sync_all());
     let linked = linked.join().unwrap();
     println!("answered: {answered:?}, synced: {synced:?}, linked: {linked:?}");
-    assert!(
-        synced.is_ok() || linked.is_err(),
-        "it is there, and what was answered before is not"
-    );
+    linked.expect("the link does not depend on the removal");
     wait_for("the same file everywhere", Duration::from_secs(30), || {
         (fs::read(top.join("file")).ok()? == b"of b").then_some(())
     });

@@ -92,6 +92,14 @@ impl Opens {
         number
     }
 
+    /// The inodes that sessions other than this one have open.
+    pub(crate) fn of_others(&self, session: u64) -> Vec<u64> {
+        let others = self.sessions.iter().filter(|(id, _)| **id != session);
+        others
+            .flat_map(|(_, opens)| opens.inos.keys().copied())
+            .collect()
+    }
+
     /// The number of the session's registration; 0: its hello named it, or there is none.
     pub fn number(&self, session: u64, ino: u64) -> u64 {
         let opens = self.sessions.get(&session);

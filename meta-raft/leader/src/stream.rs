@@ -7,6 +7,7 @@ mod holds;
 mod mutation;
 mod reclaim;
 mod round;
+mod subtree;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -150,5 +150,9 @@ impl Data {
             0 => Trouble::Lost,
             _ => Trouble::Superseded,
         });
+        drop(state);
+        if let Some(errno) = lost.filter(|_| cause.is_some() && bytes > 0) {
+            self.outbox.data_lost(ino, errno);
+        }
     }
 }

@@ -11,7 +11,6 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
 use heliofs_proto::v1;
-use heliofs_proto::v1::command::Op;
 use meta_client::ClientError;
 
 use super::batches::Upload;
@@ -24,7 +23,6 @@ use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::meta_cache::Generation;
-use crate::outbox::unsettled;
 
 /// Times that a flush uploads again because its segment ids were closed.
 const FENCED_MAX: usize = 3;
@@ -342,38 +340,17 @@ impl Data {
         if group.files.is_empty() {
             return;
         }
-        // Before the conditions are read: a file has its lease once its create is answered.
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
-        let settled = self.outbox.settled(&inos).await;
-        let session = self.cx.session();
-        let commits = group.files.iter_mut().map(|file| {
-            let leased = session.owes_write_lease(Ino(file.inode.ino));
-            file.extents.sort_unstable_by_key(|extent| extent.offset);
-            let ends = file.extents.iter().map(|it| it.offset + it.length);
-            let state = file.inode.lock();
-            let base = state.condition(leased);
-            v1::FileCommit {
-                ino: file.inode.ino,
-                extents: file.extents.clone(),
-                size_min: ends.max().unwrap_or(0),
-                mtime: state.mtime_on_wire(),
-                // Cleared at once when the write was made.
-                kill_suidgid: false,
-                base_seq: base.map(|base| base.data_seq),
-                known_seq: base.map(|base| base.known_seq),
-                uid: state.writer,
-                reservation: self.reservation_of(file.inode),
-            }
-        });
-        let op = Op::Commit(v1::Commit {
-            files: commits.collect(),
-            segments: group.segments.clone(),
-        });
         let generation = self.cx.generation();
-        let committed = match settled {
-            Ok(()) => self.outbox.commit(op).await,
-            Err(errno) => Err(unsettled(errno)),
+        let build = || v1::Commit {
+            files: group
+                .files
+                .iter_mut()
+                .map(|file| self.file_commit(file))
+                .collect(),
+            segments: group.segments.clone(),
         };
+        let committed = self.outbox.commit(&inos, build).await;
         if let Ok((reply, _)) = &committed
             && reply.files.is_empty()
             && group.files.len() > 1
@@ -428,6 +405,26 @@ impl Data {
         }
     }
 
+    fn file_commit(&self, file: &mut FilePart<'_>) -> v1::FileCommit {
+        let leased = self.cx.session().owes_write_lease(Ino(file.inode.ino));
+        file.extents.sort_unstable_by_key(|extent| extent.offset);
+        let ends = file.extents.iter().map(|it| it.offset + it.length);
+        let state = file.inode.lock();
+        let base = state.condition(leased);
+        v1::FileCommit {
+            ino: file.inode.ino,
+            extents: file.extents.clone(),
+            size_min: ends.max().unwrap_or(0),
+            mtime: state.mtime_on_wire(),
+            // Cleared at once when the write was made.
+            kill_suidgid: false,
+            base_seq: base.map(|base| base.data_seq),
+            known_seq: base.map(|base| base.known_seq),
+            uid: state.writer,
+            reservation: self.reservation_of(file.inode),
+        }
+    }
+
     /// A file's part of a commit took effect.
     fn committed(
         &self,
@@ -479,8 +476,13 @@ impl Data {
             }
             ClientError::Verdict(FsError::Stale | FsError::NotFound) => {
                 // The inode is gone (its last name was removed elsewhere and nobody had it open any more).
+                let why = if state.unlinked {
+                    Overtaken::Gone
+                } else {
+                    Overtaken::Removed
+                };
                 drop(state);
-                self.give_over(inode, Overtaken::Gone);
+                self.give_over(inode, why);
                 Refused::Failed(Errno::STALE)
             }
             // What was uploaded stays: the same commit is proposed again by the next flush. When the session is over, the next

@@ -3,7 +3,7 @@
 
 use super::{
     Bytes, Caller, Directory, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan, QUEUE_MAX,
-    Queued, State, v1,
+    State, v1,
 };
 use crate::names::attr::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
@@ -14,13 +14,10 @@ const SETGID: u32 = 0o2000;
 impl State {
     /// Whether a change of names in this directory may be answered; `Err`: what to do instead.
     fn may_change(&mut self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
-        if let Some(errno) = self.failure_once(directory) {
-            return Err(Plan::Answered(Err(errno)));
-        }
         if !self.is_leased(directory) {
             return Err(Plan::Usual);
         }
-        if self.is_frozen() || self.queue.len() >= QUEUE_MAX {
+        if self.is_frozen() || self.queued() >= QUEUE_MAX {
             return Err(Plan::Wait);
         }
         Ok(())
@@ -36,7 +33,6 @@ impl State {
     /// `inos`: what it is about beside the directories that it names; first what the name stands for, of a rename then what is
     /// replaced.
     fn push(&mut self, caller: Caller, time: i64, op: Op, inos: Vec<u64>) {
-        self.answered += 1;
         // If it comes late, it must not hit what others have put there.
         let (ino, replaces) = match &op {
             Op::Unlink(_) => (inos[0], None),
@@ -45,23 +41,15 @@ impl State {
         };
         // Nor what they have done to the inode that it removes, replaces or changes.
         let covered = self.nodes.get(&replaces.unwrap_or(inos[0]));
-        let queued = Queued {
-            number: self.answered,
-            change: v1::Change {
-                caller: Some(caller.into()),
-                time,
-                op: Some(op),
-                ino,
-                replaces,
-                known_seq: covered.map(|node| node.known_seq),
-            },
-            inos,
+        let change = v1::Change {
+            caller: Some(caller.into()),
+            time,
+            op: Some(op),
+            ino,
+            replaces,
+            known_seq: covered.map(|node| node.known_seq),
         };
-        for ino in queued.all_inos() {
-            self.pending.insert(ino, queued.number);
-        }
-        self.since.get_or_insert_with(Instant::now);
-        self.queue.push_back(queued);
+        self.queue.defer(change, inos, Instant::now());
     }
 
     /// Names in `directory` change at `time`: their lengths by `length`, its subdirectories by `subdirectories`.
@@ -89,6 +77,24 @@ impl State {
     /// Whether the lease of its directory reaches to the inode: not if others had it open, or it has more names.
     fn covers(&self, entry: Entry) -> bool {
         self.nodes.contains_key(&entry.ino)
+    }
+
+    /// Whether this mount's delegations cover a directory and everything below it.
+    fn holds_tree(&self, top: u64) -> bool {
+        let mut left = vec![top];
+        while let Some(ino) = left.pop() {
+            let Some(directory) = self.directories.get(&ino) else {
+                return false;
+            };
+            for entry in directory.names.values().copied() {
+                match entry.kind {
+                    FileKind::Directory => left.push(entry.ino),
+                    _ if !self.covers(entry) => return false,
+                    _ => {}
+                }
+            }
+        }
+        true
     }
 
     fn take_entry(&mut self, parent: u64, name: &[u8]) {
@@ -202,7 +208,8 @@ impl State {
         let Some(entry) = self.entry(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
-        if !self.covers(entry) {
+        let sources = self.losses.sources(Instant::now());
+        if sources.is_some_and(|it| it.contains(&entry.ino)) || !self.covers(entry) {
             return Plan::Usual;
         }
         match (directory, entry.kind == FileKind::Directory) {
@@ -261,8 +268,8 @@ impl State {
             }
             // Whether it would lie below itself is not known here.
             _ if is_directory && parent != new_parent => return Plan::Usual,
-            // Another mount may hold it.
-            _ if is_directory && !self.is_leased(moved.ino) => return Plan::Usual,
+            // Another mount may hold it, or have unflushed files below it.
+            _ if is_directory && !self.holds_tree(moved.ino) => return Plan::Usual,
             _ => {}
         }
         let mut inos = vec![moved.ino];
@@ -310,7 +317,7 @@ impl State {
         if change.size.is_some() || change.mode.is_some() && symlink {
             return Plan::Usual;
         }
-        if self.is_frozen() || self.queue.len() >= QUEUE_MAX {
+        if self.is_frozen() || self.queued() >= QUEUE_MAX {
             return Plan::Wait;
         }
         let time = self.stamp(now, &[ino]);

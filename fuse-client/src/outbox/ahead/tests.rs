@@ -103,7 +103,7 @@ fn a_leased_directory_knows_what_becomes_of_its_names() {
     answered(state.rename(from, to, false, BY)).unwrap();
     answered(state.unlink((sub.ino, &name("moved")), false, BY)).unwrap();
     let expects = |queued: &Queued| (queued.change.ino, queued.change.replaces);
-    let expected: Vec<_> = state.queue.iter().map(expects).skip(3).collect();
+    let expected: Vec<_> = state.queue.deferred().map(expects).skip(3).collect();
     assert_eq!(
         expected,
         [
@@ -165,21 +165,17 @@ fn changes_are_settled_in_order_and_fail_from_the_first_on() {
     lost.sort_unstable();
     assert_eq!(lost, [10, 101]);
     assert!(state.is_settled() && !state.is_leased(10));
-    assert_eq!(state.failure(10), Some(Errno::EXIST));
     assert_eq!(
-        (state.failure(102), state.failure(100)),
-        (Some(Errno::EXIST), None)
+        [10, 102, 100].map(|ino| state.failure(ino)),
+        [Some(Errno::IO), Some(Errno::IO), None]
     );
     assert_eq!(
-        state.failure_once(10),
-        Some(Errno::IO),
-        "the kernel would try again after EEXIST, and succeed"
+        [10, 10].map(|ino| state.losses.fsync(ino)),
+        [Some(Errno::IO), None]
     );
-    assert_eq!(state.failure_once(10), None);
     assert_eq!(
-        state.failure(10),
-        Some(Errno::EXIST),
-        "fsync says it every time"
+        [102, 102].map(|ino| state.losses.fsync(ino)),
+        [Some(Errno::IO); 2]
     );
 }
 
@@ -199,12 +195,12 @@ fn a_refusal_takes_along_just_the_changes_that_build_on_it() {
     let sent = state.take(3);
     let (lost, _) = state.refused_from(&sent, false, Errno::EXIST);
     let numbers = |changes: &[Queued]| changes.iter().map(|it| it.number).collect::<Vec<_>>();
-    assert_eq!(numbers(&lost), [4, 6, 7]);
+    assert_eq!(numbers(&lost), [4, 6]);
     assert!(state.has_settled(4) && !state.has_settled(state.mark_of(&[before])));
     let failures = [x, y, z, before, apart].map(|ino| state.failure(ino).is_some());
     assert_eq!(failures, [true, true, false, false, false]);
     let rest = state.take(64);
-    assert_eq!(numbers(&rest), [5, 8]);
+    assert_eq!(numbers(&rest), [5, 7, 8]);
     state.took_effect(&rest, at(3));
     assert!(state.is_settled() && state.unsettled().is_empty());
 }
@@ -272,4 +268,51 @@ fn what_was_longest_not_used_is_given_back_when_there_is_too_much() {
     assert!(surplus.len() > DIRECTORIES_MAX / 4);
     assert!(!surplus.contains(&10), "it was used last");
     assert!(surplus.contains(&1000), "it was not used since it was made");
+}
+
+/// Returns the numbers of the lost operations.
+fn lose(state: &mut State, rejected: Rejected) -> Vec<u64> {
+    let (lost, _) = state.reject(rejected, Errno::EXIST);
+    lost.iter().map(|queued| queued.number).collect()
+}
+
+#[test]
+fn the_entries_of_a_rejected_mkdir_move_only_into_an_equal_directory() {
+    for (uid, mode, is_merged) in [(5, 0o644, true), (9, 0o644, false), (5, 0o777, false)] {
+        let mut state = leased();
+        let logs = create(&mut state, 10, "logs", FileKind::Directory);
+        create(&mut state, logs.ino, "inside", FileKind::File);
+        create(&mut state, 10, "beside", FileKind::File);
+        let winner = v1::Attr {
+            ino: 50,
+            uid,
+            mode,
+            ..logs
+        };
+        let lost = lose(&mut state, Rejected::Mkdir { number: 1, winner });
+        let parents: Vec<u64> = state.take(64).iter().flat_map(Queued::parents).collect();
+        match is_merged {
+            true => assert_eq!((lost, parents), (vec![1], vec![50, 10])),
+            false => assert_eq!((lost, parents), (vec![1, 2], vec![10])),
+        }
+    }
+}
+
+#[test]
+fn a_lost_file_cancels_the_removal_of_its_source_and_the_rename_of_its_ancestors() {
+    let mut state = leased();
+    let [source, _] = ["source", "other"].map(|it| create(&mut state, 10, it, FileKind::File).ino);
+    let [top, _] = ["top", "apart"].map(|it| create(&mut state, 10, it, FileKind::Directory).ino);
+    let sub = create(&mut state, top, "sub", FileKind::Directory).ino;
+    let sent = state.take(64);
+    state.took_effect(&sent, at(2));
+    state.losses.opened(source);
+    create(&mut state, sub, "copy", FileKind::File);
+    for file in ["source", "other"] {
+        answered(state.unlink((10, &name(file)), false, BY)).unwrap();
+    }
+    for (from, to) in [("top", "a"), ("apart", "b")] {
+        answered(state.rename((10, &name(from)), (10, &name(to)), false, BY)).unwrap();
+    }
+    assert_eq!(lose(&mut state, Rejected::One(6)), [6, 7, 9]);
 }

@@ -14,6 +14,10 @@ impl Soft {
         self.opens.open(session, ino)
     }
 
+    pub(crate) fn open_in_other_sessions(&self, session: u64) -> Vec<u64> {
+        self.opens.of_others(session)
+    }
+
     /// Takes an open back. `last`: the latest registration that the session knows of; one that it is yet to be told of stays.
     pub fn release(&mut self, session: u64, ino: u64, last: u64) -> Wake {
         if self.opens.number(session, ino) > last {

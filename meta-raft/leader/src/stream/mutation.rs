@@ -104,6 +104,22 @@ impl SessionStream {
         volume.caches_known().await;
         let (session, asks_again) = (command.session, command.asks_again);
         let mut wanted = Wanted::new(volume, session);
+        if let Some(Op::Rename(rename)) = &command.op {
+            let held = self.recall_below(rename, &mut wanted).await?;
+            if !held.is_empty() {
+                // The session will use a new sequence, so this one must never take effect. An
+                // attempt from an earlier stream has been applied once an empty command has.
+                leader
+                    .node
+                    .propose(volume.id, Op::Yielded(v1::Yield::default()))
+                    .await?;
+                let waiting = v1::Reply {
+                    held,
+                    ..Default::default()
+                };
+                return Ok(self.answered_before(&command).unwrap_or(waiting));
+            }
+        }
         let mut recalled = Vec::new();
         if matches!(command.op, Some(Op::RemoveTree(_) | Op::QuotaSet(_))) {
             // These concern directories that they don't name.

@@ -1,0 +1,93 @@
+//! Commits data before the rename or link that publishes it, and keeps the source of a lost copy.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use heliofs_proto::v1::FileKind;
+
+use super::Names;
+use super::namespace::Looked;
+use super::sync::Scope;
+use crate::errno::{Errno, FsResult};
+use crate::outbox::losses::Observer;
+
+impl Names {
+    /// Commits a file's data. Fails if that is impossible now, or if the data has been lost.
+    pub(super) async fn commit_file(&self, ino: u64) -> FsResult<()> {
+        let inodes = &self.cx.coherence.inodes;
+        match inodes.get(ino) {
+            Some(inode) => self.data.flush(&inode).await,
+            None => inodes.lost(ino).map_or(Ok(()), Err),
+        }
+    }
+
+    /// Commits what a rename of this name would publish: a file, or the files below a directory.
+    /// The leader does the same for files that other mounts have written there.
+    pub(super) async fn commit_named(
+        self: &Arc<Self>,
+        (parent, name): (u64, &[u8]),
+    ) -> FsResult<()> {
+        let is_clean = self.data.dirty.lock().is_empty();
+        if is_clean && !self.data.has_lost.load(Ordering::Relaxed) {
+            return self.check_complete((parent, name)).await;
+        }
+        let Looked::Found(found) = self.lookup(parent, name).await? else {
+            return Ok(());
+        };
+        if found.attr.kind() != FileKind::Directory {
+            return self.commit_file(found.attr.ino).await;
+        }
+        let tree = Scope::Tree(found.attr.ino);
+        let committed = self.commit_files(self.dirty_files(tree).await?).await;
+        self.report_losses(tree, Observer::Rename)
+            .await
+            .and(committed)
+    }
+
+    /// Fails once if the name stands for a directory below which something was lost.
+    pub(super) async fn check_complete(
+        self: &Arc<Self>,
+        (parent, name): (u64, &[u8]),
+    ) -> FsResult<()> {
+        let ahead = &self.cx.coherence.ahead;
+        if ahead.lock().losses.unreported(Observer::Rename).is_empty() {
+            return Ok(());
+        }
+        match self.lookup(parent, name).await? {
+            Looked::Found(found) if found.attr.kind() == FileKind::Directory => {
+                self.report_losses(Scope::Tree(found.attr.ino), Observer::Rename)
+                    .await
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails once if the name stands for a file whose copy may just have been lost.
+    pub(super) async fn check_removable(
+        self: &Arc<Self>,
+        parent: u64,
+        name: &[u8],
+    ) -> FsResult<()> {
+        let (ahead, now) = (&self.cx.coherence.ahead, Instant::now());
+        if ahead.lock().losses.sources(now).is_none() {
+            return Ok(());
+        }
+        let Looked::Found(found) = self.lookup(parent, name).await? else {
+            return Ok(());
+        };
+        let ino = found.attr.ino;
+        if !ahead
+            .lock()
+            .losses
+            .sources(now)
+            .is_some_and(|it| it.remove(&ino))
+        {
+            return Ok(());
+        }
+        self.cx.log_of(ino, |path| {
+            tracing::warn!(path, "this file is not removed, because a file that may be its copy was lost; check the copy and try again");
+        });
+        Err(Errno::IO)
+    }
+}

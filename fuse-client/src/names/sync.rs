@@ -1,0 +1,201 @@
+//! Flushes the files of a directory, a tree or the whole mount, and reports what was lost there.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use heliofs_proto::ids::Ino;
+
+use super::Names;
+use crate::data::write::stage::Stage;
+use crate::errno::{Errno, FsResult};
+use crate::inode::Inode;
+use crate::outbox::losses::{Lost, Observer};
+
+/// Files that are staged at once, and groups of files that are flushed at once.
+const PARALLEL: usize = 8;
+
+/// The part of the namespace that a call covers.
+#[derive(Clone, Copy)]
+pub(super) enum Scope {
+    /// The entries of a directory.
+    Directory(u64),
+    /// Everything below a directory.
+    Tree(u64),
+    Mount,
+}
+
+/// Finds out which inodes are in a scope, and looks at each directory only once.
+struct Search<'a> {
+    names: &'a Names,
+    scope: Scope,
+    directories: HashMap<u64, bool>,
+}
+
+impl Search<'_> {
+    /// An inode's parent and link count, or `None` if it has been removed.
+    async fn place(&self, ino: u64) -> FsResult<Option<(u64, u32)>> {
+        let delegated = self.names.cx.coherence.ahead.lock().parent_of(ino);
+        if let Some(parent) = delegated {
+            return Ok(Some((parent, 1)));
+        }
+        match self.names.get_attr(ino).await {
+            Ok(entry) => {
+                Ok((entry.attr.nlink > 0).then_some((entry.attr.parent, entry.attr.nlink)))
+            }
+            Err(Errno::STALE | Errno::NOENT) => Ok(None),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    async fn has_file(&mut self, ino: u64) -> FsResult<bool> {
+        if let Scope::Mount = self.scope {
+            return Ok(true);
+        }
+        match self.place(ino).await? {
+            None => Ok(false),
+            Some((parent, 1)) => self.has_entries_of(parent).await,
+            // An inode records only one of its parents.
+            Some(_) => Ok(true),
+        }
+    }
+
+    async fn has_entries_of(&mut self, mut directory: u64) -> FsResult<bool> {
+        let top = match self.scope {
+            Scope::Mount => return Ok(true),
+            Scope::Directory(ino) => return Ok(ino == directory),
+            Scope::Tree(top) => top,
+        };
+        let mut path = Vec::new();
+        let is_below = loop {
+            if let Some(known) = self.directories.get(&directory) {
+                break *known;
+            }
+            // Parents that were read during a rename can form a cycle. Flushing too much is safe.
+            if directory == top || path.contains(&directory) {
+                break true;
+            }
+            if directory == Ino::ROOT.0 {
+                break false;
+            }
+            path.push(directory);
+            match self.place(directory).await? {
+                Some((parent, _)) => directory = parent,
+                None => break false,
+            }
+        };
+        self.directories
+            .extend(path.into_iter().map(|ino| (ino, is_below)));
+        Ok(is_below)
+    }
+}
+
+impl Names {
+    fn search(&self, scope: Scope) -> Search<'_> {
+        Search {
+            names: self,
+            scope,
+            directories: HashMap::new(),
+        }
+    }
+
+    pub(crate) async fn sync_dir(&self, ino: u64) -> FsResult<()> {
+        self.outbox.settled_all(None).await?;
+        let scope = Scope::Directory(ino);
+        let mut closed = self.dirty_files(scope).await?;
+        closed.retain(|inode| {
+            let state = inode.lock();
+            state.handles == 0 || state.is_held_back()
+        });
+        let synced = self.sync_files(closed).await;
+        let rejected = self.cx.coherence.ahead.lock().losses.fsync(ino);
+        let lost = self.report_losses(scope, Observer::Fsync).await;
+        rejected.map_or(lost, Err).and(synced)
+    }
+
+    pub(crate) async fn sync_fs(&self) -> FsResult<()> {
+        self.outbox.settled_all(None).await?;
+        let synced = self.sync_files(self.dirty_files(Scope::Mount).await?).await;
+        self.report_losses(Scope::Mount, Observer::Syncfs)
+            .await
+            .and(synced)
+    }
+
+    /// The files in a scope that have uncommitted data, ordered by inode number.
+    pub(super) async fn dirty_files(&self, scope: Scope) -> FsResult<Vec<Arc<Inode>>> {
+        let mut dirty: Vec<_> = self.data.dirty.lock().values().cloned().collect();
+        dirty.sort_unstable_by_key(|inode| inode.ino);
+        let (mut search, mut found) = (self.search(scope), Vec::new());
+        for inode in dirty {
+            if search.has_file(inode.ino).await? {
+                found.push(inode);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Makes files as durable as `fsync` does: with writeback, the local disk is enough.
+    async fn sync_files(&self, mut files: Vec<Arc<Inode>>) -> FsResult<()> {
+        // Their `close` has reported that there is no space.
+        files.retain(|inode| !inode.is_abandoned(&inode.lock()));
+        let unstaged = futures::stream::iter(files).map(|inode| async move {
+            (self.data.stage(&inode, Stage::Private).await != Ok(true)).then_some(inode)
+        });
+        let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
+        self.commit_files(unstaged.into_iter().flatten().collect())
+            .await
+    }
+
+    /// Uploads and commits all of these files, and returns the first error.
+    pub(super) async fn commit_files(&self, files: Vec<Arc<Inode>>) -> FsResult<()> {
+        let sized = files.into_iter().map(|inode| {
+            let bytes = inode.lock().pieces.bytes();
+            (inode, bytes)
+        });
+        let groups = futures::stream::iter(self.data.groups(sized.collect()));
+        let flushed = groups.map(|group| async move {
+            loop {
+                let session = self.cx.session();
+                let flushed: FsResult<()> =
+                    self.data.flush_many(&group).await.into_iter().collect();
+                // If the session has ended, the next one stores the data.
+                if flushed.is_ok() || !self.cx.renewed(&session).await {
+                    return flushed;
+                }
+            }
+        });
+        let flushed: Vec<_> = flushed.buffer_unordered(PARALLEL).collect().await;
+        match flushed.into_iter().collect() {
+            // The directory is not stale, and the kernel would silently repeat a rename.
+            Err(Errno::STALE) => Err(Errno::IO),
+            flushed => flushed,
+        }
+    }
+
+    /// Fails if something in the scope was lost that this observer has not reported yet.
+    pub(super) async fn report_losses(&self, scope: Scope, observer: Observer) -> FsResult<()> {
+        let coherence = &self.cx.coherence;
+        let unreported = coherence.ahead.lock().losses.unreported(observer).clone();
+        let (mut search, mut outcome) = (self.search(scope), Ok(()));
+        for (lost, errno) in unreported {
+            let is_obsolete = match (scope, lost) {
+                (Scope::Mount, _) | (Scope::Directory(_), Lost::Operation(_)) => false,
+                // The file has been rewritten since.
+                (_, Lost::Data(ino)) if coherence.inodes.lost(ino).is_none() => true,
+                (_, Lost::Data(ino) | Lost::Operation(ino)) => search.place(ino).await?.is_none(),
+            };
+            let is_in_scope = match lost {
+                _ if is_obsolete => false,
+                Lost::Operation(ino) => search.has_entries_of(ino).await?,
+                Lost::Data(ino) => search.has_file(ino).await?,
+            };
+            if is_obsolete || is_in_scope {
+                coherence.ahead.lock().losses.report(observer, lost);
+            }
+            if is_in_scope {
+                outcome = outcome.and(Err(errno));
+            }
+        }
+        outcome
+    }
+}

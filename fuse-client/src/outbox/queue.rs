@@ -1,0 +1,285 @@
+//! The ordered queue that every change passes on its way to the cluster. Pure.
+//!
+//! An entry may be sent once the entries that it depends on have left the queue:
+//!
+//! | entry | depends on earlier |
+//! |---|---|
+//! | namespace operation, deferred or not | deferred operations, and commits of its inodes |
+//! | data commit | deferred operations on its inodes, and commits of them |
+//! | barrier of a read or a sync | deferred operations that it has to observe |
+//!
+//! A crash therefore leaves a prefix of the namespace operations, while commits of different files
+//! are pipelined. Dependencies only point backwards, and data enters the queue after its upload, so
+//! the queue waits for nothing but the cluster. [`super::rejection`] says what a rejection cancels.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use heliofs_proto::v1;
+
+use super::ahead::Queued;
+
+#[cfg(test)]
+mod tests;
+
+/// A request whose caller waits for its turn.
+#[derive(Debug)]
+pub(crate) enum Request {
+    /// An operation that is not deferred.
+    Operation {
+        inos: Vec<u64>,
+        /// The names that it moves or removes.
+        names: Vec<(u64, Bytes)>,
+    },
+    /// A commit of uploaded data to these files.
+    Commit(Vec<u64>),
+    /// Sends nothing, and waits for the deferred operations up to this number.
+    Barrier(u64),
+}
+
+/// Whether a request may proceed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Status {
+    Blocked,
+    Ready,
+    /// An operation that it builds on was rejected.
+    Cancelled,
+}
+
+#[derive(Debug)]
+enum Work {
+    Deferred(Box<Queued>),
+    Request(Request),
+}
+
+#[derive(Debug)]
+struct Entry {
+    work: Work,
+    /// It depends on the deferred operations up to this number.
+    after: u64,
+    /// It also depends on the commits with these numbers.
+    commits: Vec<u64>,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    entries: BTreeMap<u64, Entry>,
+    /// The number of the newest entry, and of the newest deferred operation.
+    last: u64,
+    last_deferred: u64,
+    /// Deferred operations up to this number have been sent.
+    sent: u64,
+    /// How many have not, and since when the first of them has waited.
+    unsent: usize,
+    since: Option<Instant>,
+    /// The newest deferred operation that a request has waited for.
+    awaited: u64,
+    /// The newest deferred operation on each inode, or on names in it.
+    pending: HashMap<u64, u64>,
+    /// The newest commit of each file.
+    committing: HashMap<u64, u64>,
+}
+
+impl Entry {
+    fn deferred(&self) -> Option<&Queued> {
+        match &self.work {
+            Work::Deferred(queued) => Some(queued),
+            Work::Request(_) => None,
+        }
+    }
+}
+
+impl Queue {
+    /// Appends an operation that has been acknowledged.
+    pub(crate) fn defer(&mut self, change: v1::Change, inos: Vec<u64>, now: Instant) {
+        self.last += 1;
+        let number = self.last;
+        let queued = Queued {
+            number,
+            change,
+            inos,
+        };
+        self.pending
+            .extend(queued.all_inos().map(|ino| (ino, number)));
+        let entry = Entry {
+            after: std::mem::replace(&mut self.last_deferred, number),
+            commits: self.commits_of(&queued.inos),
+            work: Work::Deferred(Box::new(queued)),
+        };
+        self.entries.insert(number, entry);
+        self.unsent += 1;
+        self.since.get_or_insert(now);
+    }
+
+    /// Appends a request and returns its number. It stays until [`Queue::finish`].
+    pub(crate) fn request(&mut self, request: Request) -> u64 {
+        self.last += 1;
+        let number = self.last;
+        let (after, commits) = match &request {
+            Request::Operation { inos, .. } => (self.last_deferred, self.commits_of(inos)),
+            Request::Commit(inos) => (self.last_on(inos), self.commits_of(inos)),
+            Request::Barrier(after) => (*after, Vec::new()),
+        };
+        if let Request::Commit(inos) = &request {
+            self.committing
+                .extend(inos.iter().map(|ino| (*ino, number)));
+        }
+        self.awaited = self.awaited.max(after);
+        let work = Work::Request(request);
+        self.entries.insert(
+            number,
+            Entry {
+                work,
+                after,
+                commits,
+            },
+        );
+        number
+    }
+
+    fn commits_of(&self, inos: &[u64]) -> Vec<u64> {
+        let commits = inos.iter().filter_map(|ino| self.committing.get(ino));
+        commits.copied().collect()
+    }
+
+    fn awaits_commit(&self, entry: &Entry) -> bool {
+        entry.commits.iter().any(|it| self.entries.contains_key(it))
+    }
+
+    pub(crate) fn status(&self, number: u64) -> Status {
+        match self.entries.get(&number) {
+            None => Status::Cancelled,
+            Some(it) if self.is_done_up_to(it.after) && !self.awaits_commit(it) => Status::Ready,
+            Some(_) => Status::Blocked,
+        }
+    }
+
+    /// Removes an entry that has its outcome, or whose caller has given up. Returns whether it was
+    /// a commit that another entry waits for.
+    pub(crate) fn finish(&mut self, number: u64) -> bool {
+        let unindex = |index: &mut HashMap<u64, u64>, ino: u64| {
+            if index.get(&ino) == Some(&number) {
+                index.remove(&ino);
+            }
+        };
+        match self.entries.remove(&number).map(|entry| entry.work) {
+            Some(Work::Deferred(queued)) => {
+                queued
+                    .all_inos()
+                    .for_each(|ino| unindex(&mut self.pending, ino));
+                false
+            }
+            Some(Work::Request(Request::Commit(inos))) => {
+                inos.into_iter()
+                    .for_each(|ino| unindex(&mut self.committing, ino));
+                let mut later = self.entries.range(number..);
+                later.any(|(_, entry)| entry.commits.contains(&number))
+            }
+            _ => false,
+        }
+    }
+
+    /// The deferred operations without an outcome, in order.
+    pub(crate) fn deferred(&self) -> impl Iterator<Item = &Queued> {
+        self.entries.values().filter_map(Entry::deferred)
+    }
+
+    /// Whether every deferred operation up to this number has its outcome.
+    pub(crate) fn is_done_up_to(&self, number: u64) -> bool {
+        let mut earlier = self.entries.range(..=number);
+        earlier.all(|(_, entry)| entry.deferred().is_none())
+    }
+
+    pub(crate) fn last_deferred(&self) -> u64 {
+        self.last_deferred
+    }
+
+    /// The newest deferred operation on any of these inodes, or 0.
+    pub(crate) fn last_on(&self, inos: &[u64]) -> u64 {
+        let numbers = inos.iter().filter_map(|ino| self.pending.get(ino));
+        numbers.max().copied().unwrap_or(0)
+    }
+
+    /// The inodes that deferred operations refer to.
+    pub(crate) fn pending(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.pending.keys().copied()
+    }
+
+    pub(crate) fn unsent(&self) -> usize {
+        self.unsent
+    }
+
+    /// Makes the operations that are queued now leave without waiting for a full batch.
+    pub(crate) fn hurry(&mut self) {
+        self.awaited = self.last_deferred;
+    }
+
+    /// The deferred operations that the next batches may contain.
+    fn sendable(&self) -> impl Iterator<Item = &Queued> {
+        let unsent = self.entries.range(self.sent + 1..).map(|(_, entry)| entry);
+        unsent
+            .filter(|entry| entry.deferred().is_some())
+            .take_while(|entry| !self.awaits_commit(entry))
+            .filter_map(Entry::deferred)
+    }
+
+    /// When the next batch should leave: `Some(None)` means now, and `None` that there is none.
+    pub(crate) fn due(&self, batch: usize, gather: Duration) -> Option<Option<Instant>> {
+        let may_gather = self.sendable().next()?.number > self.awaited && self.unsent < batch;
+        Some(
+            self.since
+                .filter(|_| may_gather)
+                .map(|since| since + gather),
+        )
+    }
+
+    /// Returns the next batch. Its entries stay in the queue until they have an outcome.
+    pub(crate) fn take(&mut self, count: usize, now: Instant) -> Vec<Queued> {
+        let batch: Vec<Queued> = self.sendable().take(count).cloned().collect();
+        self.sent = batch.last().map_or(self.sent, |last| last.number);
+        self.unsent -= batch.len();
+        self.since = (self.unsent > 0).then_some(now);
+        batch
+    }
+
+    /// Finishes the deferred operations that have been sent.
+    pub(crate) fn finish_sent(&mut self) {
+        let numbers = self.deferred().map(|queued| queued.number);
+        for number in numbers
+            .take_while(|it| *it <= self.sent)
+            .collect::<Vec<_>>()
+        {
+            self.finish(number);
+        }
+    }
+
+    /// Goes through the deferred operations after a rejection, in order. `keep` may amend each one.
+    /// Those that it keeps are sent again, and the others are returned. Requests that would move or
+    /// remove a name of those are cancelled, because the name now stands for something else.
+    pub(crate) fn revise(&mut self, mut keep: impl FnMut(&mut Queued) -> bool) -> Vec<Queued> {
+        let mut lost: Vec<Queued> = Vec::new();
+        self.pending.clear();
+        (self.sent, self.unsent, self.since) = (0, 0, None);
+        self.entries.retain(|number, entry| match &mut entry.work {
+            Work::Deferred(queued) => {
+                let is_kept = keep(queued);
+                if is_kept {
+                    self.unsent += 1;
+                    self.pending
+                        .extend(queued.all_inos().map(|ino| (ino, *number)));
+                } else {
+                    lost.push(Queued::clone(queued));
+                }
+                is_kept
+            }
+            Work::Request(Request::Operation { names, .. }) => {
+                let mut missing = lost.iter().filter_map(Queued::new_name);
+                !missing.any(|name| names.contains(&name))
+            }
+            Work::Request(_) => true,
+        });
+        lost
+    }
+}

@@ -1,0 +1,77 @@
+//! Lets callers wait for their turn in the [queue](super::queue).
+//!
+//! A caller whose turn has come submits its request to the session itself. Handing it to the task
+//! that sends batches would add two thread switches to every synchronous operation.
+
+use super::ahead::Ahead;
+use super::queue::{Request, Status};
+use super::{Outbox, WAIT_MAX};
+use crate::errno::{Errno, FsResult};
+
+/// A request's place in the queue. Entries that depend on it wait until this is dropped.
+pub(crate) struct Turn<'a> {
+    ahead: &'a Ahead,
+    number: u64,
+}
+
+impl Turn<'_> {
+    /// Fails with EIO if the request was cancelled, or if the cluster does not respond in time.
+    pub(crate) async fn wait(&self) -> FsResult<()> {
+        let mut status = self.ahead.lock().queue.status(self.number);
+        if status == Status::Blocked {
+            let unblocked = tokio::time::timeout(WAIT_MAX, self.unblocked());
+            status = unblocked.await.map_err(|_| Errno::IO)?;
+        }
+        (status == Status::Ready).then_some(()).ok_or(Errno::IO)
+    }
+
+    async fn unblocked(&self) -> Status {
+        self.ahead.work.notify_one();
+        let unblocked = self.ahead.until(|state| {
+            Some(state.queue.status(self.number)).filter(|it| *it != Status::Blocked)
+        });
+        unblocked.await
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        let is_awaited = self.ahead.lock().queue.finish(self.number);
+        if is_awaited {
+            self.ahead.work.notify_one();
+            self.ahead.wake();
+        }
+    }
+}
+
+impl Outbox {
+    pub(crate) fn enqueue(&self, request: Request) -> Turn<'_> {
+        let ahead = &self.cx.coherence.ahead;
+        let number = ahead.lock().queue.request(request);
+        Turn { ahead, number }
+    }
+
+    /// Waits without a deadline until the deferred operations up to `mark` have an outcome.
+    pub(crate) async fn settle_up_to(&self, mark: u64) {
+        self.enqueue(Request::Barrier(mark)).unblocked().await;
+    }
+
+    /// Waits for the deferred operations on these inodes and on names in them, so that a read from
+    /// the cluster observes them.
+    pub(crate) async fn settled(&self, inos: &[u64]) -> FsResult<()> {
+        let last = self.cx.coherence.ahead.lock().queue.last_on(inos);
+        match last {
+            0 => Ok(()),
+            last => self.enqueue(Request::Barrier(last)).wait().await,
+        }
+    }
+
+    /// Waits for all deferred operations. Reports those on `ino`, or in it, that were rejected.
+    pub(crate) async fn settled_all(&self, ino: Option<u64>) -> FsResult<()> {
+        let ahead = &self.cx.coherence.ahead;
+        let last = ahead.lock().queue.last_deferred();
+        self.enqueue(Request::Barrier(last)).wait().await?;
+        let failure = ino.and_then(|ino| ahead.lock().losses.fsync(ino));
+        failure.map_or(Ok(()), Err)
+    }
+}
