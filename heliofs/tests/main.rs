@@ -53,6 +53,8 @@ mod init;
 mod input_limits;
 mod interrupts;
 mod least_privilege;
+mod live_writer;
+mod lost_data;
 mod meta_stores;
 mod mirror_chaos;
 mod mirror_check;

@@ -503,7 +503,7 @@ fn a_file_that_is_written_aside_has_its_name_only_with_its_data() {
 }
 
 #[test]
-fn without_a_bucket_others_are_not_held_up_and_the_writer_learns_it() {
+fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
     let two = Two::new(
         "down",
         1,
@@ -524,21 +524,20 @@ fn without_a_bucket_others_are_not_held_up_and_the_writer_learns_it() {
 
     // Below the time that operations wait for an answer, after which they fail.
     let began = Instant::now();
-    assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 50_000);
+    assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 100_000);
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
     let refused = File::open(a.join("file")).expect_err("an open that hides lost data");
     assert_eq!(refused.raw_os_error(), Some(libc::EIO));
-    // So little needs no bucket.
-    let mut newer = File::create(b.join("overtaken")).unwrap();
-    newer.write_all(b"newer").unwrap();
-    newer.sync_all().unwrap();
+    // It needs no bucket, but it comes after the closed data.
+    let path = b.join("overtaken");
+    let newer = std::thread::spawn(|| fs::write(path, b"newer"));
 
     fs::remove_file(&bucket).unwrap();
     fs::rename(&away, &bucket).unwrap();
     File::open(a.join("file")).unwrap();
     assert!(fs::read(b.join("file")).unwrap() == content(1, 100_000));
-    let lost = File::open(a.join("overtaken")).expect_err("an open that hides lost data");
-    assert_eq!(lost.raw_os_error(), Some(libc::ESTALE));
+    newer.join().unwrap().unwrap();
+    assert_eq!(fs::read(a.join("overtaken")).unwrap(), b"newer");
     assert_eq!(fs::read(b.join("overtaken")).unwrap(), b"newer");
     fs::write(a.join("overtaken"), b"newest").unwrap();
     assert_eq!(fs::read(b.join("overtaken")).unwrap(), b"newest");

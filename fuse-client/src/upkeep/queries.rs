@@ -20,6 +20,10 @@ use crate::inode::Inode;
 /// How long `stat` on another host waits for a flush. A healthy bucket takes a segment in less.
 const PROMPTLY: Duration = Duration::from_millis(500);
 
+/// Up to this length, an explicit `--recall-wait` applies to `stat` as it does to `open`. With a
+/// longer one, `stat` would reach its deadline first and fail.
+const STAT_WAIT_MAX: Duration = Duration::from_secs(20);
+
 impl Upkeep {
     /// Handles the session's [`HolderNotice`]s until the mount ends.
     pub(super) async fn run_holder_notices(self: Arc<Self>) {
@@ -46,6 +50,11 @@ impl Upkeep {
     /// there is one, no other starts, so that `ls -l` waits once and not once for each file.
     async fn respond(self: Arc<Self>, queries: Vec<v1::AttrQuery>, overdue: Arc<AtomicUsize>) {
         let session = self.outbox.newest();
+        if self.recall_wait().is_some_and(|wait| wait <= STAT_WAIT_MAX) {
+            return self
+                .respond_by_returning(&session, &queries, STAT_WAIT_MAX)
+                .await;
+        }
         let is_stalled = overdue.load(Ordering::Relaxed) > 0 || !self.is_in_use(&session);
         let (mut clean, mut dirty) = (Vec::new(), Vec::new());
         for query in &queries {
@@ -65,7 +74,9 @@ impl Upkeep {
             let mut flush = self.flush_apart(inodes);
             let flushed = timeout(PROMPTLY, &mut flush).await;
             if matches!(&flushed, Ok(Ok(outcomes)) if outcomes.iter().all(Result::is_ok)) {
-                return self.respond_by_returning(&session, &queries).await;
+                return self
+                    .respond_by_returning(&session, &queries, PROMPTLY)
+                    .await;
             }
             overdue.fetch_add(1, Ordering::Relaxed);
             for query in queries {
@@ -79,15 +90,23 @@ impl Upkeep {
             overdue.fetch_sub(1, Ordering::Relaxed);
         };
         let flushes = join_all(self.data.groups(dirty).into_iter().map(flush));
-        futures::join!(self.respond_by_returning(&session, &clean), flushes);
+        futures::join!(
+            self.respond_by_returning(&session, &clean, PROMPTLY),
+            flushes
+        );
     }
 
-    async fn respond_by_returning(&self, session: &Session, queries: &[v1::AttrQuery]) {
+    async fn respond_by_returning(
+        &self,
+        session: &Session,
+        queries: &[v1::AttrQuery],
+        within: Duration,
+    ) {
         for query in queries {
             session.recall((*query).into());
         }
         // A write may have slipped in before the recall, and its flush may stall.
-        sleep(PROMPTLY).await;
+        sleep(within).await;
         for query in queries {
             if session.owes_write_lease(Ino(query.ino)) || self.unflushed(query.ino).is_some() {
                 self.report(session, *query);

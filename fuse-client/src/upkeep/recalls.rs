@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::Upkeep;
 use crate::data::write::flusher::RETRY_MIN;
 use crate::errno::FsResult;
-use crate::inode::{Inode, InodeState};
+use crate::inode::Inode;
 
 /// Recalls answered together.
 pub(super) const RECALLS_MAX: usize = 256;
@@ -24,13 +24,6 @@ const RETRY_MAX: Duration = Duration::from_secs(3);
 /// covers what was written while the first waited for the bucket. A writer that never pauses
 /// would starve other hosts otherwise, and its `close` waits for the rest.
 const FLUSHES_MAX: usize = 2;
-
-impl InodeState {
-    /// Whether a `close` or `fsync` has succeeded for data that is not committed.
-    fn has_promised(&self) -> bool {
-        self.is_held_back() || !self.records.is_empty()
-    }
-}
 
 impl Upkeep {
     /// Hands what the leader recalls to [`Self::run_returns`] or [`Self::return_files`].
@@ -129,7 +122,8 @@ impl Upkeep {
         join_all(self.data.groups(dirty).into_iter().map(drain)).await;
     }
 
-    fn recall_wait(&self) -> Option<Duration> {
+    /// The explicit `--recall-wait` of a mount with writeback.
+    pub(super) fn recall_wait(&self) -> Option<Duration> {
         let staging = self.data.staging.as_ref().filter(|it| it.is_active())?;
         Some(staging.recall_wait()).filter(|wait| *wait != Duration::MAX)
     }
@@ -142,7 +136,7 @@ impl Upkeep {
     pub(super) fn unflushed(&self, ino: u64) -> Option<(Arc<Inode>, u64)> {
         let inode = self.cx.coherence.inodes.get(ino)?;
         let state = inode.lock();
-        let is_rejected = state.is_refused() && !state.has_promised();
+        let is_rejected = inode.is_rejected(&state);
         (!state.pieces.is_empty() && !is_rejected).then(|| (inode.clone(), state.pieces.bytes()))
     }
 

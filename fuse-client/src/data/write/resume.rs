@@ -191,10 +191,6 @@ impl Data {
         self.remove_loose_records(&mut state);
         drop(state);
         self.dirty.lock().insert(inode.ino, inode.clone());
-        // The open brings no delegation while another session has the file open.
-        if !self.cx.session().owes_write_lease(Ino(inode.ino)) {
-            self.unprotected.notify_one();
-        }
     }
 
     /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.
