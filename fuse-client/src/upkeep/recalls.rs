@@ -191,7 +191,9 @@ impl Upkeep {
                 *flushes.entry(inode.ino).or_default() += usize::from(outcome.is_ok());
             }
             inodes.retain(|inode| {
-                let is_flushed = flushes.get(&inode.ino) >= Some(&FLUSHES_MAX);
+                // A directory's delegation may have let another close return in the meantime.
+                let is_flushed =
+                    flushes.get(&inode.ino) >= Some(&FLUSHES_MAX) && !inode.lock().is_held_back();
                 let is_done = is_flushed || self.must_flush(inode.ino).is_none();
                 if is_done {
                     give_back(inode.ino);
