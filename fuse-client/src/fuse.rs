@@ -649,7 +649,15 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
         let scope = Scope::of(Kind::Write).inode(ino);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            fs.settled_all(Some(ino.0)).await
+            fs.sync_dir(ino.0).await
+        });
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
+        let scope = Scope::of(Kind::Write);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
+            fs.sync_fs().await
         });
     }
 

@@ -40,7 +40,7 @@ impl Kernel {
         let adoption = self.adoption.read().await;
         let session = self.cx.session();
         let changed = {
-            let _proposing = self.outbox.make_way(&Op::Create(create.clone())).await?;
+            let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
             let asked = (self.cx.generation(), Instant::now());
             let reply = session.create_open(caller.into(), create).await?;
             self.outbox.replied(asked, reply, false).await
