@@ -6,9 +6,14 @@
 //! answer at that position or a later one. When the server may have forgotten what it told us, [`MetaCache::forget_all`]
 //! empties everything and starts a new generation; answers to questions of an older generation are not kept. They still outdate what
 //! is older: a change that was sent again to a new leader is told to its own mount by nothing but its reply.
+//!
+//! Delegated directories are pinned here: see the module `pinned`.
+
+pub(crate) mod pinned;
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -90,15 +95,16 @@ struct Dentry {
 
 struct Shard {
     nodes: LruCache<u64, Node>,
+    pinned: HashMap<u64, pinned::Pinned>,
     /// Whatever was evicted was at most at this position; answers that are older might be older than what was evicted.
     floor: Position,
 }
 
 /// See the module.
 pub struct MetaCache {
-    shards: Vec<Mutex<Shard>>,
-    generation: AtomicU64,
-    dentries: AtomicUsize,
+    shards: Arc<[Mutex<Shard>]>,
+    generation: Arc<AtomicU64>,
+    dentries: Arc<AtomicUsize>,
     dentries_max: usize,
 }
 
@@ -108,12 +114,13 @@ impl MetaCache {
         let each = NonZeroUsize::new((inodes_max / SHARDS).max(64)).expect("at least 64");
         let shard = || Shard {
             nodes: LruCache::new(each),
+            pinned: HashMap::new(),
             floor: Position::START,
         };
         Self {
             shards: (0..SHARDS).map(|_| Mutex::new(shard())).collect(),
-            generation: AtomicU64::new(0),
-            dentries: AtomicUsize::new(0),
+            generation: Arc::default(),
+            dentries: Arc::default(),
             dentries_max,
         }
     }
@@ -198,8 +205,14 @@ impl MetaCache {
 
     /// What is known about `name` in `parent`.
     pub fn lookup(&self, parent: u64, name: &[u8]) -> Found {
-        let Dentry { ino, at, .. } = {
-            let mut shard = self.lock_shard(parent);
+        let mut shard = self.lock_shard(parent);
+        let (ino, at) = if let Some(pinned) = shard.pinned.get(&parent) {
+            match (pinned.entries.get(name), pinned.at) {
+                (_, None) => return Found::Unknown { prefetch: None },
+                (None, Some(at)) => return Found::Absent(at),
+                (Some(entry), Some(at)) => (entry.ino, at),
+            }
+        } else {
             let Some(dir) = shard.dir(parent) else {
                 return Found::Unknown { prefetch: None };
             };
@@ -209,7 +222,7 @@ impl MetaCache {
                 Some(dentry) => {
                     dir.misses = 0;
                     dir.hits += 1;
-                    dentry
+                    (dentry.ino, dentry.at)
                 }
                 None if dir.complete => return Found::Absent(dir.floor),
                 None => {
@@ -218,6 +231,7 @@ impl MetaCache {
                 }
             }
         };
+        drop(shard);
         match self.attr(ino) {
             Some((attr, attr_at)) => Found::Attr(attr, at.min(attr_at)),
             None => Found::Unknown { prefetch: None },
@@ -234,6 +248,9 @@ impl MetaCache {
         at: Position,
     ) {
         let mut shard = self.lock_shard(parent);
+        if shard.pinned.contains_key(&parent) {
+            return;
+        }
         if !self.is_current(generation) {
             drop(shard);
             return self.name_changed(parent, name, at);
@@ -275,8 +292,13 @@ impl MetaCache {
     /// Directory and name of each inode of which one is known. Not for answers: others may be changing them.
     pub fn names(&self) -> HashMap<u64, (u64, Bytes)> {
         let mut names = HashMap::new();
-        for shard in &self.shards {
-            for (parent, node) in &shard.lock().nodes {
+        for shard in self.shards.iter() {
+            let shard = shard.lock();
+            for (parent, pinned) in &shard.pinned {
+                let entries = pinned.entries.iter();
+                names.extend(entries.map(|(name, entry)| (entry.ino, (*parent, name.clone()))));
+            }
+            for (parent, node) in &shard.nodes {
                 let entries = node.dir.iter().flat_map(|dir| &dir.entries);
                 let named = entries.filter(|(_, dentry)| dentry.valid && dentry.ino != 0);
                 names.extend(named.map(|(name, dentry)| (dentry.ino, (*parent, name.clone()))));
@@ -406,6 +428,9 @@ impl MetaCache {
     /// Whether `name` in `parent` is known to be `ino`.
     pub(crate) fn has_name(&self, parent: u64, name: &[u8], ino: u64) -> bool {
         let shard = self.lock_shard(parent);
+        if let Some(pinned) = shard.pinned.get(&parent) {
+            return pinned.at.is_some() && pinned.entries.get(name).is_some_and(|it| it.ino == ino);
+        }
         let dir = shard.nodes.peek(&parent).and_then(|node| node.dir.as_ref());
         let dentry = dir.and_then(|dir| dir.entries.get(name));
         dentry.is_some_and(|known| known.valid && known.ino == ino)
@@ -416,6 +441,11 @@ impl MetaCache {
         let at = position_of(invalidation.position);
         let ino = invalidation.ino;
         let mut shard = self.lock_shard(ino);
+        if (invalidation.all_names || !invalidation.names.is_empty())
+            && let Some(pinned) = shard.pinned.get_mut(&ino)
+        {
+            pinned.at = None;
+        }
         if invalidation.attr || invalidation.content {
             shard.invalidate_attr(ino, at);
         }
@@ -452,6 +482,10 @@ impl MetaCache {
         self.generation.fetch_add(1, Ordering::AcqRel);
         for shard in &mut shards {
             shard.nodes.clear();
+            shard
+                .pinned
+                .values_mut()
+                .for_each(|pinned| pinned.at = None);
         }
         self.dentries.store(0, Ordering::Relaxed);
     }
@@ -461,7 +495,7 @@ impl MetaCache {
         if self.dentries.load(Ordering::Relaxed) <= self.dentries_max {
             return;
         }
-        for shard in &self.shards {
+        for shard in self.shards.iter() {
             let mut shard = shard.lock();
             let mut freed = 0;
             let dentries = self.dentries.load(Ordering::Relaxed);

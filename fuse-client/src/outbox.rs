@@ -33,6 +33,7 @@ pub(crate) use self::send::Fate;
 use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
+use crate::meta_cache::pinned::Pins;
 use crate::meta_cache::{Found, Generation, position_of};
 
 /// Changes that travel together.
@@ -52,6 +53,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub(crate) fn new(cx: &Arc<Context>) -> Arc<Self> {
+        cx.coherence.ahead.lock().pins = Pins::of(&cx.coherence.cache);
         Arc::new(Self {
             cx: cx.clone(),
             newest: tokio::sync::watch::Sender::new(cx.session()),

@@ -192,3 +192,23 @@ fn a_change_of_an_older_generation_outdates_what_was_seen_before_it() {
     cache.put_attr(asked, &attr(5, 70), at(11));
     assert_eq!(cache.attr(5), Some((attr(5, 71), at(13))));
 }
+
+#[test]
+fn a_pinned_directory_follows_deferred_operations_and_ignores_replies() {
+    let (cache, now) = cache();
+    let mut pins = pinned::Pins::of(&cache);
+    pins.pin(2, pinned::Entries::new(), at(3));
+    let kind = v1::FileKind::File;
+    pins.insert(2, &name("new"), pinned::Entry { ino: 5, kind });
+    cache.names_committed(2, at(4));
+    let listing = cache.listing(2);
+    cache.put_name(now, 2, &name("removed"), 6, at(4));
+    assert!(cache.has_name(2, b"new", 5));
+    assert_eq!(cache.lookup(2, b"removed"), Found::Absent(at(4)));
+
+    invalidate(&cache, 2, 5, |it| it.all_names = true);
+    assert!(!cache.has_name(2, b"new", 5));
+    assert_eq!((pins.unpin(2).len(), pins.names()), (1, 0));
+    cache.listed(now, 2, listing);
+    assert!(matches!(cache.lookup(2, b"new"), Found::Unknown { .. }));
+}

@@ -1,7 +1,7 @@
 //! Directories that this mount has the write lease of: what is in them, and the changes that were answered ahead of the cluster.
 //!
 //! A leased directory was made by this mount, or listed when it was granted ([`holding`]), and nobody else can look into it. So all
-//! of its names are known here, whatever becomes of them is decided here, and programs are answered at once. The changes wait in
+//! of its names are pinned in the name cache, whatever becomes of them is decided here, and programs are answered at once. The changes wait in
 //! [`State::queue`], leave in batches, one batch at a time, and take effect in the order in which they were answered.
 //!
 //! Pure but for the clock that is handed in: sending, waiting and giving leases back are the outbox's matter.
@@ -25,6 +25,7 @@ use super::queue::Queue;
 use super::rejection::{Rejected, reject};
 use crate::errno::Errno;
 use crate::fs::Caller;
+use crate::meta_cache::pinned::{Entries, Entry, Pins};
 use crate::names::namespace::NewNode;
 
 mod changes;
@@ -62,15 +63,8 @@ pub struct Queued {
     pub inos: Vec<u64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Entry {
-    ino: u64,
-    kind: FileKind,
-}
-
 #[derive(Debug, Default)]
 struct Directory {
-    names: HashMap<Bytes, Entry>,
     /// When it was last used, by [`State::uses`].
     used: u64,
     /// Others may have used it before it was leased.
@@ -92,8 +86,8 @@ struct Node {
 pub struct State {
     directories: HashMap<u64, Directory>,
     nodes: HashMap<u64, Node>,
-    /// Names in all of them.
-    names: usize,
+    /// The names in these directories.
+    pub(super) pins: Pins,
     uses: u64,
     pub(crate) queue: Queue,
     /// Directories that are being given back, each with the recall to be answered (grant 0: none). Meanwhile nothing is answered here.
@@ -232,6 +226,7 @@ impl State {
         self.saw(at);
         let ino = attr.ino;
         self.directories.insert(ino, Directory::default());
+        self.pins.pin(ino, Entries::new(), at);
         let node = Node {
             attr: Some(attr),
             parent: self.parent_of(ino).unwrap_or(0),
@@ -282,11 +277,10 @@ impl State {
 
     /// The directory is not leased any more. Nothing about it may be under way.
     pub fn dropped(&mut self, ino: u64) {
-        let Some(directory) = self.directories.remove(&ino) else {
+        if self.directories.remove(&ino).is_none() {
             return;
-        };
-        self.names -= directory.names.len();
-        for entry in directory.names.values() {
+        }
+        for entry in self.pins.unpin(ino).values() {
             if !self.is_leased(entry.ino) {
                 self.nodes.remove(&entry.ino);
             } else if let Some(node) = self.nodes.get_mut(&entry.ino) {
@@ -306,20 +300,20 @@ impl State {
 
     /// Directories to be given back, since there are too many, or too much in them.
     pub fn surplus(&self) -> Vec<u64> {
-        if self.directories.len() <= DIRECTORIES_MAX && self.names <= NAMES_MAX {
+        if self.directories.len() <= DIRECTORIES_MAX && self.pins.names() <= NAMES_MAX {
             return Vec::new();
         }
         let directories = self.directories.iter();
         let mut all: Vec<_> = directories.map(|(ino, it)| (it.used, *ino)).collect();
         all.sort_unstable();
-        let (mut directories, mut names) = (all.len(), self.names);
+        let (mut directories, mut names) = (all.len(), self.pins.names());
         let mut surplus = Vec::new();
         for (_, ino) in all {
             if directories <= DIRECTORIES_MAX * 3 / 4 && names <= NAMES_MAX * 3 / 4 {
                 break;
             }
             directories -= 1;
-            names -= self.directories[&ino].names.len();
+            names -= self.pins.read(ino, Entries::len).unwrap_or(0);
             surplus.push(ino);
         }
         surplus
@@ -436,7 +430,9 @@ impl State {
         let leased = self.leased();
         self.directories.clear();
         self.nodes.clear();
-        self.names = 0;
+        for ino in &leased {
+            self.pins.unpin(*ino);
+        }
         self.inos.clear();
         (lost, leased)
     }
@@ -498,13 +494,13 @@ impl State {
 
     /// What a leased directory's name stands for; the attributes are `None` when they are asked for in the usual way.
     pub fn lookup(&mut self, parent: u64, name: &[u8]) -> Plan<Option<(u64, Option<v1::Attr>)>> {
-        let Some(directory) = self.directories.get(&parent) else {
+        if !self.is_leased(parent) {
             return Plan::Usual;
-        };
+        }
         if self.is_frozen() {
             return Plan::Wait;
         }
-        let found = directory.names.get(name).map(|entry| entry.ino);
+        let found = self.pins.get(parent, name).map(|entry| entry.ino);
         self.use_directory(parent);
         Plan::Answered(found.map(|ino| (ino, self.known(ino))))
     }
@@ -512,7 +508,7 @@ impl State {
     /// Of an entry of a leased directory's listing: what became of it, and its attributes as far as they are known here. `None`:
     /// the directory is not leased.
     pub fn listed(&self, parent: u64, name: &[u8], ino: u64) -> Option<(Listed, Option<v1::Attr>)> {
-        let entry = self.directories.get(&parent)?.names.get(name);
+        let entry = self.pins.read(parent, |it| it.get(name).copied())?;
         let node = self.nodes.get(&ino);
         let listed = match entry {
             Some(entry) if entry.ino == ino => Listed::Same,
@@ -544,11 +540,17 @@ impl State {
 
     /// Directory and name of each inode that is in a leased directory or was never created.
     pub fn names(&self) -> HashMap<u64, (u64, Bytes)> {
-        let names = self.directories.iter().flat_map(|(parent, directory)| {
-            let names = directory.names.iter();
-            names.map(|(name, entry)| (entry.ino, (*parent, name.clone())))
-        });
-        names.chain(self.losses.names()).collect()
+        let mut names = self.losses.names();
+        for &parent in self.directories.keys() {
+            self.pins.read(parent, |entries| {
+                names.extend(
+                    entries
+                        .iter()
+                        .map(|(name, it)| (it.ino, (parent, name.clone()))),
+                );
+            });
+        }
+        names
     }
 
     /// The leased directory that names this inode.

@@ -15,7 +15,7 @@ use tokio::time::sleep_until;
 use super::ahead::Queued;
 use super::rejection::Rejected;
 use super::{BATCH, Outbox};
-use crate::context::{all_of, paths};
+use crate::context::paths;
 use crate::data::write::conflict::Base;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
@@ -185,7 +185,7 @@ impl Outbox {
         let cache = &self.cx.coherence.cache;
         let directories: BTreeSet<u64> = changes.iter().flat_map(Queued::parents).collect();
         for ino in directories {
-            cache.invalidate(&all_of(ino, Some(at.into())));
+            cache.names_committed(ino, at);
             self.cx.coherence.name_changed(ino, None, at);
         }
         for queued in changes {

@@ -2,8 +2,8 @@
 //! rare goes the usual way.
 
 use super::{
-    Bytes, Caller, Directory, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan, QUEUE_MAX,
-    State, v1,
+    Bytes, Caller, Directory, Entries, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan,
+    QUEUE_MAX, State, v1,
 };
 use crate::names::attr::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
@@ -62,18 +62,6 @@ impl State {
         self.use_directory(directory);
     }
 
-    fn insert(&mut self, parent: u64, name: &Bytes, entry: Entry) {
-        if let Some(directory) = self.directories.get_mut(&parent)
-            && directory.names.insert(name.clone(), entry).is_none()
-        {
-            self.names += 1;
-        }
-    }
-
-    fn entry(&self, parent: u64, name: &[u8]) -> Option<Entry> {
-        self.directories.get(&parent)?.names.get(name).copied()
-    }
-
     /// Whether the lease of its directory reaches to the inode: not if others had it open, or it has more names.
     fn covers(&self, entry: Entry) -> bool {
         self.nodes.contains_key(&entry.ino)
@@ -83,26 +71,16 @@ impl State {
     fn holds_tree(&self, top: u64) -> bool {
         let mut left = vec![top];
         while let Some(ino) = left.pop() {
-            let Some(directory) = self.directories.get(&ino) else {
+            let is_covered = self.pins.read(ino, |entries| {
+                let directories = entries.values().filter(|it| it.kind == FileKind::Directory);
+                left.extend(directories.map(|it| it.ino));
+                entries.values().all(|entry| self.covers(*entry))
+            });
+            if is_covered != Some(true) {
                 return false;
-            };
-            for entry in directory.names.values().copied() {
-                match entry.kind {
-                    FileKind::Directory => left.push(entry.ino),
-                    _ if !self.covers(entry) => return false,
-                    _ => {}
-                }
             }
         }
         true
-    }
-
-    fn take_entry(&mut self, parent: u64, name: &[u8]) {
-        if let Some(directory) = self.directories.get_mut(&parent)
-            && directory.names.remove(name).is_some()
-        {
-            self.names -= 1;
-        }
     }
 
     /// Makes an inode of a new name.
@@ -117,7 +95,7 @@ impl State {
             return plan;
         }
         let kind = node.kind;
-        if self.entry(parent, name).is_some() {
+        if self.pins.get(parent, name).is_some() {
             return match exclusive || kind != FileKind::File {
                 true => Plan::Answered(Err(Errno::EXIST)),
                 false => Plan::Usual,
@@ -167,7 +145,7 @@ impl State {
             ..node.to_wire(parent, name)
         });
         self.push(caller, time, op, vec![ino]);
-        self.insert(parent, name, Entry { ino, kind });
+        self.pins.insert(parent, name, Entry { ino, kind });
         let subdirectories = i32::from(is_directory);
         self.change_directory(parent, time, name.len() as i64, subdirectories);
         let made = Node {
@@ -178,6 +156,7 @@ impl State {
         self.nodes.insert(ino, made);
         if is_directory {
             self.directories.insert(ino, Directory::default());
+            self.pins.pin(ino, Entries::new(), self.at);
             self.use_directory(ino);
         }
         Plan::Answered(Ok(attr))
@@ -205,7 +184,7 @@ impl State {
         let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
-        let Some(entry) = self.entry(parent, name) else {
+        let Some(entry) = self.pins.get(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
         let sources = self.losses.sources(Instant::now());
@@ -215,7 +194,7 @@ impl State {
         match (directory, entry.kind == FileKind::Directory) {
             // Whether it is empty is not known.
             (true, true) if !self.is_leased(entry.ino) => return Plan::Usual,
-            (true, true) if !self.directories[&entry.ino].names.is_empty() => {
+            (true, true) if self.pins.read(entry.ino, Entries::is_empty) == Some(false) => {
                 return Plan::Answered(Err(FsError::NotEmpty.into()));
             }
             (true, true) | (false, false) => {}
@@ -229,9 +208,11 @@ impl State {
             directory,
         });
         self.push(caller, time, op, vec![entry.ino]);
-        self.take_entry(parent, name);
+        self.pins.remove(parent, name);
         self.change_directory(parent, time, -(name.len() as i64), -i32::from(directory));
-        self.directories.remove(&entry.ino);
+        if self.directories.remove(&entry.ino).is_some() {
+            self.pins.unpin(entry.ino);
+        }
         self.nodes.remove(&entry.ino);
         Plan::Answered(Ok(dir))
     }
@@ -253,10 +234,10 @@ impl State {
         let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
-        let Some(moved) = self.entry(parent, name) else {
+        let Some(moved) = self.pins.get(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
-        let target = self.entry(new_parent, new_name);
+        let target = self.pins.get(new_parent, new_name);
         let is_directory = moved.kind == FileKind::Directory;
         match target {
             Some(_) if no_replace => return Plan::Answered(Err(Errno::EXIST)),
@@ -284,8 +265,8 @@ impl State {
             exchange: false,
         });
         self.push(caller, time, op, inos);
-        self.take_entry(parent, name);
-        self.insert(new_parent, new_name, moved);
+        self.pins.remove(parent, name);
+        self.pins.insert(new_parent, new_name, moved);
         let added = target.map_or(new_name.len() as i64, |_| 0);
         self.change_directory(parent, time, -(name.len() as i64), 0);
         self.change_directory(new_parent, time, added, 0);

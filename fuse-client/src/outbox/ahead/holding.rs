@@ -8,7 +8,7 @@ use heliofs_proto::ids::{Position, SessionId};
 use heliofs_proto::v1;
 use lru::LruCache;
 
-use super::{Directory, Entry, NAMES_MAX, Node, State};
+use super::{Directory, Entries, Entry, NAMES_MAX, Node, State};
 
 /// Changes that begin no further apart belong to one burst.
 const BURST_GAP: Duration = Duration::from_millis(250);
@@ -125,11 +125,11 @@ impl State {
         }
         self.wishes.walks = true;
         self.granted(session, attr, at);
-        let mut directory = Directory {
+        let directory = Directory {
             used: self.uses,
             was_shared: true,
-            ..Directory::default()
         };
+        let mut entries = Entries::new();
         for (page, at) in pages {
             for listed in page.entries {
                 if listed.held {
@@ -144,10 +144,10 @@ impl State {
                     ino: listed.ino,
                     kind: listed.kind(),
                 };
-                directory.names.insert(listed.name, entry);
+                entries.insert(listed.name, entry);
             }
         }
-        self.names += directory.names.len();
+        self.pins.pin(ino, entries, at);
         self.directories.insert(ino, directory);
         true
     }
