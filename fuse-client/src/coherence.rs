@@ -18,21 +18,26 @@
 //!
 //! **The kernel's share.** The kernel goes by what it was told for at most [`KERNEL_LIFETIME_MAX`], asking nobody. When the
 //! session's stream breaks, pushes are missed, so it is told to forget what it was told within that time; what changes after the
-//! session is back is pushed to it, told on the new stream or not. Names of directories run out by themselves: forgetting one
-//! would detach what is mounted below it, and leave programs that work there without a path.
+//! session is back is pushed to it, told on the new stream or not.
+//!
+//! **Paths.** A rename or unlink on another host returns only after the kernel has stopped using the
+//! name. `dentries` records what the kernel has, and `revoke` takes it away.
+
+mod dentries;
+mod revoke;
 
 use std::collections::{HashMap, HashSet};
-use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::os::fd::BorrowedFd;
-use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fuser::{INodeNo, Notifier};
+use fuser::Notifier;
+use futures::future::BoxFuture;
 use heliofs_proto::ids::Position;
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
@@ -41,6 +46,7 @@ use meta_client::{HolderNotice, Recalled, Watcher};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, watch};
 
+use self::revoke::SharedDentries;
 use crate::data::write::budget::Budget;
 use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::inode::{InodeTable, Privileges};
@@ -73,18 +79,12 @@ struct Told {
     /// Told in the span before.
     before: Span,
     turned: Instant,
-    /// How often the kernel was given each inode that it knows. What it drops it says late: by then it may have been given the inode
-    /// anew, and only the count tells.
-    given: HashMap<u64, u64>,
 }
 
 #[derive(Default)]
 struct Span {
-    answers: usize,
     /// Inodes whose attributes it was told.
     attrs: HashSet<u64>,
-    /// By directory and name the inode that it was told of.
-    names: HashMap<u64, HashMap<Bytes, u64>>,
 }
 
 impl Told {
@@ -93,7 +93,6 @@ impl Told {
             now: Span::default(),
             before: Span::default(),
             turned: now,
-            given: HashMap::new(),
         }
     }
 
@@ -110,17 +109,12 @@ impl Told {
     }
 
     /// See [`Coherence::kernel_told`].
-    fn push(&mut self, ino: u64, name: Option<(u64, &[u8])>, now: Instant) {
+    fn push(&mut self, ino: u64, now: Instant) {
         self.turn(now);
-        if self.now.answers >= TOLD_MAX {
+        if self.now.attrs.len() >= TOLD_MAX {
             return;
         }
-        self.now.answers += 1;
         self.now.attrs.insert(ino);
-        if let Some((parent, name)) = name {
-            let names = self.now.names.entry(parent).or_default();
-            names.insert(Bytes::copy_from_slice(name), ino);
-        }
     }
 
     fn take(&mut self, now: Instant) -> [Span; 2] {
@@ -132,20 +126,6 @@ impl Told {
     fn has(&mut self, ino: u64, now: Instant) -> bool {
         self.turn(now);
         self.before.attrs.contains(&ino) || self.now.attrs.contains(&ino)
-    }
-
-    /// The inode that the kernel takes `name` for; 0: none that is known.
-    fn take_name(&mut self, parent: u64, name: &[u8]) -> u64 {
-        let take = |span: &mut Span| span.names.get_mut(&parent)?.remove(name);
-        let before = take(&mut self.before);
-        take(&mut self.now).or(before).unwrap_or(0)
-    }
-
-    /// As [`Told::take_name`], for all names in a directory.
-    fn take_names(&mut self, parent: u64) -> HashMap<Bytes, u64> {
-        let mut names = self.before.names.remove(&parent).unwrap_or_default();
-        names.extend(self.now.names.remove(&parent).unwrap_or_default());
-        names
     }
 }
 
@@ -170,6 +150,9 @@ pub struct Coherence {
     locked: Mutex<HashMap<u64, bool>>,
     gate: RwLock<()>,
     told: Mutex<Told>,
+    pub(crate) dentries: Arc<SharedDentries>,
+    /// False for a file system that is used without a mount.
+    has_kernel: AtomicBool,
     /// Inodes of which the kernel may still know a name that another mount has taken away, and since when.
     unnamed: Mutex<LruCache<u64, Instant>>,
     /// The last time that the cluster asked for everything that is held back; 0: never.
@@ -205,6 +188,8 @@ impl Coherence {
             locked: Mutex::default(),
             gate: RwLock::new(()),
             told: Mutex::new(Told::new(Instant::now())),
+            dentries: Arc::default(),
+            has_kernel: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
             calls: watch::Sender::new(0),
             recalled,
@@ -231,47 +216,67 @@ impl Coherence {
 
     /// The kernel is about to be told `ino`'s attributes, and that `name` in a parent names it. Under the gate.
     pub fn kernel_told(&self, ino: u64, name: Option<(u64, &[u8])>) {
-        self.told.lock().push(ino, name, Instant::now());
+        self.record((ino, false), name, KERNEL_LIFETIME_MAX);
     }
 
-    /// As [`Coherence::kernel_told`], of a directory: its name is not noted (see the module), and what was noted of that is outdated.
+    /// As [`Coherence::kernel_told`], of a directory.
     pub fn kernel_told_directory(&self, ino: u64, name: Option<(u64, &[u8])>) {
-        let mut told = self.told.lock();
-        if let Some((parent, name)) = name {
-            told.take_name(parent, name);
+        self.record((ino, true), name, KERNEL_LIFETIME_MAX);
+    }
+
+    /// As [`Coherence::kernel_told`], for a reply that is valid for at most `lifetime`. Returns how
+    /// long the kernel may cache the name.
+    pub(crate) fn grant(
+        &self,
+        attr: &v1::Attr,
+        name: Option<(u64, &[u8])>,
+        lifetime: Duration,
+    ) -> Duration {
+        self.dentries.lock().keep_attr(attr);
+        self.record(
+            (attr.ino, attr.kind() == v1::FileKind::Directory),
+            name,
+            lifetime,
+        )
+    }
+
+    fn record(
+        &self,
+        inode: (u64, bool),
+        name: Option<(u64, &[u8])>,
+        lifetime: Duration,
+    ) -> Duration {
+        let now = Instant::now();
+        if !lifetime.is_zero() {
+            self.told.lock().push(inode.0, now);
         }
-        told.push(ino, None, Instant::now());
+        name.map_or(lifetime, |name| {
+            self.dentries.lock().grant(name, inode, lifetime, now)
+        })
     }
 
     /// The kernel has had a name changed to another, or both exchanged, and goes by that from now on.
     pub fn kernel_renamed(&self, from: (u64, &[u8]), to: (u64, &[u8]), exchange: bool) {
-        let mut told = self.told.lock();
-        let moved = told.take_name(from.0, from.1);
-        let other = told.take_name(to.0, to.1);
-        // Of directories nothing is noted.
-        if moved != 0 {
-            told.push(moved, Some(to), Instant::now());
-        }
-        if exchange && other != 0 {
-            told.push(other, Some(from), Instant::now());
+        let doubtful = self
+            .dentries
+            .lock()
+            .rename(from, to, exchange, Instant::now());
+        for (parent, name) in doubtful {
+            self.tell_name(parent, Bytes::copy_from_slice(name));
         }
     }
 
     /// The kernel is about to be given an inode, by one of its names.
     pub fn kernel_given(&self, ino: u64) {
-        *self.told.lock().given.entry(ino).or_default() += 1;
+        self.dentries.lock().given(ino);
     }
 
     /// The kernel drops an inode that it was given so often, and if that is all, what it was told about it.
     pub fn kernel_dropped(&self, ino: u64, times: u64) {
         let mut told = self.told.lock();
-        if let Some(given) = told.given.get_mut(&ino)
-            && *given > times
-        {
-            *given -= times;
+        if !self.dentries.lock().forget(ino, times) {
             return;
         }
-        told.given.remove(&ino);
         self.nameless.forget(ino);
         told.before.attrs.remove(&ino);
         told.now.attrs.remove(&ino);
@@ -283,13 +288,13 @@ impl Coherence {
         since.is_some_and(|since| since.elapsed() < KERNEL_LIFETIME_MAX)
     }
 
-    /// Names in `parent`, which the kernel takes for these inodes, have changed.
-    fn names_changed(&self, parent: u64, names: impl IntoIterator<Item = (Bytes, u64)>) {
-        for (name, ino) in names {
-            if ino != 0 {
-                self.unnamed.lock().put(ino, Instant::now());
+    /// Another mount has changed names in `parent` (`None`: any), certainly so if `exact`.
+    fn names_changed(&self, parent: u64, names: Option<&[Bytes]>, exact: bool) {
+        let now = Instant::now();
+        for (_, dentry) in self.revoke(parent, names, exact) {
+            if !dentry.is_directory && dentry.is_in_use(now) {
+                self.unnamed.lock().put(dentry.ino, now);
             }
-            self.tell_name(parent, name);
         }
     }
 
@@ -392,10 +397,10 @@ impl Coherence {
         let mut attrs = Vec::new();
         for span in told {
             attrs.extend(span.attrs.into_iter().filter(|ino| !is_locked(*ino)));
-            for (parent, names) in span.names {
-                let names = names.into_keys();
-                names.for_each(|name| self.tell_name(parent, name));
-            }
+        }
+        let directories = self.dentries.lock().directories();
+        for directory in directories {
+            self.revoke(directory, None, false);
         }
         self.files.add(&attrs, |outdated| outdated.attr = true);
     }
@@ -406,6 +411,7 @@ impl Coherence {
         notifier: &Notifier,
         device: BorrowedFd<'_>,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
+        self.has_kernel.store(true, Ordering::Release);
         let start = |name: String, notices: fn(&Self) -> &Notices| {
             let (this, notifier, device) = (self.clone(), notifier.clone(), Device::of(device)?);
             let thread = std::thread::Builder::new().name(format!("heliofs-tell-{name}"));
@@ -452,15 +458,12 @@ impl Coherence {
             (false, true) => self.tell_inode(device, ino, -1),
             (false, false) => Ok(()),
         };
-        let names = outdated.names.iter();
-        let of_names =
-            names.map(|name| notifier.inval_entry(INodeNo(ino), OsStr::from_bytes(name)));
-        for error in std::iter::once(of_inode)
-            .chain(of_names)
-            .filter_map(Result::err)
-        {
-            // The entry is in use as a mount point or a working directory, or the mount is going: it expires by itself.
+        if let Err(error) = of_inode {
+            // The kernel has forgotten the inode, or the mount is going.
             tracing::debug!(ino, %error, "the kernel did not take an invalidation");
+        }
+        if !outdated.names.is_empty() {
+            self.tell_names(notifier, ino, &outdated.names);
         }
     }
 }
@@ -490,19 +493,24 @@ impl Watcher for Coherence {
         }
         if invalidation.all_names {
             self.name_changed(ino, None, at);
-            let told = self.told.lock().take_names(ino);
-            self.names_changed(ino, told);
+            self.names_changed(ino, None, false);
         }
         for name in &invalidation.names {
             self.name_changed(ino, Some(name), at);
-            let told = self.told.lock().take_name(ino, name);
-            self.names_changed(ino, [(name.clone(), told)]);
+            self.names_changed(ino, Some(std::slice::from_ref(name)), invalidation.exact);
         }
         if invalidation.content {
             self.tell_pages(ino);
         } else if invalidation.attr || invalidation.xattr || invalidation.all_names {
             // Also makes the kernel forget cached ACLs.
             self.tell_attr(ino);
+        }
+    }
+
+    fn names_dropped(&self, directory: u64) -> BoxFuture<'static, ()> {
+        match self.has_kernel.load(Ordering::Acquire) {
+            true => Box::pin(self.dentries.clone().until_fresh(directory)),
+            false => Box::pin(std::future::ready(())),
         }
     }
 
@@ -574,7 +582,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_directories_run_out_by_themselves() {
+    fn a_broken_stream_expires_entries_under_their_current_names() {
         let coherence = Coherence::new(10, 10, 1 << 20);
         coherence.kernel_told(6, Some((1, b"made")));
         // A directory has taken the file's place, and is moved.
@@ -583,7 +591,10 @@ mod tests {
         coherence.kernel_told(8, Some((1, b"part")));
         coherence.kernel_renamed((1, b"part"), (1, b"file"), false);
         coherence.forget_all();
-        let expected = (HashSet::from([6, 7, 8]), HashSet::from([(1, name("file"))]));
+        let expected = (
+            HashSet::from([6, 7, 8]),
+            HashSet::from([(1, name("away")), (1, name("file"))]),
+        );
         assert_eq!(waiting(&coherence), expected);
     }
 
@@ -593,15 +604,15 @@ mod tests {
         let at = |ms| base + Duration::from_millis(ms);
         let mut told = Told::new(base);
         let attrs = |span: &Span| span.attrs.iter().copied().collect::<Vec<_>>();
-        told.push(1, None, at(100));
-        told.push(2, None, at(1100));
+        told.push(1, at(100));
+        told.push(2, at(1100));
         assert_eq!(attrs(&told.before), [1], "it may last until 1100");
-        told.push(3, None, at(2200));
+        told.push(3, at(2200));
         assert_eq!(attrs(&told.before), [2]);
-        told.push(4, None, at(9000));
+        told.push(4, at(9000));
         let left = told.take(at(9100));
         assert_eq!(left.iter().flat_map(attrs).collect::<Vec<_>>(), [4]);
-        told.push(5, None, at(9200));
+        told.push(5, at(9200));
         assert_eq!(told.take(at(12_000)).iter().flat_map(attrs).count(), 0);
     }
 
@@ -642,7 +653,7 @@ mod tests {
             ..Default::default()
         });
         assert!(coherence.lost_name(8) && !coherence.lost_name(9));
-        let names = ["log", "unknown", "other"].map(|known| (1, name(known)));
+        let names = ["log", "other"].map(|known| (1, name(known)));
         assert_eq!(
             waiting(&coherence),
             (HashSet::from([1]), HashSet::from(names))

@@ -113,7 +113,9 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
-            fs.kernel.by_path(caller.pid, &[parent.0], removed).await
+            fs.kernel.by_path(caller.pid, &[parent.0], removed).await?;
+            fs.coherence().dentries.lock().remove((parent.0, &name));
+            Ok(())
         });
     }
 }
@@ -709,8 +711,14 @@ impl Filesystem for Adapter {
         let name = bytes(name);
         let arguments = format_args!("{ino},{},{size}", Name(&name));
         let asked = self.asked(request, Op::GetXattr, arguments);
+        let thread = request.pid();
         self.answer(asked, reply::xattr(reply, size), move |fs| async move {
-            fs.get_xattr(ino.0, &name).await
+            let value = fs.get_xattr(ino.0, &name).await;
+            if value == Err(Errno::STALE) {
+                // The kernel reads the ACL before it lets a user open another user's file.
+                fs.kernel.send_back(thread, None);
+            }
+            value
         });
     }
 

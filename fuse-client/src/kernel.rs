@@ -2,11 +2,14 @@
 //!
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
+//! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
 
+mod access;
 mod close;
 pub mod content;
 pub mod file;
 pub mod lock;
+mod moves;
 mod reopen;
 mod tmpfile;
 mod vanished;
@@ -16,7 +19,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1;
 use lru::LruCache;
 use parking_lot::Mutex;
 
@@ -42,6 +44,14 @@ impl<T> Default for Threads<T> {
     }
 }
 
+/// How long the kernel may cache the two parts of a reply.
+#[derive(Clone, Copy)]
+pub(crate) struct Lifetimes {
+    pub(crate) attr: Duration,
+    /// Never longer than `attr`.
+    pub(crate) name: Duration,
+}
+
 /// See the module.
 pub(crate) struct Kernel {
     pub(crate) cx: Arc<Context>,
@@ -51,6 +61,7 @@ pub(crate) struct Kernel {
     pub(crate) files: Handles<FileHandle>,
     /// Not while a new session takes over: what is open then must be counted exactly.
     pub(crate) adoption: tokio::sync::RwLock<()>,
+    pub(crate) moves: moves::Moves,
     sent_back: SentBack,
     looking_again: LookingAgain,
     locks: lock::FileLocks,
@@ -65,6 +76,7 @@ impl Kernel {
             names: names.clone(),
             files: Handles::default(),
             adoption: tokio::sync::RwLock::new(()),
+            moves: moves::Moves::default(),
             sent_back: SentBack::default(),
             looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
@@ -72,16 +84,27 @@ impl Kernel {
     }
 
     pub(crate) fn kernel_lifetime(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Duration {
+        self.lifetimes(entry, name).name
+    }
+
+    /// Records a reply and decides how long the kernel may cache it. Call it under the gate.
+    pub(crate) fn lifetimes(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Lifetimes {
+        let lease = self.cx.session.load().lease_left().min(KERNEL_LIFETIME_MAX);
+        // First, so that whoever ends the lease or corrects the cache after the check sees it.
+        let granted = self.cx.coherence.grant(&entry.attr, name, lease);
+        let attr = self.fresh_for(entry, name).min(lease);
+        Lifetimes {
+            attr,
+            name: attr.min(granted),
+        }
+    }
+
+    fn fresh_for(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Duration {
         let ino = entry.attr.ino;
         let cache = &self.cx.coherence.cache;
         let session = self.cx.session.load();
         if session.lease_left().is_zero() {
             return Duration::ZERO;
-        }
-        // Before the lease is read, and the cache: whoever takes the one back or corrects the other sees what is noted by then.
-        match entry.attr.kind() {
-            v1::FileKind::Directory => self.cx.coherence.kernel_told_directory(ino, name),
-            _ => self.cx.coherence.kernel_told(ino, name),
         }
         // An entry has one position, and its name and attributes may be of two: what the cache says now is fresh at any.
         let is_cached = |(attr, _)| entry.at > Position::START && self.cx.show(attr) == entry.attr;

@@ -8,6 +8,7 @@ pub mod attr;
 pub mod dir;
 pub mod namespace;
 mod publish;
+mod removed;
 mod sync;
 pub mod xattr;
 

@@ -9,12 +9,16 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use support::user::{User, open_to_all};
 use support::{Cluster, Mount, SetAtEnd, wait_for};
 
 /// Half of the lease: what is seen within it was pushed, not timed out.
 const PUSHED: Duration = Duration::from_millis(500);
 
+/// The test runs as an ordinary user while this lives: the kernel makes all the requests for that
+/// user that it makes for root, and those of its permission checks too.
 struct Two {
+    _user: User,
     a: Mount,
     b: Mount,
     _cluster: Cluster,
@@ -23,9 +27,12 @@ struct Two {
 fn two(volume: &str) -> Two {
     let cluster = Cluster::start();
     cluster.format_file(volume, &[]);
+    let (a, b) = (cluster.mount(volume), cluster.mount(volume));
+    open_to_all(&[&a, &b]);
     Two {
-        a: cluster.mount(volume),
-        b: cluster.mount(volume),
+        _user: User::nobody(),
+        a,
+        b,
         _cluster: cluster,
     }
 }

@@ -78,6 +78,7 @@ mod monitoring;
 mod mount_life;
 mod mount_posix;
 mod packaging;
+mod path_coherence;
 mod privacy;
 mod proxy_group;
 mod proxy_writeback;

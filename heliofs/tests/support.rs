@@ -36,6 +36,7 @@ pub mod relay;
 pub mod s3;
 pub mod spawner;
 pub mod token;
+pub mod user;
 
 pub use capture::Capture;
 pub use clocked::Clocked;

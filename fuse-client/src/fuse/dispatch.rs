@@ -65,6 +65,7 @@ impl Adapter {
             let fs = &fs;
             let mut work = pin!(async {
                 let turn = async {
+                    fs.kernel.moves.admit(origin.thread, op).await;
                     for end in earlier {
                         end.cancelled().await;
                     }

@@ -10,6 +10,7 @@ use heliofs_proto::v1::{self, FileKind, LockKind};
 use super::access_log;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Entry, Fs};
+use crate::kernel::Lifetimes;
 use crate::kernel::file::Opened;
 use crate::names::namespace::Looked;
 
@@ -88,7 +89,7 @@ fn with_lifetime(
     fs: &Fs,
     entry: &Entry,
     name: Option<(u64, &[u8])>,
-    answer: impl FnOnce(Duration, &FileAttr),
+    answer: impl FnOnce(Lifetimes, &FileAttr),
 ) {
     let attr = file_attr(&entry.attr);
     let coherence = fs.coherence();
@@ -96,14 +97,14 @@ fn with_lifetime(
     if name.is_some() {
         coherence.kernel_given(entry.attr.ino);
     }
-    let lifetime = fs.kernel_lifetime(entry, name);
+    let lifetime = fs.kernel.lifetimes(entry, name);
     answer(lifetime, &attr);
 }
 
 pub(super) fn entry(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Entry> {
     move |fs, entry| match entry {
         Ok(entry) => with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
-            reply.entry(&lifetime, attr, GENERATION);
+            reply.entry_with_ttls(&lifetime.attr, &lifetime.name, attr, GENERATION);
         }),
         Err(error) => reply.error(errno(error)),
     }
@@ -124,7 +125,7 @@ pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl
 pub(super) fn attr(reply: fuser::ReplyAttr) -> impl Reply<Entry> {
     move |fs, entry| match entry {
         Ok(entry) => with_lifetime(fs, &entry, None, |lifetime, attr| {
-            reply.attr(&lifetime, attr)
+            reply.attr(&lifetime.attr, attr)
         }),
         Err(error) => reply.error(errno(error)),
     }
@@ -139,7 +140,13 @@ pub(super) fn created(
         Ok((entry, opened)) => {
             with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
                 let handle = FileHandle(opened.handle);
-                reply.created(&lifetime, attr, GENERATION, handle, open_flags(&opened));
+                reply.created(
+                    &lifetime.name,
+                    attr,
+                    GENERATION,
+                    handle,
+                    open_flags(&opened),
+                );
             })
         }
         Err(error) => reply.error(errno(error)),
@@ -152,7 +159,13 @@ pub(super) fn unnamed(reply: fuser::ReplyCreate) -> impl Reply<(Entry, Opened)> 
         Ok((entry, opened)) => with_lifetime(fs, &entry, None, |lifetime, attr| {
             fs.coherence().kernel_given(entry.attr.ino);
             let handle = FileHandle(opened.handle);
-            reply.created(&lifetime, attr, GENERATION, handle, open_flags(&opened));
+            reply.created(
+                &lifetime.attr,
+                attr,
+                GENERATION,
+                handle,
+                open_flags(&opened),
+            );
         }),
         Err(error) => reply.error(errno(error)),
     }

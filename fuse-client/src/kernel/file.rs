@@ -238,7 +238,7 @@ impl Kernel {
         how: OpenHow,
         caller: Caller,
     ) -> FsResult<(Entry, Opened)> {
-        drop(self.sent_back.take(caller.pid));
+        let is_retry = self.sent_back.creates(caller.pid, parent, name);
         let node = NewNode::new(FileKind::File, mode, umask);
         let adoption = self.adoption.read().await;
         let made = self.names.make(parent, name, node, exclusive, true, caller);
@@ -255,16 +255,17 @@ impl Kernel {
             return Ok((entry, opened));
         }
         drop(adoption);
-        // The kernel believed that there was no such name and has checked no permissions for it. Only its maker and root pass
-        // without a check; for others it looks the name up again and opens by the usual way.
-        let opened = if created || caller.uid == 0 {
+        let opened = async {
+            if !created {
+                // The kernel believed that there was no such name and has checked no permissions.
+                let (file, write) = ((parent, &entry.attr), how.write || how.truncate);
+                self.check_existing(file, write, caller, is_retry).await?;
+            }
             let truncate = how.truncate && !created;
             let how = OpenHow { truncate, ..how };
             self.open_by(ino, how, caller, Some(Again::now())).await
-        } else {
-            self.send_back(caller.pid, Some(how.write));
-            Err(Errno::STALE)
         };
+        let opened = opened.await;
         // `open` counted an open of its own.
         self.cx.session().release(Ino(ino));
         let entry = self.names.get_attr(ino).await;

@@ -1,14 +1,14 @@
 //! Opens by a path that another mount has changed meanwhile.
 //!
-//! The kernel looks a path up before it opens the file that it found, and goes by names that it was told up to a second ago. When
-//! another mount takes a name away, or gives it to another file, the kernel is told at once; but an open may be quicker, and would
+//! The kernel looks a path up before it opens the file that it found. Another mount may remove or replace the file in between. Mirrors
+//! and older nodes also acknowledge a removal without waiting for this kernel to drop the name. In both cases the open would
 //! reach the file of before. It is answered with ESTALE: then the kernel looks the whole path up anew, once, and this mount knows of
 //! the change by then, since notices come before the answer to an open that was made after it. What this second look finds is held
 //! for the thread until its open comes, so that it can't be gone as well. When the name is absent just then, the kernel looks a third
 //! time before it believes that; whoever makes the name anew in between is found, and held, too.
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
@@ -17,18 +17,20 @@ use meta_client::Session;
 
 use super::{Kernel, Threads};
 use crate::errno::{Errno, FsResult};
-use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::names::namespace::Looked;
 
 /// Looks at a name while others replace its file again and again.
 const LOOKS_MAX: usize = 16;
+
+/// How long the kernel's retry may take. It may wait for a directory that is locked for a lease.
+const RETRIES_WITHIN: Duration = Duration::from_secs(3);
 
 /// Threads that were sent back to look their path up anew.
 pub(super) type SentBack = Threads<Again>;
 
 /// A thread comes again.
 pub(super) struct Again {
-    /// Since when: after [`KERNEL_LIFETIME_MAX`] it is not about that path any more.
+    /// Since when: after [`RETRIES_WITHIN`] it is not about that path any more.
     since: Instant,
     /// It opens for writing.
     write: bool,
@@ -77,7 +79,14 @@ impl SentBack {
     /// back; keep that until the file is open.
     pub(super) fn take(&self, thread: u32) -> Option<Again> {
         let again = self.0.lock().pop(&thread);
-        again.filter(|again| again.absent.is_none() && again.since.elapsed() < KERNEL_LIFETIME_MAX)
+        again.filter(|again| again.absent.is_none() && again.since.elapsed() < RETRIES_WITHIN)
+    }
+
+    /// The thread creates a file. Returns whether this is the kernel's retry.
+    pub(super) fn creates(&self, thread: u32, parent: u64, name: &[u8]) -> bool {
+        let is_retry = self.looks(thread, parent, name).is_some();
+        drop(self.take(thread));
+        is_retry
     }
 
     /// Since when a thread that looks for a name looks its path up anew, and whether it opens for writing.
@@ -86,7 +95,7 @@ impl SentBack {
         let again = threads.peek(&thread)?;
         let is_elsewhere = |absent: &(u64, Bytes)| absent.0 != parent || absent.1 != name;
         let ended = again.absent.as_ref().is_some_and(is_elsewhere);
-        if ended || again.since.elapsed() >= KERNEL_LIFETIME_MAX {
+        if ended || again.since.elapsed() >= RETRIES_WITHIN {
             threads.pop(&thread);
             return None;
         }
@@ -149,6 +158,13 @@ impl Kernel {
             && found.attr.kind() == FileKind::Directory
         {
             self.looking_again.found(thread, found.attr.ino);
+            let dentries = &self.cx.coherence.dentries;
+            let moved_from = dentries
+                .found_directory((parent, name), found.attr.ino)
+                .await;
+            if let Some(from) = moved_from {
+                self.moves.make_way(thread, from).await;
+            }
         }
         let Some(looks) = self.sent_back.looks(thread, parent, name) else {
             return Ok(looked);
@@ -197,7 +213,7 @@ impl Kernel {
         self.sent_back.put(thread, Again::new(looks, Some(held)));
         let kernel = self.clone();
         self.cx.runtime.spawn(async move {
-            tokio::time::sleep(KERNEL_LIFETIME_MAX).await;
+            tokio::time::sleep(RETRIES_WITHIN).await;
             kernel.sent_back.expire(thread, &which);
         });
         Ok(())

@@ -85,6 +85,7 @@ impl Kernel {
         directories: &[u64],
         operation: impl Future<Output = FsResult<T>>,
     ) -> FsResult<T> {
+        let _changing = self.moves.changing(thread, directories);
         match operation.await {
             Err(Errno::STALE) => Err(self.vanished(thread, directories)),
             done => {

@@ -81,6 +81,13 @@ impl AttrChange {
 impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
         let generation = self.cx.generation();
+        if let Some(removed) = self.cx.coherence.nameless.changed(ino) {
+            return Ok(Entry {
+                attr: removed.attr,
+                at: Position::START,
+                generation,
+            });
+        }
         if let Some((attr, at)) = self.outbox.ahead(|ahead| ahead.attr(ino)).await? {
             return Ok(self.cx.entry(attr, at, generation));
         }
@@ -111,10 +118,13 @@ impl Names {
     /// The last attributes of what the server does not know any more, if a program here may hold it. `None` as well for what another
     /// mount has just removed: who came by a path has to look it up again.
     pub(super) fn nameless(&self, ino: u64) -> Option<v1::Attr> {
-        match self.cx.coherence.lost_name(ino) {
-            true => None,
-            false => self.cx.coherence.nameless.attr(ino),
-        }
+        let coherence = &self.cx.coherence;
+        let told = coherence.dentries.lock().attr(ino);
+        let known = told.into_iter().chain(coherence.nameless.attr(ino));
+        let attr = known.max_by_key(|attr| attr.ctime)?;
+        let must_retry = matches!(attr.kind(), v1::FileKind::File | v1::FileKind::Symlink)
+            && coherence.lost_name(ino);
+        (!must_retry).then_some(v1::Attr { nlink: 0, ..attr })
     }
 
     pub(crate) async fn set_attr(
@@ -135,7 +145,13 @@ impl Names {
         }
         let concerns_data = change.size.is_some() || change.mtime.is_some();
         let Some(inode) = inode.as_ref().filter(|_| concerns_data) else {
-            let changed = self.propose_attr(ino, &change, caller).await?;
+            let changed = match self.propose_attr(ino, &change, caller).await {
+                // An update of the access time runs in the background, perhaps after the FORGET.
+                Err(Errno::STALE) if !change.keep_ctime => {
+                    return self.set_removed_attr(ino, &change);
+                }
+                changed => changed?,
+            };
             self.forget_opened(&changed, &change, None);
             return changed.entry(&self.cx);
         };

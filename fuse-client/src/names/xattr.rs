@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, AttrFlag};
+use meta_client::ClientError;
 
 use super::Names;
 use super::attr::AttrChange;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
 
-const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
+pub(crate) const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";
 pub(super) const CAPABILITY: &[u8] = b"security.capability";
 
@@ -62,10 +64,18 @@ fn only_permissions(acl: &[u8]) -> Option<u32> {
     Some(mode)
 }
 
+/// Whether `error` says that the cluster has removed an inode that a program may have open.
+fn is_removed(attr: &v1::Attr, error: &ClientError) -> bool {
+    attr.kind() != v1::FileKind::File && matches!(error, ClientError::Verdict(FsError::Stale))
+}
+
 impl Names {
     pub(crate) async fn get_xattr(&self, ino: u64, name: &[u8]) -> FsResult<Bytes> {
         if name.len() > XATTR_NAME_BYTES_MAX {
             return Err(Errno::RANGE);
+        }
+        if let Some(mut removed) = self.cx.coherence.nameless.changed(ino) {
+            return removed.xattrs.remove(name).ok_or(Errno::NODATA);
         }
         let attr = self.get_attr(ino).await?.attr;
         if !may_have(attr.flags, name) {
@@ -81,18 +91,27 @@ impl Names {
         let generation = cache.generation();
         let name = Bytes::copy_from_slice(name);
         let session = self.cx.session();
-        let (value, at) = session.try_get_xattr(Ino(ino), name.clone()).await?;
+        let (value, at) = match session.try_get_xattr(Ino(ino), name.clone()).await {
+            Err(error) if is_removed(&attr, &error) => return Err(Errno::NODATA),
+            answer => answer?,
+        };
         cache.put_xattr(generation, ino, &name, value.clone(), at);
         value.ok_or(Errno::NODATA)
     }
 
     pub(crate) async fn list_xattr(&self, ino: u64, with_trusted: bool) -> FsResult<Bytes> {
         let attr = self.get_attr(ino).await?.attr;
-        if attr.flags == 0 {
-            return Ok(Bytes::new());
-        }
-        self.outbox.settled(&[ino]).await?;
-        let (mut names, _) = self.cx.session().list_xattr(Ino(ino)).await?;
+        let mut names = match self.cx.coherence.nameless.changed(ino) {
+            Some(removed) => removed.xattrs.into_keys().collect(),
+            None if attr.flags == 0 => Vec::new(),
+            None => {
+                self.outbox.settled(&[ino]).await?;
+                match self.cx.session().list_xattr(Ino(ino)).await {
+                    Err(error) if is_removed(&attr, &error) => Vec::new(),
+                    answer => answer?.0,
+                }
+            }
+        };
         names.retain(|name| with_trusted || !name.starts_with(b"trusted."));
         let terminated = |name: Bytes| name.into_iter().chain([0]);
         Ok(names.into_iter().flat_map(terminated).collect())
@@ -116,7 +135,7 @@ impl Names {
             return Err(Errno::RANGE);
         }
         if value.len() > XATTR_VALUE_BYTES_MAX {
-            return Err(heliofs_proto::error::FsError::TooBig.into());
+            return Err(FsError::TooBig.into());
         }
         if name == ACL_ACCESS
             && let Some(permissions) = only_permissions(&value)
@@ -139,12 +158,15 @@ impl Names {
         let op = Op::SetXattr(v1::SetXattr {
             ino,
             name: Bytes::copy_from_slice(name),
-            value,
+            value: value.clone(),
             create_only: how.create_only,
             replace_only: how.replace_only,
             kill_setgid: how.kill_setgid,
         });
-        let changed = self.outbox.mutate(caller, op).await?;
+        let changed = match self.outbox.mutate(caller, op).await {
+            Err(Errno::STALE) => return self.set_removed_xattr(ino, name, value, how),
+            changed => changed?,
+        };
         self.cx.coherence.cache.xattrs_changed(ino, changed.at);
         Ok(())
     }
@@ -157,7 +179,10 @@ impl Names {
             ino,
             name: Bytes::copy_from_slice(name),
         });
-        let changed = self.outbox.mutate(caller, op).await?;
+        let changed = match self.outbox.mutate(caller, op).await {
+            Err(Errno::STALE) => return self.remove_removed_xattr(ino, name),
+            changed => changed?,
+        };
         self.cx.coherence.cache.xattrs_changed(ino, changed.at);
         Ok(())
     }
@@ -180,10 +205,18 @@ impl Names {
 
 /// The groups of a thread, as /proc tells; empty when it can't be known (then the caller counts as outside of the group).
 fn supplementary_groups(pid: u32) -> Vec<u32> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("Groups:"));
-    let groups = line.unwrap_or_default().split_whitespace();
-    groups.filter_map(|group| group.parse().ok()).collect()
+    groups_of(pid).unwrap_or_default()
+}
+
+/// The supplementary groups of a thread, if /proc shows it.
+pub(crate) fn groups_of(pid: u32) -> Option<Vec<u32>> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("Groups:"))?;
+    line.split_whitespace()
+        .map(|group| group.parse().ok())
+        .collect()
 }
 
 #[cfg(test)]

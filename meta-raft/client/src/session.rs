@@ -14,6 +14,7 @@
 
 mod calls;
 mod clock;
+mod confirmations;
 mod driver;
 mod holder;
 mod holds;
@@ -140,6 +141,14 @@ impl From<v1::WriteLease> for Recalled {
 pub trait Watcher: Send + Sync {
     /// Another session changed something. [`Session::cacheable`] already knows of it when this is called.
     fn invalidated(&self, invalidation: &v1::Invalidation);
+
+    /// Ends when nothing uses the names in `directory` that were invalidated before this call.
+    /// Another session's rename or unlink waits for that, at most until this session's lease ends.
+    /// The future must not call the session.
+    fn names_dropped(&self, directory: u64) -> BoxFuture<'static, ()> {
+        let _ = directory;
+        Box::pin(std::future::ready(()))
+    }
 
     /// Forget everything: the server no longer remembers what this session was told (the stream was resumed, perhaps with
     /// another leader), or the session is gone. Comes before any later response or renewed lease.

@@ -250,6 +250,9 @@ impl Leader {
         };
         let (mut outbox, frames) = outbox();
         let frames = frames.confined(confined.clone());
+        if hello.confirms_names {
+            outbox = outbox.confirming(self.hub.timings().lease);
+        }
         if is_pinned {
             let pin = volume.soft().pin().ok_or_else(|| {
                 Status::unavailable(format!(

@@ -18,6 +18,7 @@ use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::reads::{self, Answer};
+use crate::soft::confirming::Removes;
 use crate::soft::{Soft, Telling, Wake};
 
 /// Inodes per volume of which it is remembered who was told about them: about 100 bytes each.
@@ -95,6 +96,17 @@ impl VolumeSessions {
         }
         soft.admit(id, Instant::now());
         id
+    }
+
+    /// Waits until no session except `by` uses the names that a command has removed.
+    pub(crate) async fn names_dropped(&self, by: u64, removes: Removes) {
+        let directories = match &removes {
+            Removes::Nothing => return,
+            Removes::From(directories) => Some(&directories[..]),
+            Removes::ByPath | Removes::IfReplacing => None,
+        };
+        let confirmed = self.soft().ask_to_confirm(by, directories, Instant::now());
+        confirmed.await;
     }
 
     /// A session came back, with everything that it holds.

@@ -305,7 +305,11 @@ impl Interest {
             };
             let mut told = Holder::new(stream, *what, 0);
             if let Some(message) = invalidate(*ino, effect, &mut told, false) {
-                send(message);
+                // Another reply may already have shown the client this change.
+                send(v1::Invalidation {
+                    exact: false,
+                    ..message
+                });
             }
         }
     }
@@ -331,6 +335,7 @@ pub fn everything(ino: u64, what: What) -> v1::Invalidation {
         names: Vec::new(),
         all_names: what.has(What::ENTRIES),
         xattr: what.has(What::XATTR),
+        ..Default::default()
     }
 }
 
@@ -348,6 +353,7 @@ fn invalidate(
     let mut message = everything(ino, outdated);
     if names && !all_names {
         message.names = effect.names.clone();
+        message.exact = true;
     }
     (names || outdated != What::NONE).then_some(message)
 }

@@ -3,20 +3,28 @@
 //! A frame's invalidations come before its responses and its recalls behind them, so an invalidation behind a response starts a
 //! new frame, and so does a response behind a recall.
 
+mod unconfirmed;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use futures::Stream;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
+use self::unconfirmed::Unconfirmed;
 use crate::confined::Confined;
+
+/// How much longer than its lease a client may use a name: a kernel starts an entry's timeout only
+/// when the thread that asked runs again.
+const LEASE_SLACK: Duration = Duration::from_millis(250);
 
 /// A frame is closed when it holds this many bytes: far below the largest gRPC message, above which batching gains nothing.
 const FRAME_BYTES_TARGET: usize = 256 << 10;
@@ -91,6 +99,8 @@ pub struct Outbox {
     waiting: Arc<Waiting>,
     /// Of a stream that is shown a pinned position.
     held: Option<Arc<Mutex<Held>>>,
+    /// Present if the client confirms invalidations of names.
+    unconfirmed: Option<Arc<Mutex<Unconfirmed>>>,
 }
 
 /// Invalidations of what a stream is not shown yet.
@@ -137,6 +147,7 @@ pub fn outbox() -> (Outbox, Frames) {
         sender,
         waiting,
         held: None,
+        unconfirmed: None,
     };
     (outbox, frames)
 }
@@ -152,6 +163,57 @@ impl Outbox {
         Self {
             held: Some(Arc::new(Mutex::new(held))),
             ..self
+        }
+    }
+
+    /// For a client that caches names for up to `lease`, and confirms invalidations when asked.
+    pub(crate) fn confirming(self, lease: Duration) -> Self {
+        let unconfirmed = Unconfirmed::new(lease + LEASE_SLACK, Instant::now());
+        Self {
+            unconfirmed: Some(Arc::new(Mutex::new(unconfirmed))),
+            ..self
+        }
+    }
+
+    /// How long such a client may use a cached name after it was last heard.
+    pub(crate) fn name_lifetime(&self) -> Option<Duration> {
+        Some(self.unconfirmed.as_ref()?.lock().lifetime())
+    }
+
+    /// Asks for a confirmation for each of `directories` (`None`: all) that may have stale names.
+    pub(crate) fn ask_to_confirm(
+        &self,
+        directories: Option<&[u64]>,
+        now: Instant,
+    ) -> Vec<oneshot::Receiver<()>> {
+        let Some(unconfirmed) = &self.unconfirmed else {
+            return Vec::new();
+        };
+        let ask = |&ino: &u64| {
+            let (confirm, confirmed) = unconfirmed.lock().request(ino, now)?;
+            let request = v1::Invalidation {
+                ino,
+                confirm,
+                ..Default::default()
+            };
+            self.send_now(Outgoing::Invalidation(request));
+            Some(confirmed)
+        };
+        match directories {
+            Some(directories) => directories.iter().filter_map(ask).collect(),
+            None => {
+                let all = unconfirmed.lock().directories();
+                all.iter().filter_map(ask).collect()
+            }
+        }
+    }
+
+    /// Takes the client's confirmations.
+    pub(crate) fn confirmed(&self, numbers: &[u64]) {
+        if let Some(unconfirmed) = &self.unconfirmed {
+            numbers
+                .iter()
+                .for_each(|it| unconfirmed.lock().confirmed(*it));
         }
     }
 
@@ -193,7 +255,12 @@ impl Outbox {
 
     fn send_now(&self, outgoing: Outgoing) {
         match &outgoing {
-            Outgoing::Invalidation(_) => {
+            Outgoing::Invalidation(message) => {
+                if let Some(unconfirmed) = &self.unconfirmed
+                    && (message.all_names || !message.names.is_empty())
+                {
+                    unconfirmed.lock().sent(message.ino, Instant::now());
+                }
                 self.waiting.invalidations.fetch_add(1, Ordering::Relaxed);
             }
             Outgoing::Response(response) => {

@@ -22,6 +22,7 @@ use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
 use crate::recalls::Recalls;
 
+pub(crate) mod confirming;
 mod earlier;
 mod holders;
 mod holding;
@@ -85,6 +86,8 @@ struct Session {
     left: bool,
     /// A SessionEnd is proposed.
     ending: bool,
+    /// See [`Outbox::name_lifetime`].
+    name_lifetime: Option<Duration>,
     lock_waits: usize,
     storing: storing::Storing,
 }
@@ -98,6 +101,7 @@ impl Session {
             met: false,
             left: false,
             ending: false,
+            name_lifetime: None,
             lock_waits: 0,
             storing: storing::Storing::default(),
         }
@@ -299,11 +303,13 @@ impl Soft {
             outbox.send(Outgoing::Moved(leader.clone()));
         }
         self.interest.begin(stream);
+        let name_lifetime = outbox.name_lifetime();
         self.streams.insert(stream, (session, outbox));
         let known = Session {
             facts,
             stream: Some(stream),
             met: true,
+            name_lifetime,
             ..Session::silent_since(now)
         };
         self.sessions.insert(session, known);

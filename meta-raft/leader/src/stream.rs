@@ -171,6 +171,7 @@ impl SessionStream {
                 soft.cancel(self.ticket(*request));
             }
         }
+        self.outbox.confirmed(&frame.confirmed);
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
         for request in frame.requests {
             let accepts_unflushed = accepting.contains(&request.id);

@@ -43,6 +43,7 @@ pub(super) struct Shared {
     /// Rises with every [`super::Watcher::forget_all`].
     pub(super) generation: AtomicU64,
     pub(super) invalidated_seq: AtomicU64,
+    pub(super) confirmations: super::confirmations::Confirmations,
     pub(super) events: Mutex<Option<mpsc::UnboundedSender<Event>>>,
     /// Whether the lease ran out since its last pong; guards the order of forgetting and renewing.
     lease_lost: Mutex<bool>,
@@ -334,6 +335,9 @@ impl Shared {
     }
 
     fn invalidate(&self, invalidation: v1::Invalidation) {
+        if invalidation.confirm != 0 {
+            return self.confirm(&invalidation);
+        }
         let seq = invalidation.position.map_or(0, |position| position.seq);
         // Before the watcher hears of it: see `Session::cacheable`.
         self.invalidated_seq.fetch_max(seq, Ordering::AcqRel);
@@ -399,6 +403,7 @@ impl Driver {
             lease: Lease::new(now),
             generation: AtomicU64::new(0),
             invalidated_seq: AtomicU64::new(0),
+            confirmations: Default::default(),
             events: Mutex::new(None),
             lease_lost: Mutex::new(true),
             leader_silent: Notify::new(),

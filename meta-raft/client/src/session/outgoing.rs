@@ -65,8 +65,13 @@ impl Stream for Outgoing {
             }
             _ => return Poll::Pending,
         }
-        if let Some(frame) = state.frame(BootInstant::now()) {
-            return Poll::Ready(Some(frame));
+        let confirmed = this.shared.confirmations.take_ready(this.line, context);
+        let frame = state.frame(BootInstant::now());
+        if frame.is_some() || !confirmed.is_empty() {
+            return Poll::Ready(Some(v1::ClientFrame {
+                confirmed,
+                ..frame.unwrap_or_default()
+            }));
         }
         if state.bye_due() {
             this.said_bye = true;

@@ -535,6 +535,7 @@ impl State {
             holds_directories: options.takes_directories,
             asks_again: true,
             stores_when_asked: true,
+            confirms_names: options.watcher.is_some(),
             heeds_flags: true,
             proxies: options.proxies.as_ref().map(|now| now.borrow().clone()),
             heeds_directory: true,

@@ -14,6 +14,7 @@ use super::round::Read;
 use crate::hub::VolumeSessions;
 use crate::reads::Answer;
 use crate::recalls::{Returned, at_once, queries};
+use crate::soft::confirming::Removes;
 use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
@@ -127,7 +128,7 @@ impl SessionStream {
     pub(super) async fn grant(&self, reads: &mut [Read]) -> Result<bool, Failed> {
         let (leader, volume) = (&self.leader, &self.volume);
         let (session, stream) = (self.session, self.stream);
-        let mut asking = Vec::new();
+        let (mut asking, mut directories) = (Vec::new(), Vec::new());
         for read in reads {
             read.grant = 0;
             let ino = match &mut read.body {
@@ -153,6 +154,7 @@ impl SessionStream {
                         (ask.hold, ask.entries_max) = (false, 1);
                         continue;
                     }
+                    directories.push(ask.ino);
                     ask.ino
                 }
                 _ => continue,
@@ -174,6 +176,11 @@ impl SessionStream {
             if reply.holds.contains(&ino) {
                 *grant = reply.position.unwrap_or_default().seq;
             }
+        }
+        if !directories.is_empty() {
+            // The holder will remove names without asking.
+            let removes = Removes::From(directories);
+            volume.names_dropped(session, removes).await;
         }
         Ok(true)
     }

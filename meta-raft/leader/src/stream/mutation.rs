@@ -13,6 +13,7 @@ use super::{Done, SessionStream, all_returned};
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
 use crate::soft::Makes;
+use crate::soft::confirming::Removes;
 use crate::{Failed, reads};
 
 /// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.
@@ -52,7 +53,7 @@ impl SessionStream {
             self.respond(id, reads::carrying(v1::response::Body::Reply(reply)));
             return None;
         }
-        let makes = Makes::of(&command);
+        let (makes, removes) = (Makes::of(&command), Removes::of(&command));
         let stream = Arc::clone(self);
         Some(async move {
             let reply = match again {
@@ -60,6 +61,8 @@ impl SessionStream {
                 // No reply: the client sends it again elsewhere, under the same sequence.
                 None => stream.propose(command).await?,
             };
+            let removed = removes.given(&reply);
+            stream.volume.names_dropped(stream.session, removed).await;
             Ok(Done::Mutation { id, makes, reply })
         })
     }

@@ -1,0 +1,153 @@
+//! The permission check for `open(O_CREAT)` of a file that another host has just created.
+//!
+//! The kernel found no such name, so it has checked only the directory. ESTALE makes it start over,
+//! but only once, and the race can repeat. The mount therefore checks the file itself.
+
+use heliofs_proto::v1;
+
+use super::Kernel;
+use crate::errno::{Errno, FsResult};
+use crate::fs::Caller;
+use crate::names::xattr::{ACL_ACCESS, groups_of};
+
+/// Tags of ACL entries. Source: linux/posix_acl.h.
+const USER: u16 = 0x02;
+const OWNING_GROUP: u16 = 0x04;
+const GROUP: u16 = 0x08;
+
+impl Kernel {
+    /// Succeeds if `caller` may read the file, and write it if `write`. Otherwise the kernel, which
+    /// also knows the caller's capabilities, is asked to decide unless this `is_retry` already.
+    pub(super) async fn check_existing(
+        &self,
+        (parent, file): (u64, &v1::Attr),
+        write: bool,
+        caller: Caller,
+        is_retry: bool,
+    ) -> FsResult<()> {
+        if caller.uid == 0 {
+            return Ok(());
+        }
+        let acl = match self.names.get_xattr(file.ino, ACL_ACCESS).await {
+            Err(Errno::NODATA) => Default::default(),
+            acl => acl?,
+        };
+        let directory = self.names.get_attr(parent).await?.attr;
+        let wanted = if write { 0o6 } else { 0o4 };
+        let groups = groups_of(caller.pid);
+        if permits(file, &acl, caller, groups.as_deref(), wanted)
+            && !is_protected(&directory, file, caller)
+        {
+            return Ok(());
+        }
+        if is_retry {
+            return Err(Errno::ACCESS);
+        }
+        self.send_back(caller.pid, Some(write));
+        Err(Errno::STALE)
+    }
+}
+
+/// Whether `fs.protected_regular` forbids O_CREAT on another user's file in a sticky directory.
+fn is_protected(directory: &v1::Attr, file: &v1::Attr, caller: Caller) -> bool {
+    if directory.mode & 0o1000 == 0 || [caller.uid, directory.uid].contains(&file.uid) {
+        return false;
+    }
+    let level = std::fs::read_to_string("/proc/sys/fs/protected_regular");
+    match level.as_deref().map(str::trim) {
+        Ok("0") => false,
+        Ok("1") => directory.mode & 0o002 != 0,
+        _ => directory.mode & 0o022 != 0,
+    }
+}
+
+/// The access check of acl(5). If the supplementary `groups` are unknown, it passes only if it
+/// would pass with any groups.
+fn permits(
+    file: &v1::Attr,
+    acl: &[u8],
+    caller: Caller,
+    groups: Option<&[u32]>,
+    wanted: u32,
+) -> bool {
+    let grants = |bits: u32| bits & wanted == wanted;
+    if caller.uid == file.uid {
+        return grants(file.mode >> 6);
+    }
+    // With an ACL, the group bits of the mode are its mask.
+    let mask = file.mode >> 3;
+    let mut of_groups = Vec::new();
+    for [t0, t1, bits, _, id @ ..] in acl.get(4..).unwrap_or_default().as_chunks::<8>().0 {
+        let (id, granted) = (u32::from_le_bytes(*id), grants(u32::from(*bits) & mask));
+        match u16::from_le_bytes([*t0, *t1]) {
+            USER if id == caller.uid => return granted,
+            OWNING_GROUP => of_groups.push((file.gid, granted)),
+            GROUP => of_groups.push((id, granted)),
+            _ => {}
+        }
+    }
+    if of_groups.is_empty() {
+        of_groups.push((file.gid, grants(mask)));
+    }
+    let is_member = |gid: &u32| *gid == caller.gid || groups.is_some_and(|it| it.contains(gid));
+    let own = of_groups.iter().filter(|(gid, _)| is_member(gid));
+    own.map(|(_, granted)| *granted).max().unwrap_or_else(|| {
+        grants(file.mode) && (groups.is_some() || of_groups.iter().all(|(_, granted)| *granted))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn may_write(mode: u32, acl: &[(u16, u8, u8)], uid: u32, groups: Option<&[u32]>) -> bool {
+        let file = v1::Attr {
+            mode,
+            uid: 1,
+            gid: 10,
+            ..Default::default()
+        };
+        let entries = acl
+            .iter()
+            .flat_map(|(tag, bits, id)| [*tag as u8, 0, *bits, 0, *id, 0, 0, 0]);
+        let acl: Vec<u8> = [2, 0, 0, 0].into_iter().chain(entries).collect();
+        permits(
+            &file,
+            &acl,
+            Caller {
+                uid,
+                gid: 20,
+                pid: 0,
+            },
+            groups,
+            0o6,
+        )
+    }
+
+    #[test]
+    fn the_first_class_that_matches_decides() {
+        assert!(may_write(0o600, &[], 1, None));
+        assert!(!may_write(0o466, &[], 1, None));
+        assert!(may_write(0o660, &[], 2, Some(&[10])));
+        assert!(!may_write(0o660, &[], 2, Some(&[])));
+        assert!(!may_write(0o606, &[], 2, Some(&[10])));
+        assert!(may_write(0o606, &[], 2, Some(&[])));
+        assert!(!may_write(0o606, &[], 2, None));
+        assert!(may_write(0o666, &[], 2, None));
+    }
+
+    #[test]
+    fn an_acl_grants_and_denies_within_its_mask() {
+        let acl = [
+            (USER, 6, 2),
+            (USER, 0, 3),
+            (OWNING_GROUP, 4, 0),
+            (GROUP, 6, 11),
+        ];
+        assert!(may_write(0o660, &acl, 2, None));
+        assert!(!may_write(0o646, &acl, 2, None));
+        assert!(!may_write(0o666, &acl, 3, Some(&[11])));
+        assert!(!may_write(0o666, &acl, 4, Some(&[10])));
+        assert!(may_write(0o660, &acl, 4, Some(&[10, 11])));
+    }
+}

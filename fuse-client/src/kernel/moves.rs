@@ -1,0 +1,201 @@
+//! Lets the kernel move a directory that another host has moved.
+//!
+//! A directory has one entry in the kernel. If it is still in use under its old parent, a lookup of
+//! the new name must move that entry. The kernel only *tries* the two locks that it needs for this:
+//! the old parent's, and the one that all renames between directories share. If either is taken,
+//! the lookup fails with ESTALE. Operations hold these locks for a whole round trip, so one busy
+//! program makes nearly every attempt fail.
+//!
+//! The reply to such a lookup therefore waits until the threads that have been taking these locks
+//! are paused in a request that holds neither, or have gone quiet. Every wait is bounded, because a
+//! thread may be waiting in the kernel for a lock that the lookup holds.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::timeout_at;
+
+use crate::metrics::Op;
+
+/// A thread that has taken a lock within this time is expected to take it again.
+const RIVAL_FOR: Duration = Duration::from_secs(2);
+
+/// A thread that sends no request for this long after a reply has left its system call.
+const QUIET: Duration = Duration::from_millis(200);
+
+/// The longest time that a lookup waits, and that a thread is paused.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// A thread that has recently made a namespace operation.
+struct Changer {
+    directory: u64,
+    /// When its last operation began or ended, and its last rename between directories.
+    changed: Instant,
+    renamed: Option<Instant>,
+    seen: Instant,
+    phase: Phase,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Changing,
+    /// It has sent no request since its operation.
+    Changed,
+    Running,
+    Paused,
+}
+
+impl Changer {
+    fn is_rival(&self, from: u64, now: Instant) -> bool {
+        let is_recent = |at| match self.phase {
+            Phase::Changing | Phase::Paused => self.changed < at + RIVAL_FOR,
+            Phase::Changed | Phase::Running => now < at + RIVAL_FOR,
+        };
+        self.renamed.is_some_and(is_recent) || self.directory == from && is_recent(self.changed)
+    }
+}
+
+#[derive(Default)]
+struct State {
+    changers: HashMap<u32, Changer>,
+    /// For each thread that is moving a directory: the old parent, and when it counts as done.
+    movers: HashMap<u32, (u64, Instant)>,
+}
+
+impl State {
+    /// Until when `thread` is in the way of a move.
+    fn pause_until(&mut self, thread: u32, now: Instant) -> Option<Instant> {
+        self.movers.retain(|_, (_, until)| now < *until);
+        let changer = self.changers.get(&thread)?;
+        let hindered = self
+            .movers
+            .values()
+            .filter(|(from, _)| changer.is_rival(*from, now));
+        hindered.map(|(_, until)| *until).max()
+    }
+
+    /// Until when a move out of `from` has to wait if nothing else happens.
+    fn busy_until(&self, from: u64, now: Instant) -> Option<Instant> {
+        let (mut until, mut all_paused) = (now, true);
+        for (thread, changer) in &self.changers {
+            if changer.is_rival(from, now) && !self.movers.contains_key(thread) {
+                all_paused &= changer.phase == Phase::Paused;
+                // A silent thread may have been waiting for the lock behind any of the others.
+                until = until.max(match changer.phase {
+                    Phase::Changing => now + QUIET,
+                    _ => changer.seen + QUIET,
+                });
+            }
+        }
+        (!all_paused && until > now).then_some(until)
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Moves {
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+impl Moves {
+    /// `thread` holds the kernel's locks of `directories` while the result lives.
+    pub(super) fn changing<'a>(&'a self, thread: u32, directories: &'a [u64]) -> impl Drop + 'a {
+        self.record(thread, directories, Phase::Changing);
+        scopeguard::guard((), move |()| {
+            self.record(thread, directories, Phase::Changed)
+        })
+    }
+
+    fn record(&self, thread: u32, directories: &[u64], phase: Phase) {
+        let (changers, now) = (&mut self.state.lock().changers, Instant::now());
+        if changers.len() == changers.capacity() {
+            changers.retain(|_, it| it.phase == Phase::Changing || now < it.changed + WAIT_MAX);
+        }
+        let renamed = match directories {
+            [from, to] if from != to => Some(now),
+            _ => changers.get(&thread).and_then(|it| it.renamed),
+        };
+        let directory = directories.first().copied().unwrap_or_default();
+        changers.insert(
+            thread,
+            Changer {
+                directory,
+                changed: now,
+                renamed,
+                seen: now,
+                phase,
+            },
+        );
+    }
+
+    /// Called before each request. Pauses the thread while it would get in the way of a move.
+    pub(crate) async fn admit(&self, thread: u32, op: Op) {
+        if thread == 0 || !self.must_pause(thread, op) {
+            return;
+        }
+        self.changed.notify_waiters();
+        self.wait(|state, now| state.pause_until(thread, now)).await;
+        if let Some(changer) = self.state.lock().changers.get_mut(&thread) {
+            let now = Instant::now();
+            // The pause does not count as time in which the thread left the locks alone.
+            let paused = now.saturating_duration_since(changer.seen);
+            changer.changed += paused;
+            changer.renamed = changer.renamed.map(|at| at + paused);
+            (changer.phase, changer.seen) = (Phase::Running, now);
+        }
+    }
+
+    fn must_pause(&self, thread: u32, op: Op) -> bool {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        if state.movers.remove(&thread).is_some() {
+            self.changed.notify_waiters();
+        }
+        let is_in_the_way = state.pause_until(thread, now).is_some();
+        let Some(changer) = state.changers.get_mut(&thread) else {
+            return false;
+        };
+        let holds_no_lock = match op {
+            Op::Open | Op::OpenDir | Op::Flush | Op::Fsync => true,
+            // The path walk after an operation refreshes the directory that it has changed.
+            Op::GetAttr => changer.phase == Phase::Changed,
+            _ => false,
+        };
+        let pauses = is_in_the_way && holds_no_lock;
+        changer.phase = if pauses {
+            Phase::Paused
+        } else {
+            Phase::Running
+        };
+        changer.seen = now;
+        pauses
+    }
+
+    /// Waits until `thread` can move a directory out of `from`. Its next request ends the move.
+    pub(super) async fn make_way(&self, thread: u32, from: u64) {
+        let lasts = |time| {
+            self.state
+                .lock()
+                .movers
+                .insert(thread, (from, Instant::now() + time));
+            self.changed.notify_waiters();
+        };
+        lasts(WAIT_MAX);
+        self.wait(|state, now| state.busy_until(from, now)).await;
+        lasts(QUIET);
+    }
+
+    async fn wait(&self, until: impl Fn(&mut State, Instant) -> Option<Instant>) {
+        let give_up = Instant::now() + WAIT_MAX;
+        loop {
+            let (changed, now) = (self.changed.notified(), Instant::now());
+            let Some(until) = until(&mut self.state.lock(), now).filter(|_| now < give_up) else {
+                return;
+            };
+            // Either outcome is a reason to look again.
+            timeout_at(until.min(give_up).into(), changed).await.ok();
+        }
+    }
+}
