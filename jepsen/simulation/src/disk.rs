@@ -46,10 +46,10 @@ impl Folder {
         }
     }
 
-    /// For a mount whose `--recall-wait` is longer than any outage.
+    /// For a mount without `--recall-wait`, which keeps its delegations through any outage.
     pub(crate) fn patient() -> Self {
         Self {
-            recall_wait: Duration::from_secs(3_600),
+            recall_wait: Duration::MAX,
             ..Self::new()
         }
     }

@@ -317,7 +317,7 @@ impl Mount {
         if Variant::HollowSync.is_on() {
             return Ok(());
         }
-        self.fs.settled_all(Some(directory)).await
+        self.fs.sync_dir(directory).await
     }
 
     pub(crate) async fn hard_link(&self, ino: u64, parent: u64, name: &str) -> FsResult<()> {

@@ -98,7 +98,7 @@ pub(crate) enum Scene {
     CrashAfterLink,
     /// A mount dies while it publishes files by renaming a directory above them.
     CrashAfterAncestorRename,
-    /// A mount closes files, syncs their directory and dies.
+    /// A mount closes files, syncs their directory or the file system, and dies.
     CrashAfterSync,
     /// A partitioned mount has created several names, and another mount takes one of them.
     RejectedName,

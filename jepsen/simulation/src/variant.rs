@@ -60,6 +60,12 @@ pub(crate) enum Variant {
     LostDisk,
     /// A mount that cannot flush returns its delegation 10 seconds after the recall.
     OutageYield,
+    /// A stat waits for the holder's flush instead of asking it for the size.
+    ListingWaits,
+    /// The cluster grants reservations, but does not keep them.
+    NoReservation,
+    /// After a name conflict, the deferred creates behind it are rejected too.
+    SharedFate,
     /// Every close returns at once, regardless of free space and of the backlog.
     HastyClose,
     /// A rename or link does not wait for the data that it publishes.

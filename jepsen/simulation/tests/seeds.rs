@@ -70,6 +70,9 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
             Some("crash-after-ancestor-rename"),
             "published",
         ),
+        ("listing-waits", Some("outage-listing"), "listings"),
+        ("no-reservation", Some("filled-by-other"), "closes"),
+        ("shared-fate", Some("rejected-name"), "closes"),
         ("hollow-sync", Some("crash-after-sync"), "closes"),
         ("uncounted", Some("rejected-data"), "losses"),
     ] {

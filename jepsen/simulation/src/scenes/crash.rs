@@ -48,7 +48,10 @@ pub(super) async fn after_sync(a: &Mount, b: &Mount) -> FsResult<()> {
     for (name, length) in files {
         save(a, place, name, &vec![7; length]).await?;
     }
-    a.sync_directory(place).await?;
+    match rand::random() {
+        true => a.sync_directory(place).await?,
+        false => a.fs.sync_fs().await?,
+    }
     a.kill(rand::random());
     for (name, length) in files {
         closes::check(name, &vec![7; length], content(b, place, name).await);

@@ -55,9 +55,25 @@ impl Limited {
         // The listing recalls the directory, as the command that sets a quota does.
         b.list(place).await?;
         pause(1_000..1_200).await;
+        let count = match &op {
+            Op::QuotaSet(quota) => Some(v1::QuotaStep {
+                directory: quota.id,
+            }),
+            _ => None,
+        };
         let leader = cluster.leader().expect("one is elected at the start");
         let reply = leader.propose(VOLUME, op).await.expect("it leads");
         assert_eq!(reply.error, 0, "the limit is rejected");
+        // A quota is enforced once its usage is counted.
+        while let Some(step) = count {
+            let counted = leader
+                .propose(VOLUME, Op::QuotaStep(step))
+                .await
+                .expect("it leads");
+            if counted.done || counted.error != 0 {
+                break;
+            }
+        }
         pause(2_000..3_000).await;
         Ok(Self { place, errno })
     }

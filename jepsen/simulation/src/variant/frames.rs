@@ -32,6 +32,7 @@ impl Forger {
                 let now = (take(&mut hello.opens), take(&mut hello.locks));
                 (hello.opens, hello.locks) = replace(&mut self.reported, now);
             }
+            (Some(Variant::ListingWaits), _) => frame.accepts_unflushed.clear(),
             (Some(Variant::LateWaits), Some(_)) => *self = Self::default(),
             (Some(Variant::LateWaits), None) => self.queue(&mut frame.requests),
             _ => {}

@@ -1,7 +1,9 @@
 //! Variants that change a command, or the records, when it is applied.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use heliofs_proto::ids::{Ino, SessionId};
-use heliofs_proto::v1::{self, FileKind, change, command::Op};
+use heliofs_proto::v1::{self, FileKind, FsError, change, command::Op};
 use meta_core::keys::{self, Tag};
 use meta_core::records::{Holder, InodeRecord, Record};
 
@@ -10,6 +12,9 @@ use crate::records::{State, VOLUME};
 
 /// Holders that one command does not see, by the keys of their inodes.
 pub(crate) type Hidden = Vec<(bytes::Bytes, Option<Holder>)>;
+
+/// A command has found its name taken. A process runs one schedule.
+static HAS_CONFLICT: AtomicBool = AtomicBool::new(false);
 
 /// Before a command is applied.
 pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
@@ -26,6 +31,16 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
         (Variant::FileNotNamed, Some(op @ (Op::Unlink(_) | Op::Rename(_) | Op::Batch(_)))) => {
             uncheck(op, |_| true);
             return hide(state, session, |kind| kind == FileKind::File);
+        }
+        (Variant::NoReservation, _) => {
+            state.records.remove(&keys::reservations(VOLUME));
+        }
+        (Variant::SharedFate, Some(Op::Batch(batch))) if HAS_CONFLICT.load(Ordering::Relaxed) => {
+            for change in &mut batch.changes {
+                if let Some(change::Op::Create(create)) = &mut change.op {
+                    create.name.clear();
+                }
+            }
         }
         (Variant::BySession, _) => command.mount = 0,
         (Variant::SentAgain, Some(Op::Batch(batch))) => batch.id = 0,
@@ -46,6 +61,7 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
 
 /// After it.
 pub(crate) fn applied(reply: &v1::Reply, hidden: Hidden, state: &mut State) {
+    HAS_CONFLICT.fetch_or(reply.error() == FsError::Exists, Ordering::Relaxed);
     let granted = reply.holds.iter().filter(|_| Variant::NoRecall.is_on());
     let granted = granted.map(|ino| (keys::inode(VOLUME, Ino(*ino)), None));
     for (key, holder) in granted.chain(hidden) {
