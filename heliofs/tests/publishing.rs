@@ -18,9 +18,13 @@ const DATA: &[u8] = &[7; 20_000];
 /// A writer that flushes only when it has to, and a second mount.
 fn mounts() -> (Cluster, Mount, Mount) {
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "4s"]);
-    cluster.format_file("v", &["--trash-days", "0"]);
-    let writer = Mount::of(&cluster, "v", &["--flush-age", "10m", "--io-timeout", "2s"]);
-    let other = cluster.mount("v");
+    cluster.format_file("vol", &["--trash-days", "0"]);
+    let writer = Mount::of(
+        &cluster,
+        "vol",
+        &["--flush-age", "10m", "--io-timeout", "2s"],
+    );
+    let other = cluster.mount("vol");
     fs::create_dir_all(writer.join("d/first")).unwrap();
     put(&writer, "d/first/file");
     sync(&writer.join("d/first")).unwrap();
@@ -128,7 +132,7 @@ fn a_rename_on_another_host_commits_the_files_below_the_directory() {
 fn a_bucket_outage_fails_only_the_calls_that_cover_unflushed_files() {
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
-    let outage = Outage::begin(&cluster.directory.join("bucket/v"));
+    let outage = Outage::begin(&cluster.directory.join("bucket/vol"));
     rename(&a, "d/first", "d/second").unwrap();
     sync(&a.join("d")).unwrap();
     assert_eio(rename(&a, "d/staging", "d/step"));
