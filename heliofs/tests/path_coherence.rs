@@ -289,11 +289,11 @@ fn the_loser_of_a_race_to_create_a_private_file_cannot_open_it() {
 
 #[test]
 fn an_open_directory_can_be_changed_after_its_removal() {
-    const XATTRS: &str = "import os, sys
-d = sys.argv[1]
-os.setxattr(d, 'user.a', b'1')
-assert os.listxattr(d) == ['user.a'] and os.getxattr(d, 'user.a') == b'1'
-os.removexattr(d, 'user.a')
+    const XATTRS: &str = "import os, sys; \
+d = sys.argv[1]; \
+os.setxattr(d, 'user.a', b'1'); \
+assert os.listxattr(d) == ['user.a'] and os.getxattr(d, 'user.a') == b'1'; \
+os.removexattr(d, 'user.a'); \
 assert os.listxattr(d) == []";
     let Hosts { near, far, .. } = &hosts();
     fs::create_dir(near.join("delegated")).unwrap();
