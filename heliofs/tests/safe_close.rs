@@ -15,7 +15,7 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
 /// With these flags, data that was closed early stays in the mount.
-const LAZY: &[&str] = &["--flush-age", "1h", "--io-timeout", "1s"];
+const LAZY: &[&str] = &["--flush-age", "60s", "--io-timeout", "1s"];
 
 fn volume(flags: &[&str]) -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
