@@ -91,6 +91,7 @@ mod store_habits;
 mod store_s3;
 mod strangers;
 mod support;
+mod syncfs;
 mod tmpfile;
 mod tokens;
 mod write_leases;
