@@ -40,7 +40,7 @@ pub(crate) fn request() {
 
 /// Records that the operation has taken effect, so that EINTR would mislead its caller.
 pub(crate) fn too_late() {
-    if is(State::Running) {
+    if is(State::Running) || is(State::Cancelled) {
         STATE.with(|state| state.set(State::TooLate));
     }
 }
@@ -55,6 +55,14 @@ pub(crate) fn check() -> FsResult<()> {
         true => Err(Errno::INTR),
         false => Ok(()),
     }
+}
+
+/// Ends when the operation is cancelled.
+pub(crate) fn requested() -> impl Future<Output = ()> {
+    poll_fn(|_| match is(State::Cancelled) {
+        true => Poll::Ready(()),
+        false => Poll::Pending,
+    })
 }
 
 /// Awaits `wait`, or drops it and fails with EINTR. A result that is ready wins over cancellation.

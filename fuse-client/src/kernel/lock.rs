@@ -208,10 +208,9 @@ impl Kernel {
             self.sync(&*self.file(handle)?).await?;
             self.data.store_closed().await?;
         }
-        // Dropping either future takes the request back, and also a grant that is under way.
         match wait {
-            true => cancel::point(self.cx.session().lock(lock.to_wire(ino, true))).await??,
-            false => cancel::point(self.try_lock(ino, lock)).await??,
+            true => self.request_lock(lock.to_wire(ino, true)).await?,
+            false => self.try_lock(ino, lock).await?,
         }
         cancel::too_late();
         self.locks.granted(handle, ino, &lock);
@@ -253,10 +252,19 @@ impl Kernel {
         Ok(())
     }
 
+    /// Asks the cluster for a lock, and takes the request back if the caller is interrupted.
+    async fn request_lock(&self, lock: v1::Lock) -> Result<(), ClientError> {
+        cancel::check().map_err(|_| ClientError::Verdict(FsError::Interrupted))?;
+        self.cx
+            .session()
+            .lock_until(lock, cancel::requested())
+            .await
+    }
+
     async fn try_lock(&self, ino: u64, lock: LockRange) -> FsResult<()> {
         loop {
             let ended = *self.locks.ended.borrow();
-            match self.cx.session().lock(lock.to_wire(ino, false)).await {
+            match self.request_lock(lock.to_wire(ino, false)).await {
                 Err(ClientError::Verdict(FsError::WouldBlock))
                     if self.locks.have_ended(ino, ended).await => {}
                 answer => return Ok(answer?),

@@ -506,6 +506,33 @@ impl Session {
         settle(response?).map(drop)
     }
 
+    /// Like [`Session::lock`], but fails with `Interrupted` once `interrupt` ends. Unlike dropping
+    /// that future, this reports a grant that has just arrived, so the caller knows what it holds.
+    pub async fn lock_until(
+        &self,
+        lock: v1::Lock,
+        interrupt: impl Future<Output = ()>,
+    ) -> Result<(), ClientError> {
+        let (id, mut answer) = self.shared().submit_lock(lock)?;
+        let guard = LockGuard {
+            session: self,
+            id: Some(id),
+        };
+        let response = tokio::select! {
+            biased;
+            response = &mut answer => {
+                guard.keep();
+                response.map_err(|_| ClientError::SessionGone("its tasks have ended".to_owned()))
+            }
+            () = interrupt => {
+                // This drops the sender, unless the request has been answered already.
+                drop(guard);
+                answer.await.map_err(|_| ClientError::Verdict(v1::FsError::Interrupted))
+            }
+        };
+        settle(response??).map(drop)
+    }
+
     /// The first lock in the way of `lock`, if any.
     pub async fn test_lock(&self, lock: v1::Lock) -> Result<Option<v1::Lock>, ClientError> {
         let body = Body::TestLock(v1::TestLock { lock: Some(lock) });
