@@ -22,7 +22,7 @@ fn mounts() -> (Cluster, Mount, Mount) {
     let writer = Mount::of(
         &cluster,
         "vol",
-        &["--flush-age", "10m", "--io-timeout", "2s"],
+        &["--flush-age", "60s", "--io-timeout", "2s"],
     );
     let other = cluster.mount("vol");
     fs::create_dir_all(writer.join("d/first")).unwrap();
