@@ -533,7 +533,10 @@ impl Data {
         inode.release_staged();
         let is_too_much = {
             let state = inode.lock();
-            state.pieces.memory() > 0 && (state.records.is_empty() || budget.keeps_too_much(2))
+            // What a close has acknowledged is never dropped for others' excess. The backlog bounds it.
+            !state.is_held_back()
+                && state.pieces.memory() > 0
+                && (state.records.is_empty() || budget.keeps_too_much(2))
         };
         if is_too_much {
             self.give_over(inode, Overtaken::Refused(errno));
