@@ -98,6 +98,8 @@ pub(crate) enum Scene {
     CrashAfterLink,
     /// A mount dies while it publishes files by renaming a directory above them.
     CrashAfterAncestorRename,
+    /// A mount closes a file, another mount renames a directory above it, and the first one dies.
+    CrashAfterRemoteRename,
     /// A mount closes files, syncs their directory or the file system, and dies.
     CrashAfterSync,
     /// A partitioned mount has created several names, and another mount takes one of them.
@@ -146,6 +148,7 @@ impl Scene {
                 let method = Method::RenameAncestor(rand::random_range(1..4));
                 crash::after_publishing(&a, &b, method).await
             }
+            Self::CrashAfterRemoteRename => crash::after_remote_rename(&a, &b).await,
             Self::CrashAfterSync => crash::after_sync(&a, &b).await,
             Self::RejectedName => conflict::rejected_name(&a, &b).await,
             Self::RejectedData => conflict::rejected_data(&a, &b).await,
@@ -410,6 +413,8 @@ async fn lost_session(a: &Mount, b: &Mount) -> FsResult<()> {
     {
         return Ok(());
     }
+    // The batch needs time to reach the leader.
+    pause(0..200).await;
     a.link.set(false, false);
     pause(35_000..36_000).await;
     a.link.set(true, true);

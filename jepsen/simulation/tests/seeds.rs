@@ -241,6 +241,7 @@ fn closes_wait_for_a_slow_link() {
 fn a_published_file_is_whole_after_a_crash() {
     holds("crash-after-rename", 100);
     holds("crash-after-link", 100);
+    holds("crash-after-remote-rename", 100);
     holds("crash-after-ancestor-rename", 100);
 }
 

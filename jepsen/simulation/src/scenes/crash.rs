@@ -3,7 +3,7 @@
 use fuse_client::FsResult;
 
 use super::{any_directory, content, save, warm_up};
-use crate::invariants::{broken, closes};
+use crate::invariants::{broken, closes, published};
 use crate::machine::pause;
 use crate::mount::Mount;
 use crate::programs::checkpoint::{Checkpoint, Method};
@@ -36,6 +36,26 @@ pub(super) async fn after_publishing(a: &Mount, b: &Mount, method: Method) -> Fs
             broken("published", format!("{checkpoint:?} is gone after fsync"));
         }
     }
+    Ok(())
+}
+
+pub(super) async fn after_remote_rename(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = any_directory(a, b).await?;
+    let mut parent = place;
+    for _ in 0..rand::random_range(1..4) {
+        parent = a.directory_in(parent, "tmp").await?;
+        if rand::random() {
+            a.sync_directory(parent).await?;
+            b.list(parent).await?;
+        }
+    }
+    warm_up(a, place).await?;
+    let written = vec![7; [60, 5_000][rand::random_range(0..2)]];
+    save(a, parent, "file", &written).await?;
+    b.rename(place, "tmp", "done").await?;
+    a.kill(rand::random());
+    let found = content(b, parent, "file").await?;
+    published::check("file", &written, Some(found));
     Ok(())
 }
 

@@ -49,6 +49,13 @@ pub(super) async fn next_job(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> Fs
     let place = prepare(a, b).await?;
     save(a, place, "file", &WRITTEN).await?;
     a.bucket.set_down(true);
+    if rand::random_ratio(1, 4) {
+        // A writer that has lost its session protects its data again once it is back in contact.
+        a.link.set(false, false);
+        pause(35_000..36_000).await;
+        a.link.set(true, true);
+        pause(8_000..9_000).await;
+    }
     let mut expected = WRITTEN.to_vec();
     let job = async {
         for _ in 0..2 {

@@ -13,7 +13,7 @@ use crate::records::{State, VOLUME};
 /// Holders that one command does not see, by the keys of their inodes.
 pub(crate) type Hidden = Vec<(bytes::Bytes, Option<Holder>)>;
 
-/// A command has found its name taken. A process runs one schedule.
+/// A batch has found a name taken. A process runs one schedule.
 static HAS_CONFLICT: AtomicBool = AtomicBool::new(false);
 
 /// Before a command is applied.
@@ -61,7 +61,7 @@ pub(crate) fn logged(command: &mut v1::Command, state: &mut State) -> Hidden {
 
 /// After it.
 pub(crate) fn applied(reply: &v1::Reply, hidden: Hidden, state: &mut State) {
-    HAS_CONFLICT.fetch_or(reply.error() == FsError::Exists, Ordering::Relaxed);
+    HAS_CONFLICT.fetch_or(reply.refused() == FsError::Exists, Ordering::Relaxed);
     let granted = reply.holds.iter().filter(|_| Variant::NoRecall.is_on());
     let granted = granted.map(|ino| (keys::inode(VOLUME, Ino(*ino)), None));
     for (key, holder) in granted.chain(hidden) {
