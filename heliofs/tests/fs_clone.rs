@@ -127,7 +127,7 @@ fn files_that_were_closed_on_any_mount_before_a_clone_are_whole_in_it() {
     let other = cluster.mount("whole");
     let outage = Outage::begin(&cluster.directory.join("bucket/whole"));
     fs::write(writer.join("file"), vec![5; 50_000]).unwrap();
-    assert_eq!(fs::metadata(other.join("file")).unwrap().len(), 0);
+    assert_eq!(fs::metadata(other.join("file")).unwrap().len(), 50_000);
     let url = cluster.volume_url("whole");
     let clone = ["clone", &url, "/file", "/copy"];
     cluster

@@ -225,8 +225,8 @@ fn files_that_were_closed_on_any_mount_before_a_snapshot_are_whole_in_it() {
     fs::create_dir(writer.join("work")).unwrap();
     let outage = Outage::begin(&cluster.directory.join("bucket/whole"));
     fs::write(writer.join("work/file"), vec![5; 50_000]).unwrap();
-    // Somebody wants to see it, and does not get it.
-    assert_eq!(fs::metadata(other.join("work/file")).unwrap().len(), 0);
+    // The writer reports the size, but cannot flush.
+    assert_eq!(fs::metadata(other.join("work/file")).unwrap().len(), 50_000);
     let url = cluster.volume_url("whole");
     let create = ["snapshot", "create", &url, "/work", "--name"];
     let refused = cluster.run(&[&create[..], &["early"]].concat());

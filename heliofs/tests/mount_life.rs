@@ -361,9 +361,12 @@ fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
     let other = cluster.mount("refused");
     let away = Away::take(&cluster);
     fs::write(mount.join("file"), content()).unwrap();
+    // Only a silent mount loses its delegation.
+    mount.process.freeze();
     let mut file = File::create(other.join("file")).unwrap();
     file.write_all(b"newer").unwrap();
     file.sync_all().unwrap();
+    mount.process.signal(Signal::SIGCONT);
     drop(away);
     umount(&mount, &[]).failure(1, "/file");
     assert_eq!(fs::read(other.join("file")).unwrap(), b"newer");

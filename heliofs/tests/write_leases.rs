@@ -95,17 +95,18 @@ impl Two {
 fn what_waits_after_close_is_seen_by_open_stat_listing_and_truncation() {
     let two = Two::new("seen", 1, &["--flush-age", NEVER], &[]);
     let (a, b) = (&two.a, &two.b);
-    let long = content(1, 300_000);
+    // Together they stay below the backlog at which a new mount starts to upload.
+    let long = content(1, 60_000);
     for name in ["opened", "stated", "listed", "cut", "dated", "renamed"] {
         fs::write(a.join(name), &long).unwrap();
     }
     fs::write(a.join("small"), b"inline").unwrap();
     assert_eq!(two.segments(), 0, "close has waited for the bucket");
-    assert_eq!(fs::metadata(a.join("stated")).unwrap().len(), 300_000);
+    assert_eq!(fs::metadata(a.join("stated")).unwrap().len(), 60_000);
 
     assert!(fs::read(b.join("opened")).unwrap() == long);
     assert_eq!(fs::read(b.join("small")).unwrap(), b"inline");
-    assert_eq!(fs::metadata(b.join("stated")).unwrap().len(), 300_000);
+    assert_eq!(fs::metadata(b.join("stated")).unwrap().len(), 60_000);
     assert!(two.segments() < 6, "what nobody asked for was stored");
 
     // A time that is set later counts, whatever is stored after it.
@@ -122,7 +123,7 @@ fn what_waits_after_close_is_seen_by_open_stat_listing_and_truncation() {
         let expected = match entry.file_name().to_str().unwrap() {
             "small" => 6,
             "cut" => 10,
-            _ => 300_000,
+            _ => 60_000,
         };
         assert_eq!(length, expected, "{:?}", entry.file_name());
     }
