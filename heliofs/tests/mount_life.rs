@@ -367,8 +367,12 @@ fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
     file.write_all(b"newer").unwrap();
     file.sync_all().unwrap();
     mount.process.signal(Signal::SIGCONT);
-    drop(away);
-    umount(&mount, &[]).failure(1, "/file");
+    std::thread::scope(|scope| {
+        let unmounting = scope.spawn(|| umount(&mount, &[]));
+        mount.process.wait_for_line("not stored yet; trying again");
+        drop(away);
+        unmounting.join().unwrap().failure(1, "/file");
+    });
     assert_eq!(fs::read(other.join("file")).unwrap(), b"newer");
 }
 

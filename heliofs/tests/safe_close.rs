@@ -74,14 +74,14 @@ fn a_quota_rejects_the_file_that_exceeds_it_under_a_directory_token() {
     set_quota(&cluster, &other.join("team"), &["--capacity", "100K"]);
     let writer = Mount::with_token(&cluster, "vol", &token, LAZY);
     for name in ["1", "2", "3"] {
-        append(&writer.join(name), 30 * KIB).unwrap();
+        append(&writer.join(name), 32 * KIB).unwrap();
     }
     assert_eq!(committed_bytes(&cluster), 0);
-    assert_eq!(append(&writer.join("4"), 30 * KIB), Err(Errno::EDQUOT));
+    assert_eq!(append(&writer.join("4"), 32 * KIB), Err(Errno::EDQUOT));
     // What is appended must not take the acknowledged data down with it.
     assert_eq!(append(&writer.join("3"), 200 * KIB), Err(Errno::EDQUOT));
     for name in ["team/1", "team/2", "team/3"] {
-        assert_whole(&other.join(name), 30 * KIB);
+        assert_whole(&other.join(name), 32 * KIB);
     }
 }
 

@@ -59,6 +59,7 @@ async fn store(
 ) -> Stored {
     let began = Instant::now();
     let (mut lost, mut reported) = (Vec::new(), 0);
+    let mut pending = fs.data.held_since(began);
     while !enough.is_cancelled() {
         let storing = fs.clone();
         // A task of its own, since an attempt must not be broken off.
@@ -78,6 +79,8 @@ async fn store(
         let (held, over): (Vec<u64>, Vec<u64>) =
             failed.into_iter().partition(|ino| fs.data.holds(*ino));
         lost.extend(over);
+        // A recall or the flusher may have met the loss between two attempts.
+        lost.extend(pending.extract_if(.., |ino| fs.coherence().inodes.lost(*ino).is_some()));
         let missing = left(fs, held, in_bucket()).await;
         if settled && missing.is_empty() {
             return Stored { missing, lost };
