@@ -177,7 +177,6 @@ fn a_revoked_delegation_is_reclaimed() {
 #[test]
 fn a_new_session_reclaims_delegations_with_a_directory_token() {
     let mut hosts = Hosts::start(&[], &["--session-timeout", "3s"]);
-    fs::create_dir(hosts.other.join("home")).unwrap();
     let url = hosts.cluster.url();
     let create = [
         "admin",

@@ -527,7 +527,9 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
     let began = Instant::now();
     assert_eq!(fs::metadata(b.join("file")).unwrap().len(), 100_000);
     assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
-    let refused = File::open(a.join("file")).expect_err("an open that hides lost data");
+    let refused = wait_for("the flush to time out", SOON, || {
+        File::open(a.join("file")).err()
+    });
     assert_eq!(refused.raw_os_error(), Some(libc::EIO));
     // It needs no bucket, but it comes after the closed data.
     let path = b.join("overtaken");

@@ -157,7 +157,7 @@ impl State {
     ) -> Vec<Completion> {
         let mut completions = Vec::new();
         let (mut opens, mut locks) = (Vec::new(), Vec::new());
-        let parked = &self.parked;
+        let (parked, is_attached) = (&self.parked, self.line().is_some());
         let detail = match self.phase {
             Phase::Broken => self.trouble.clone(),
             _ => "the leader does not answer".to_owned(),
@@ -178,6 +178,14 @@ impl State {
                 return true;
             };
             let detail = match pending.waits_for {
+                0 if is_attached
+                    && matches!(
+                        pending.body,
+                        Body::Open(_) | Body::Find(_) | Body::Summary(_)
+                    ) =>
+                {
+                    format!("{detail}, or another client cannot flush its data")
+                }
                 0 => detail.clone(),
                 _ => "another client has yet to store what it has written".to_owned(),
             };
