@@ -140,16 +140,20 @@ fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
     let [holder, other] = [(); 2].map(|()| cluster.mount("lock"));
     fs::create_dir(mount.join("to")).unwrap();
     fs::metadata(mount.join("to")).unwrap();
+    let cached = (0..50).map(|name| File::create(mount.join(name.to_string())).unwrap());
+    cached.for_each(drop);
     fs::create_dir(holder.join("held")).unwrap();
     holder.process.freeze();
-    // Whoever moves what the silent mount holds has the lock of both directories, and no answer yet. When another mount makes something
+    // Whoever moves what the silent mount holds has the lock of both directories, and no answer yet. When another mount removes a name
     // there, this one tells the kernel to forget the name, which takes the lock, too.
     let (sender, moved) = std::sync::mpsc::channel();
     let (from, to) = (mount.join("held"), mount.join("to/moved"));
     std::thread::spawn(move || sender.send(fs::rename(from, to)));
-    let mut names = 0..;
+    let mut names = 0..50;
     wait_for("the lock", Duration::from_secs(20), || {
-        File::create(other.join(names.next()?.to_string())).unwrap();
+        if let Some(name) = names.next() {
+            fs::remove_file(other.join(name.to_string())).unwrap();
+        }
         waits_for_the_kernel(mount.process.pid()).then_some(())
     });
     mount.process.kill();
