@@ -29,8 +29,20 @@ pub(super) struct Orders {
     pub(super) leave: CancellationToken,
     /// What is not stored by now is given up.
     pub(super) give_up: CancellationToken,
-    /// Inodes whose data turned out to be lost while everything was stored.
+    /// Inodes whose data may have been lost while everything was stored.
     lost: Arc<Mutex<Vec<u64>>>,
+}
+
+impl Orders {
+    /// Notes the dirty files, since a recall or the flusher may meet their loss before an attempt
+    /// here does. Files over a limit are left out: their `close` has reported the error.
+    fn watch(&self, fs: &Fs) {
+        let (dirty, mut lost) = (fs.data.dirty.lock(), self.lost.lock());
+        let awaited = dirty.values().filter(|it| !it.is_rejected(&it.lock()));
+        lost.extend(awaited.map(|inode| inode.ino));
+        lost.sort_unstable();
+        lost.dedup();
+    }
 }
 
 /// What became of everything that was written before.
@@ -59,7 +71,6 @@ async fn store(
 ) -> Stored {
     let began = Instant::now();
     let (mut lost, mut reported) = (Vec::new(), 0);
-    let mut pending = fs.data.held_since(began);
     while !enough.is_cancelled() {
         let storing = fs.clone();
         // A task of its own, since an attempt must not be broken off.
@@ -79,8 +90,6 @@ async fn store(
         let (held, over): (Vec<u64>, Vec<u64>) =
             failed.into_iter().partition(|ino| fs.data.holds(*ino));
         lost.extend(over);
-        // A recall or the flusher may have met the loss between two attempts.
-        lost.extend(pending.extract_if(.., |ino| fs.coherence().inodes.lost(*ino).is_some()));
         let missing = left(fs, held, in_bucket()).await;
         if settled && missing.is_empty() {
             return Stored { missing, lost };
@@ -123,6 +132,7 @@ pub(super) async fn finish(
         "unmounted; this process stays until everything is stored"
     );
     let in_bucket = || flush_marker.as_deref().is_some_and(Path::exists);
+    orders.watch(&fs);
     let Stored { missing, mut lost } = store(&fs, in_bucket, &orders.give_up).await;
     fs.data.discard_abandoned();
     if missing.is_empty() {
@@ -168,6 +178,7 @@ impl Mounted {
         Box::pin(async move {
             let enough = CancellationToken::new();
             self.cancel_in(within, &enough);
+            self.orders.watch(&self.fs);
             let stored = store(&self.fs, || in_bucket, &enough).await;
             self.orders.lost.lock().extend(stored.lost);
             describe(&self.fs, &stored.missing).await
