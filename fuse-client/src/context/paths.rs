@@ -66,10 +66,10 @@ impl Context {
         let mut unknown: Vec<u64> = climbed.iter().map(|(_, (top, _))| *top).collect();
         unknown.sort_unstable();
         unknown.dedup();
-        let session = self.session();
-        let asked = futures::stream::iter(unknown).map(|ino| {
-            let session = &session;
-            async move { (ino, session.path_of(Ino(ino)).await.ok().flatten()) }
+        let asked = futures::stream::iter(unknown).map(|ino| async move {
+            // Many losses are found after a session has ended and before the next has taken over.
+            let path = self.ask(|session| async move { session.path_of(Ino(ino)).await });
+            (ino, path.await.ok().flatten())
         });
         let mut asked = asked.buffer_unordered(ASKED);
         let mut tops: HashMap<u64, String> = HashMap::new();
