@@ -215,8 +215,11 @@ impl Away {
 
 impl Drop for Away {
     fn drop(&mut self) {
-        fs::remove_file(&self.bucket).unwrap();
-        fs::rename(&self.aside, &self.bucket).unwrap();
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+        // In one step, or a retried upload could create the directory in between.
+        let exchange = RenameFlags::RENAME_EXCHANGE;
+        renameat2(AT_FDCWD, &self.aside, AT_FDCWD, &self.bucket, exchange).unwrap();
+        fs::remove_file(&self.aside).unwrap();
     }
 }
 

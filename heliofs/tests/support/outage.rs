@@ -22,7 +22,10 @@ impl Outage {
     }
 
     pub fn end(self) {
-        fs::remove_file(&self.place).unwrap();
-        fs::rename(&self.aside, &self.place).unwrap();
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+        // In one step, or a retried upload could create the directory in between.
+        let exchange = RenameFlags::RENAME_EXCHANGE;
+        renameat2(AT_FDCWD, &self.aside, AT_FDCWD, &self.place, exchange).unwrap();
+        fs::remove_file(&self.aside).unwrap();
     }
 }
