@@ -400,7 +400,7 @@ impl Fs {
         caller: Caller,
     ) -> FsResult<(Entry, Opened)> {
         self.kernel
-            .create(parent, name, modes, exclusive, how, caller)
+            .create(parent, name, modes, exclusive, (how, true), caller)
             .await
     }
 

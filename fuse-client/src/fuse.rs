@@ -419,8 +419,10 @@ impl Filesystem for Adapter {
         let answer = reply::created(reply, parent.0, name.clone());
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
+            let read = flags & libc::O_ACCMODE != libc::O_WRONLY;
             let created = fs
-                .create(parent.0, &name, modes, exclusive, how, caller)
+                .kernel
+                .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
             fs.coherence().kernel_knows(created.0.attr.ino).await;
             Ok(created)

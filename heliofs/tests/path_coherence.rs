@@ -151,6 +151,25 @@ fn an_open_follows_the_symlink_that_replaced_another() {
 }
 
 #[test]
+fn a_rename_does_not_carry_a_replaced_symlink_to_its_new_name() {
+    let Hosts { near, far, .. } = &hosts();
+    for turn in 0..10 {
+        let [near, far] = [near, far].map(|it| it.join(turn.to_string()));
+        let target = if turn % 2 == 0 { "y" } else { "below/y" };
+        fs::create_dir_all(near.join("below")).unwrap();
+        symlink("old", near.join("x")).unwrap();
+        symlink("new", near.join("next")).unwrap();
+        assert!(!far.join(target).is_symlink() && far.join("x").is_symlink());
+        std::thread::scope(|scope| {
+            scope.spawn(|| fs::rename(near.join("next"), near.join("x")).unwrap());
+            fs::rename(far.join("x"), far.join(target)).unwrap();
+        });
+        let [seen, actual] = [far, near].map(|it| fs::read_link(it.join(target)).unwrap());
+        assert_eq!(seen, actual, "turn {turn}");
+    }
+}
+
+#[test]
 fn a_new_directory_keeps_its_path() {
     in_busy_directories(|near, far| {
         for job in 0..8 {

@@ -56,6 +56,8 @@ struct Directory {
     /// Until when it is contended, for files and for subdirectories. They are kept apart so that a
     /// lock file does not slow down every path through its directory.
     contended: [Option<Instant>; 2],
+    /// When the stale entries time out that local renames have carried to other directories.
+    carried_off: Option<Instant>,
     /// The name that a notifier thread is dropping from the kernel right now.
     dropping: Option<Bytes>,
     /// When another host last changed any name in it.
@@ -64,6 +66,13 @@ struct Directory {
     parent: Option<u64>,
     /// The parent under which the kernel may still have it, and the attempts that are left.
     moved_from: Option<(u64, u8)>,
+}
+
+impl Directory {
+    fn mark_stale(&mut self, name: Bytes, until: Instant) {
+        let known = self.stale.entry(name).or_insert(until);
+        *known = until.max(*known);
+    }
 }
 
 #[derive(Default)]
@@ -169,7 +178,11 @@ impl Dentries {
     ) -> Vec<Name<'a>> {
         let (moved, other) = (self.remove(from), self.remove(to).filter(|_| exchange));
         let mut doubtful = Vec::new();
-        for (dentry, from, to) in [(moved, from, to), (other, to, from)] {
+        let moves = std::iter::once((moved, from, to)).chain(exchange.then_some((other, to, from)));
+        for (dentry, from, to) in moves {
+            if self.carry_stale(from, to, now) {
+                doubtful.push(to);
+            }
             let Some(dentry) = dentry else { continue };
             self.insert(to, dentry);
             if dentry.is_directory {
@@ -186,6 +199,21 @@ impl Dentries {
             *source = contended.max(*source);
         }
         doubtful
+    }
+
+    /// If another host replaced `from` during a local rename, the kernel moves the stale entry to
+    /// `to`, and that host has to keep waiting for it. Returns whether this is the case.
+    fn carry_stale(&mut self, from: Name<'_>, to: Name<'_>, now: Instant) -> bool {
+        let Some(until) = self.snapshot(from).stale.filter(|until| *until > now) else {
+            return false;
+        };
+        if from.0 != to.0 {
+            let source = self.directory(from.0);
+            source.carried_off = source.carried_off.max(Some(until));
+        }
+        self.directory(to.0)
+            .mark_stale(Bytes::copy_from_slice(to.1), until);
+        true
     }
 
     /// Marks `names` in `parent` as stale (`None`: all that are in use). `exact` means that they
@@ -218,8 +246,7 @@ impl Dentries {
         for (name, dentry) in &revoked {
             let directory = self.directory(parent);
             if dentry.until > now {
-                let until = directory.stale.entry(name.clone()).or_insert(dentry.until);
-                *until = dentry.until.max(*until);
+                directory.mark_stale(name.clone(), dentry.until);
             }
             if exact {
                 if dentry.is_in_use(now) {
@@ -272,9 +299,15 @@ impl Dentries {
 
     /// When the last stale entry of a directory times out, if it has any.
     pub(super) fn stale_until(&mut self, ino: u64, now: Instant) -> Option<Instant> {
-        let stale = &mut self.known(ino)?.stale;
+        let Directory {
+            stale, carried_off, ..
+        } = self.known(ino)?;
         stale.retain(|_, until| *until > now);
-        stale.values().max().copied()
+        stale
+            .values()
+            .copied()
+            .chain(carried_off.filter(|it| *it > now))
+            .max()
     }
 
     /// A notifier thread starts on a name. Returns its entry, unless that is to be dropped.

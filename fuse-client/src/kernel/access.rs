@@ -16,12 +16,12 @@ const OWNING_GROUP: u16 = 0x04;
 const GROUP: u16 = 0x08;
 
 impl Kernel {
-    /// Succeeds if `caller` may read the file, and write it if `write`. Otherwise the kernel, which
+    /// Succeeds if `caller` may read and write the file as requested. Otherwise the kernel, which
     /// also knows the caller's capabilities, is asked to decide unless this `is_retry` already.
     pub(super) async fn check_existing(
         &self,
         (parent, file): (u64, &v1::Attr),
-        write: bool,
+        (read, write): (bool, bool),
         caller: Caller,
         is_retry: bool,
     ) -> FsResult<()> {
@@ -33,7 +33,7 @@ impl Kernel {
             acl => acl?,
         };
         let directory = self.names.get_attr(parent).await?.attr;
-        let wanted = if write { 0o6 } else { 0o4 };
+        let wanted = u32::from(read) << 2 | u32::from(write) << 1;
         let groups = groups_of(caller.pid);
         if permits(file, &acl, caller, groups.as_deref(), wanted)
             && !is_protected(&directory, file, caller)

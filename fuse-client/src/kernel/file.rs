@@ -235,7 +235,7 @@ impl Kernel {
         name: &[u8],
         (mode, umask): (u32, u32),
         exclusive: bool,
-        how: OpenHow,
+        (how, read): (OpenHow, bool),
         caller: Caller,
     ) -> FsResult<(Entry, Opened)> {
         let is_retry = self.sent_back.creates(caller.pid, parent, name);
@@ -259,7 +259,8 @@ impl Kernel {
             if !created {
                 // The kernel believed that there was no such name and has checked no permissions.
                 let (file, write) = ((parent, &entry.attr), how.write || how.truncate);
-                self.check_existing(file, write, caller, is_retry).await?;
+                self.check_existing(file, (read, write), caller, is_retry)
+                    .await?;
             }
             let truncate = how.truncate && !created;
             let how = OpenHow { truncate, ..how };

@@ -210,6 +210,10 @@ fn supplementary_groups(pid: u32) -> Vec<u32> {
 
 /// The supplementary groups of a thread, if /proc shows it.
 pub(crate) fn groups_of(pid: u32) -> Option<Vec<u32>> {
+    // In the /proc of another PID namespace, the number is some other thread's.
+    if std::fs::read_link("/proc/self").ok()?.to_str()? != std::process::id().to_string() {
+        return None;
+    }
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status
         .lines()
