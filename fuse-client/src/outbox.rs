@@ -30,6 +30,7 @@ use self::ahead::{Plan, State};
 use self::losses::Lost;
 use self::queue::Request;
 pub(crate) use self::send::Fate;
+use crate::cancel;
 use crate::context::{Changed, Context};
 use crate::errno::{Errno, FsResult};
 use crate::fs::Caller;
@@ -233,6 +234,10 @@ impl Outbox {
         };
         let _turn = self.admit(&op).await?;
         check.await?;
+        if matches!(op, Op::Rename(_) | Op::Link(_) | Op::Unlink(_)) {
+            // If the caller has given up meanwhile, the names may belong to newer files by now.
+            cancel::check()?;
+        }
         let begun = Instant::now();
         let answer = self.cx.session().mutate(caller.into(), op).await;
         if let Err(ClientError::Unknown { .. } | ClientError::SessionGone(_)) = &answer

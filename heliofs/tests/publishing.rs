@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::process::Command;
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
@@ -197,4 +198,24 @@ fn rejected_data_is_reported_and_not_published() {
     assert_eio(sync(&a.join("d/staging")));
     sync(&a.join("d/staging")).unwrap();
     assert!(!b.join("d/published").exists());
+}
+
+#[test]
+fn a_rename_that_is_killed_during_its_upload_never_takes_effect() {
+    // The second mount has the default I/O timeout, so its upload outlasts the outage.
+    let (cluster, other, writer) = mounts();
+    fs::write(writer.join("d/out"), "old").unwrap();
+    put(&writer, "d/warm");
+    sync(&writer.join("d")).unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket/vol"));
+    put(&writer, "d/aside");
+    let mut mv = Command::new("timeout");
+    mv.args(["--foreground", "-s", "KILL", "1", "mv"]);
+    mv.args([writer.join("d/aside"), writer.join("d/out")]);
+    assert_eq!(mv.status().unwrap().code(), Some(128 + 9));
+    fs::write(other.join("d/out"), "newer").unwrap();
+    outage.end();
+    // This waits for the abandoned request for the same name.
+    rename(&writer, "d/aside", "d/kept").unwrap();
+    assert_eq!(fs::read(other.join("d/out")).unwrap(), b"newer");
 }

@@ -13,6 +13,7 @@ use heliofs_proto::v1::{self, FileKind};
 use meta_client::ClientError;
 
 use super::Names;
+use crate::cancel;
 use crate::context::{Changed, next_cookie};
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
@@ -286,6 +287,8 @@ impl Names {
         if exchange {
             self.commit_named(to).await?;
         }
+        // The upload runs to its end, which may be long after the caller was killed.
+        cancel::check()?;
         let told = || self.cx.coherence.kernel_renamed(from, to, exchange);
         let plan = |ahead: &mut State| {
             self.loses_name(ahead, new_parent, &new_name);
