@@ -56,8 +56,6 @@ pub enum Outgoing {
     Invalidation(v1::Invalidation),
     /// This write lease is to be returned.
     Recall(v1::WriteLease),
-    /// The holder is to return this delegation promptly, or report the file's attributes.
-    AttrQuery(v1::AttrQuery),
     /// Everything that is held back is to be stored: the number of the call.
     Store(u64),
     /// The lease is renewed.
@@ -92,10 +90,13 @@ impl Outgoing {
     }
 }
 
+/// A message, and the attribute query that travels in the same frame.
+type Queued = (Outgoing, Option<v1::AttrQuery>);
+
 /// The sending side; clones share the queue.
 #[derive(Clone, Debug)]
 pub struct Outbox {
-    sender: mpsc::UnboundedSender<Outgoing>,
+    sender: mpsc::UnboundedSender<Queued>,
     waiting: Arc<Waiting>,
     /// Of a stream that is shown a pinned position.
     held: Option<Arc<Mutex<Held>>>,
@@ -122,10 +123,10 @@ struct Waiting {
 /// The frames that leave.
 #[derive(Debug)]
 pub struct Frames {
-    receiver: mpsc::UnboundedReceiver<Outgoing>,
+    receiver: mpsc::UnboundedReceiver<Queued>,
     count: Arc<Waiting>,
-    waiting: VecDeque<Outgoing>,
-    drained: Vec<Outgoing>,
+    waiting: VecDeque<Queued>,
+    drained: Vec<Queued>,
     over: bool,
     /// Of a client that is shown one directory.
     confined: Option<Confined>,
@@ -271,7 +272,16 @@ impl Outbox {
             _ => {}
         }
         // With the receiver gone the counts are of no use to anybody.
-        self.sender.send(outgoing).ok();
+        self.sender.send((outgoing, None)).ok();
+    }
+
+    /// Asks a holder to return a delegation promptly, or to report the file's attributes.
+    /// Older holders see only the recall.
+    pub(crate) fn query(&self, query: v1::AttrQuery) {
+        let v1::AttrQuery { ino, grant, .. } = query;
+        let recall = Outgoing::Recall(v1::WriteLease { ino, grant });
+        // A stream that is gone is asked again when it resumes.
+        self.sender.send((recall, Some(query))).ok();
     }
 
     /// The client does not keep up with its invalidations.
@@ -318,11 +328,12 @@ impl Frames {
         let mut frame = v1::ServerFrame::default();
         let mut bytes = 0;
         let mut any = false;
-        while let Some(next) = self
+        while let Some((next, query)) = self
             .waiting
-            .pop_front_if(|next| !any || (next.may_join(&frame) && bytes < FRAME_BYTES_TARGET))
+            .pop_front_if(|(next, _)| !any || (next.may_join(&frame) && bytes < FRAME_BYTES_TARGET))
         {
             any = true;
+            frame.attr_queries.extend(query);
             let alone = next.is_alone();
             match next {
                 Outgoing::Welcome(welcome) => frame.welcome = Some(*welcome),
@@ -340,10 +351,6 @@ impl Frames {
                     frame.invalidations.push(invalidation);
                 }
                 Outgoing::Recall(lease) => frame.recalls.push(lease),
-                Outgoing::AttrQuery(query @ v1::AttrQuery { ino, grant, .. }) => {
-                    frame.recalls.push(v1::WriteLease { ino, grant });
-                    frame.attr_queries.push(query);
-                }
                 // A later call is for all that an earlier one was for.
                 Outgoing::Store(call) => frame.store = call,
                 Outgoing::Pong(ping) => frame.pong = ping,

@@ -26,6 +26,12 @@ impl Session {
 }
 
 impl Soft {
+    fn send_query(&self, session: u64, query: v1::AttrQuery) {
+        if let Some((_, outbox)) = self.stream_of(session).and_then(|it| self.streams.get(&it)) {
+            outbox.query(query);
+        }
+    }
+
     /// Whether the session is granted holds of this kind of inode now.
     fn grants(&self, session: u64, kind: FileKind) -> bool {
         let Some(known) = self.sessions.get(&session).filter(|it| !it.ending) else {
@@ -114,7 +120,7 @@ impl Soft {
         }
         let (woken, query) = self.recalls.queries.wait(hold);
         if let Some(query) = query {
-            self.send(hold.session, Outgoing::AttrQuery(query));
+            self.send_query(hold.session, query);
         }
         Some(woken)
     }
@@ -183,7 +189,7 @@ impl Soft {
             self.send_recall(hold);
         }
         for query in self.recalls.queries.in_flight(session) {
-            self.send(session, Outgoing::AttrQuery(query));
+            self.send_query(session, query);
         }
     }
 
