@@ -20,6 +20,7 @@ use std::fmt;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -494,6 +495,9 @@ impl Filesystem for Adapter {
                 return reply.error(reply::errno(error));
             }
         };
+        if flags.0 & libc::O_DSYNC != 0 {
+            file.syncs_writes.store(true, Ordering::Relaxed);
+        }
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let how = WriteHow {
             offset,
@@ -572,7 +576,11 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let asked = self.asked(request, Op::Fsync, format_args!("{ino}"));
-        let scope = Scope::of(Kind::Write).inode(ino).handle(handle);
+        let kind = match self.fs.file(handle.0) {
+            Ok(file) if file.syncs_writes.load(Ordering::Relaxed) => Kind::SyncOfWrite,
+            _ => Kind::Write,
+        };
+        let scope = Scope::of(kind).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
             fs.sync(&file).await

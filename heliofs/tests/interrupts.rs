@@ -207,23 +207,70 @@ os.fsync(f)";
 #[test]
 fn later_calls_do_not_overtake_an_interrupted_rename() {
     let (cluster, mount) = start(&[]);
-    fs::write(mount.join("file"), "old").unwrap();
     fs::create_dir(mount.join("elsewhere")).unwrap();
+    let other = cluster.mount("signals");
+    fs::write(mount.join("part"), [b'p'; 100_000]).unwrap();
+    fs::File::open(&mount.path).unwrap().sync_all().unwrap();
     let outage = outage(&cluster);
+    // The rename reaches the leader, where it waits for this writer.
+    let writer = Program::blocked(&other, "f = dirty('file')", "os.fsync(f)");
     let calls = "
 assert c('rename', b'part', b'file') == errno.EINTR
 print('interrupted')
 os.mkdir('elsewhere/done')
-assert os.stat('file').st_size == 100000";
-    let mut program = Program::blocked(&mount, "handle(signal.SIGINT); dirty('part')", calls);
+assert open('file').read(1) == 'p'";
+    let mut program = Program::blocked(&mount, "handle(signal.SIGINT)", calls);
     program.interrupt();
     program.block();
     let next = Program::blocked(&mount, "", "with open('part', 'w') as f: f.write('next')");
     outage.end();
     program.succeeds();
     next.succeeds();
-    assert_eq!(fs::read(mount.join("file")).unwrap(), [b'x'; 100_000]);
+    writer.succeeds();
+    assert_eq!(fs::read(mount.join("file")).unwrap(), [b'p'; 100_000]);
     assert_eq!(fs::read(mount.join("part")).unwrap(), b"next");
+}
+
+#[test]
+fn a_rename_that_is_killed_before_its_upload_has_no_effect() {
+    let (cluster, mount) = start(&[]);
+    fs::create_dir(mount.join("work")).unwrap();
+    let outage = outage(&cluster);
+    let calls = "assert os.getcwd().endswith('/work'); os.fsync(f)";
+    let mut writer = Program::prepare(&mount, "os.chdir('work'); f = dirty('part')", calls);
+    for call in [
+        "os.rename('work/part', 'file')",
+        "os.link('work/part', 'file')",
+        "os.rename('work', 'done')",
+    ] {
+        Program::blocked(&mount, "", call).dies_of(Signal::SIGKILL);
+    }
+    writer.block();
+    assert_eq!(fs::read_dir(&mount.path).unwrap().count(), 1);
+    outage.end();
+    writer.succeeds();
+    assert_eq!(fs::read(mount.join("work/part")).unwrap(), [b'x'; 100_000]);
+    assert!(!mount.join("file").exists());
+}
+
+#[test]
+fn a_handled_signal_does_not_repeat_a_synchronous_append() {
+    let (cluster, mount) = start(&[]);
+    let outage = outage(&cluster);
+    let sync = "assert c('fsync', f) == errno.EINTR; print('interrupted')";
+    let mut later = Program::prepare(&mount, "handle(signal.SIGINT); f = dirty('other')", sync);
+    let setup = "
+handle(signal.SIGTERM)
+f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_SYNC)";
+    let program = Program::blocked(&mount, setup, "os.write(f, b'x' * 10000)");
+    program.process.signal(Signal::SIGTERM);
+    // It begins later, so the grace period of the append is over when it is interrupted.
+    later.block();
+    later.interrupt();
+    outage.end();
+    program.succeeds();
+    later.succeeds();
+    assert_eq!(fs::read(mount.join("log")).unwrap().len(), 10_000);
 }
 
 #[test]

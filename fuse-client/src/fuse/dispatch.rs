@@ -12,6 +12,7 @@ use super::access_log::{Answer, Asked};
 use super::interrupts::Interrupts;
 use super::reply::Reply;
 use super::scope::{Kind, Scope};
+use super::signals::Pending;
 use crate::cancel;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
@@ -84,14 +85,21 @@ impl Adapter {
                 answer(fs, result);
                 asked.ended(fs.metrics(), failed);
             };
-            tokio::select! {
+let signal = tokio::select! {
                 // An operation that is ready at once is never registered for interrupts.
                 biased;
                 result = &mut work => return respond(result),
-                () = requests.interrupts.give_up(origin, kind) => cancel::request(),
-            }
-            if let Some(result) = poll_immediate(&mut work).await {
-                return respond(result);
+                signal = requests.interrupts.give_up(origin, kind) => signal,
+            };
+            cancel::request();
+            match poll_immediate(&mut work).await {
+                // Nothing has changed, but after EINTR the kernel would drop the names, which
+                // breaks `getcwd` below them. A dying caller never sees the error.
+                Some(Err(Errno::INTR)) if signal == Pending::Fatal && scope.mutates() => {
+                    return respond(Err(Errno::IO));
+                }
+                Some(result) => return respond(result),
+                None => {}
             }
             let is_awaited = scope.mutates() || kind == Kind::Close;
             let _running = requests.abandoned.add(scope, origin.thread, fs.coherence());

@@ -57,8 +57,8 @@ impl Interrupts {
         self.waiting.lock().remove(&id);
     }
 
-    /// Returns when the request should stop waiting. Poll it once before the handler returns.
-    pub(super) async fn give_up(&self, origin: Origin, kind: Kind) {
+    /// Returns the signal that ends the wait. Poll it once before the handler returns.
+    pub(super) async fn give_up(&self, origin: Origin, kind: Kind) -> Pending {
         let (sender, interrupted) = oneshot::channel();
         self.waiting.lock().insert(origin.id, sender);
         scopeguard::defer!(self.deliver(origin.id));
@@ -75,11 +75,12 @@ impl Interrupts {
         loop {
             let pending = signals::pending(origin.thread);
             if pending == Pending::Fatal {
-                return self.dying.store(origin.thread, Ordering::Relaxed);
+                self.dying.store(origin.thread, Ordering::Relaxed);
+                return pending;
             }
             let is_over = |grace| origin.since.elapsed() >= grace;
             if grace(kind, pending).is_some_and(is_over) && !cancel::is_too_late() {
-                return;
+                return pending;
             }
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -91,7 +92,7 @@ fn grace(kind: Kind, pending: Pending) -> Option<Duration> {
     let can_be_repeated = match kind {
         Kind::Query | Kind::Write | Kind::LockWait => true,
         Kind::Change | Kind::Close => false,
-        Kind::PageRead | Kind::Exchange | Kind::Release => return None,
+        Kind::PageRead | Kind::SyncOfWrite | Kind::Exchange | Kind::Release => return None,
     };
     match pending {
         Pending::CtrlC => Some(GRACE_HANDLED),

@@ -13,6 +13,8 @@ pub(super) enum Kind {
     PageRead,
     /// A write, which is cancelled without effect, or a sync, which can be repeated.
     Write,
+    /// The sync that completes an O_SYNC write. After EINTR the program would write the data twice.
+    SyncOfWrite,
     /// A blocking lock, which is cancelled without effect.
     LockWait,
     /// A mutation, which completes in the background once it has begun.
@@ -94,7 +96,8 @@ impl Scope {
             return true;
         }
         // The next holder of a lock must see the changes that were made under it.
-        let is_ordered = self.mutates() || matches!(self.kind, Kind::Write | Kind::Close);
+        let is_ordered =
+            self.mutates() || matches!(self.kind, Kind::Write | Kind::SyncOfWrite | Kind::Close);
         earlier.mutates()
             && (overlap(&self.inodes, &earlier.inodes)
                 || overlap(&self.names, &earlier.names)

@@ -61,6 +61,7 @@ impl Kernel {
             inode,
             read_ahead: Mutex::new(ReadAhead::new(options)),
             is_writable,
+            syncs_writes: AtomicBool::default(),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(false),
         }))

@@ -9,15 +9,31 @@ use heliofs_proto::v1::FileKind;
 use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
+use crate::cancel;
 use crate::errno::{Errno, FsResult};
 use crate::outbox::losses::Observer;
 
 impl Names {
+    /// Runs a flush in its own task, so that an interrupt cancels only the rename or link. That
+    /// must not take effect after an outage, long after its caller has died.
+    async fn wait_for(
+        &self,
+        flush: impl Future<Output = FsResult<()>> + Send + 'static,
+    ) -> FsResult<FsResult<()>> {
+        let flushed = cancel::point(self.cx.runtime.spawn(flush)).await?;
+        flushed.map_err(|_| Errno::IO)
+    }
+
     /// Commits a file's data. Fails if that is impossible now, or if the data has been lost.
     pub(super) async fn commit_file(&self, ino: u64) -> FsResult<()> {
         let inodes = &self.cx.coherence.inodes;
         match inodes.get(ino) {
-            Some(inode) => self.data.flush(&inode).await,
+            Some(inode) if inode.lock().pieces.is_empty() => self.data.flush(&inode).await,
+            Some(inode) => {
+                let data = self.data.clone();
+                self.wait_for(async move { data.flush(&inode).await })
+                    .await?
+            }
             None => inodes.lost(ino).map_or(Ok(()), Err),
         }
     }
@@ -39,7 +55,10 @@ impl Names {
             return self.commit_file(found.attr.ino).await;
         }
         let tree = Scope::Tree(found.attr.ino);
-        let committed = self.commit_files(self.dirty_files(tree).await?).await;
+        let (names, files) = (self.clone(), self.dirty_files(tree).await?);
+        let committed = self
+            .wait_for(async move { names.commit_files(files).await })
+            .await?;
         self.report_losses(tree, Observer::Rename)
             .await
             .and(committed)
