@@ -307,7 +307,7 @@ while pages[0] != 0: time.sleep(.01)";
 }
 
 #[test]
-fn an_abandoned_open_does_not_keep_a_removed_file() {
+fn an_abandoned_open_neither_truncates_nor_keeps_a_file() {
     let (cluster, mount) = start(&[]);
     let other = cluster.mount("signals");
     let free = || statvfs(&other.path).unwrap().files_free();
@@ -315,6 +315,7 @@ fn an_abandoned_open_does_not_keep_a_removed_file() {
     let outage = outage(&cluster);
     let writer = Program::blocked(&mount, "f = dirty('file')", "os.fsync(f)");
     Program::blocked(&other, "", "open('file')").dies_of(Signal::SIGKILL);
+    Program::blocked(&other, "", "open('file', 'w')").dies_of(Signal::SIGKILL);
     outage.end();
     writer.succeeds();
     assert_eq!(fs::read(other.join("file")).unwrap().len(), 100_000);

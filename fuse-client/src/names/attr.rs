@@ -11,6 +11,7 @@ use meta_client::{ClientError, Session};
 
 use super::Names;
 use super::xattr::CAPABILITY;
+use crate::cancel;
 use crate::context::Changed;
 use crate::errno::{Errno, FsResult};
 use crate::fs::{Caller, Entry};
@@ -274,6 +275,8 @@ impl Names {
     ) -> FsResult<Changed> {
         if change.size.is_some() {
             self.data.sync_removed(ino).await?;
+            // The caller may have been killed while its open waited for another host's data.
+            cancel::check()?;
         }
         let op = Op::SetAttr(change.to_wire(ino));
         let changed = self.outbox.mutate(caller, op).await?;
