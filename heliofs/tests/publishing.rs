@@ -219,3 +219,25 @@ fn a_rename_that_is_killed_during_its_upload_never_takes_effect() {
     rename(&writer, "d/aside", "d/kept").unwrap();
     assert_eq!(fs::read(other.join("d/out")).unwrap(), b"newer");
 }
+
+#[test]
+fn a_copy_that_failed_for_lack_of_quota_does_not_block_directory_renames() {
+    let (cluster, a, _b) = mounts();
+    let limited = a.join("d/first");
+    cluster
+        .run(&[
+            "quota",
+            "set",
+            limited.to_str().unwrap(),
+            "--capacity",
+            "1M",
+        ])
+        .success();
+    fs::write(a.join("large"), vec![7; 2 << 20]).unwrap();
+    let copied = Command::new("sh")
+        .args(["-c", "dd if=large of=d/first/large bs=2M"])
+        .current_dir(&a.path)
+        .output();
+    assert!(!copied.unwrap().status.success());
+    rename(&a, "d/first", "d/second").unwrap();
+}

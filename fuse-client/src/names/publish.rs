@@ -55,7 +55,9 @@ impl Names {
             return self.commit_file(found.attr.ino).await;
         }
         let tree = Scope::Tree(found.attr.ino);
-        let (names, files) = (self.clone(), self.dirty_files(tree).await?);
+        let (names, mut files) = (self.clone(), self.dirty_files(tree).await?);
+        // No close has acknowledged this data. It would block renames until there is free space.
+        files.retain(|inode| !inode.is_rejected(&inode.lock()));
         let committed = self
             .wait_for(async move { names.commit_files(files).await })
             .await?;
