@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use blockstore::FrameNumber;
@@ -33,6 +34,8 @@ pub struct Inode {
     pub changing: tokio::sync::Mutex<()>,
     /// Held by whoever stages its data: records come in order.
     pub staging: tokio::sync::Mutex<()>,
+    /// It may have a name outside the one parent that its record names, because of a hard link.
+    pub(crate) is_linked: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
     budget: Arc<Budget>,
@@ -165,6 +168,7 @@ impl Inode {
             created_as: Mutex::default(),
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
+            is_linked: AtomicBool::default(),
             promise: Mutex::default(),
             budget,
         }

@@ -1,7 +1,7 @@
 //! Data commits before the name that publishes it, and a rejection costs only what depends on it.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::process::Command;
@@ -141,6 +141,34 @@ fn a_bucket_outage_fails_only_the_calls_that_cover_unflushed_files() {
     assert_eio(sync(&a.join("d/staging")));
     rename(&b, "d/second", "d/third").unwrap();
     assert!(!b.join("d/step").exists() && !b.join("d/linked").exists());
+    outage.end();
+    rename(&a, "d/staging", "d/step").unwrap();
+    assert_whole(&b, &["d/step/file"]);
+}
+
+#[test]
+fn a_file_whose_newest_link_was_removed_is_published_whole() {
+    let (_cluster, mut a, b) = mounts();
+    fs::create_dir(a.join("d/staging")).unwrap();
+    File::create(a.join("d/staging/file")).unwrap();
+    fs::hard_link(a.join("d/staging/file"), a.join("elsewhere")).unwrap();
+    fs::remove_file(a.join("elsewhere")).unwrap();
+    put(&a, "d/staging/file");
+    rename(&a, "d/staging", "d/step").unwrap();
+    a.process.kill();
+    assert_whole(&b, &["d/step/file"]);
+}
+
+#[test]
+fn an_unflushed_file_with_two_links_blocks_only_renames_above_it() {
+    let (cluster, a, b) = mounts();
+    put(&a, "d/staging/file");
+    fs::hard_link(a.join("d/staging/file"), a.join("elsewhere")).unwrap();
+    let outage = Outage::begin(&cluster.directory.join("bucket/vol"));
+    let mut file = File::create(a.join("d/staging/file")).unwrap();
+    file.write_all(DATA).unwrap();
+    rename(&a, "d/first", "d/second").unwrap();
+    assert_eio(rename(&a, "d/staging", "d/step"));
     outage.end();
     rename(&a, "d/staging", "d/step").unwrap();
     assert_whole(&b, &["d/step/file"]);

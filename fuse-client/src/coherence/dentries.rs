@@ -112,6 +112,12 @@ impl Dentries {
             .push((parent, name));
     }
 
+    /// The directories in which the kernel knows a name of the inode.
+    pub(crate) fn parents(&self, ino: u64) -> Vec<u64> {
+        let names = self.0.get(&ino).into_iter().flat_map(|node| &node.names);
+        names.map(|(parent, _)| *parent).collect()
+    }
+
     /// Forgets an entry that the kernel has dropped, or is about to.
     pub(crate) fn remove(&mut self, (parent, name): Name<'_>) -> Option<Dentry> {
         let dentry = self.known(parent)?.entries.remove(name)?;

@@ -1,5 +1,9 @@
 //! Decides whether `close` returns before the data is committed: only if that is sure to succeed soon.
 
+use std::sync::atomic::Ordering;
+
+use heliofs_proto::v1;
+
 use super::Kernel;
 use crate::data::handle::FileHandle;
 use crate::errno::FsResult;
@@ -26,6 +30,10 @@ impl Kernel {
         if !file.is_writable || inode.promise.lock().is_closed {
             return true;
         }
+        // The rename or `fsync` of a directory finds closed files by their recorded parent.
+        if inode.is_linked.load(Ordering::Relaxed) {
+            return false;
+        }
         // The delegation may be recalled during either wait.
         if !(data.backlog_admits(inode).await && data.reserve(inode).await && self.may_defer(inode))
         {
@@ -40,6 +48,22 @@ impl Kernel {
         let mut promise = inode.promise.lock();
         (promise.is_closed, promise.is_unacknowledged) = (true, false);
         true
+    }
+
+    /// Notes whether the file has a name outside its recorded parent. That parent is also wrong
+    /// after the newest of several links was removed.
+    pub(super) fn note_links(&self, inode: &Inode, attr: &v1::Attr) {
+        let coherence = &self.cx.coherence;
+        // A deferred rename has not reached the attributes yet.
+        let recorded = coherence
+            .ahead
+            .lock()
+            .parent_of(inode.ino)
+            .unwrap_or(attr.parent);
+        let parents = coherence.dentries.lock().parents(inode.ino);
+        if attr.nlink > 1 || parents.iter().any(|parent| *parent != recorded) {
+            inode.is_linked.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Whether the file may stay dirty after a close: other mounts must ask this one before they

@@ -203,6 +203,9 @@ impl Kernel {
             Some(opened) => opened,
             None => self.open_at_server(inode, how.write, caller, again).await?,
         };
+        if how.write {
+            self.note_links(inode, &attr);
+        }
         let mut data_seq = attr.data_seq;
         if how.truncate {
             let change = AttrChange {

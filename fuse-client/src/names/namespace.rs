@@ -1,7 +1,7 @@
 //! Names: lookup, create, link, unlink, rename, symlinks.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -349,6 +349,9 @@ impl Names {
         caller: Caller,
     ) -> FsResult<Entry> {
         let name = Bytes::copy_from_slice(check_name(name)?);
+        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
+            inode.is_linked.store(true, Ordering::Relaxed);
+        }
         let op = Op::Link(v1::Link {
             ino,
             parent,

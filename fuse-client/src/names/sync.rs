@@ -52,12 +52,23 @@ impl Search<'_> {
         if let Scope::Mount = self.scope {
             return Ok(true);
         }
-        match self.place(ino).await? {
-            None => Ok(false),
-            Some((parent, 1)) => self.has_entries_of(parent).await,
-            // An inode records only one of its parents.
-            Some(_) => Ok(true),
+        let Some((recorded, links)) = self.place(ino).await? else {
+            return Ok(false);
+        };
+        // An inode records only one of its parents. The kernel knows those that programs here used.
+        let coherence = &self.names.cx.coherence;
+        let used = coherence.dentries.lock().parents(ino);
+        for parent in [recorded].into_iter().chain(used) {
+            if self.has_entries_of(parent).await? {
+                return Ok(true);
+            }
         }
+        // Other links may be anywhere, which matters once the data has been acknowledged.
+        let is_acknowledged = |inode: Arc<Inode>| {
+            let state = inode.lock();
+            state.is_held_back() || !state.records.is_empty()
+        };
+        Ok(links > 1 && coherence.inodes.get(ino).is_some_and(is_acknowledged))
     }
 
     async fn has_entries_of(&mut self, mut directory: u64) -> FsResult<bool> {
