@@ -93,12 +93,16 @@ impl Data {
                 return false;
             }
         }
-        // Uploads begin at half of the allowance, so that a steady writer never has to wait.
         let closed = backlog.closed.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if !self.uploads_in_time(budget.used() * 2) && !self.uploads_in_time(closed * 4) {
+        if self.is_backlog_long() && !self.uploads_in_time(closed * 4) {
             self.hurry();
         }
         true
+    }
+
+    /// Uploads begin at half of the allowance, so that a steady writer never has to wait.
+    pub(super) fn is_backlog_long(&self) -> bool {
+        !self.uploads_in_time(self.cx.coherence.budget.used() * 2)
     }
 
     /// Starts the flush of closed files. Returns whether any were closed since the last time.

@@ -70,7 +70,7 @@ impl Data {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
                 let another = || Arc::clone(&turns).try_acquire_owned().ok();
                 let Some(turn) = turn.take().or_else(another) else {
-                    if is_urgent {
+                    if is_urgent && self.is_backlog_long() {
                         self.hurry();
                     }
                     break;
