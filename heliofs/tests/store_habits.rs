@@ -176,8 +176,8 @@ fn a_mount_takes_up_new_keys_and_another_bucket() {
     let without = cluster.mount("photos");
     let store = |name: &str| {
         let path = mount.join(name);
-        fs::write(&path, vec![7; 100_000]).unwrap();
-        fs::File::open(&path).unwrap().sync_all()
+        fs::write(&path, vec![7; 100_000])?;
+        fs::File::open(&path)?.sync_all()
     };
     store("before").unwrap();
     let url = cluster.volume_url("photos");

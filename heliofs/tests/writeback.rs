@@ -695,8 +695,9 @@ fn what_is_synced_later_does_not_carry_older_staged_data_over_that_of_others() {
     ours.write_all_at(b"late", 50_000).unwrap();
     assert!(ours.sync_all().is_err(), "it can't be stored anywhere");
     drop(down);
+    // The staged record, and the later write that was only in memory.
     wait_for("the older data to be put aside", SOON, || {
-        (set.staged("conflicts").len() == 1).then_some(())
+        (set.staged("conflicts").len() == 2).then_some(())
     });
     let now = fs::read(other.join("written")).unwrap();
     assert!(now.starts_with(b"newer"), "overwritten by older data");
