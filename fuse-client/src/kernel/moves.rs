@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
@@ -35,6 +35,8 @@ struct Changer {
     changed: Instant,
     renamed: Option<Instant>,
     seen: Instant,
+    /// When it last sent a request that certainly holds no lock.
+    unlocked: Option<Instant>,
     phase: Phase,
 }
 
@@ -119,6 +121,7 @@ impl Moves {
             _ => changers.get(&thread).and_then(|it| it.renamed),
         };
         let directory = directories.first().copied().unwrap_or_default();
+        let unlocked = changers.get(&thread).and_then(|it| it.unlocked);
         changers.insert(
             thread,
             Changer {
@@ -126,6 +129,7 @@ impl Moves {
                 changed: now,
                 renamed,
                 seen: now,
+                unlocked,
                 phase,
             },
         );
@@ -137,13 +141,15 @@ impl Moves {
             return;
         }
         self.changed.notify_waiters();
-        self.wait(|state, now| state.pause_until(thread, now)).await;
-        if let Some(changer) = self.state.lock().changers.get_mut(&thread) {
+        // Under the same lock, or the next move could count on a thread that is about to run.
+        let mut state = self.wait(|state, now| state.pause_until(thread, now)).await;
+        if let Some(changer) = state.changers.get_mut(&thread) {
             let now = Instant::now();
             // The pause does not count as time in which the thread left the locks alone.
             let paused = now.saturating_duration_since(changer.seen);
             changer.changed += paused;
             changer.renamed = changer.renamed.map(|at| at + paused);
+            changer.unlocked = changer.unlocked.map(|at| at + paused);
             (changer.phase, changer.seen) = (Phase::Running, now);
         }
     }
@@ -158,9 +164,16 @@ impl Moves {
             return false;
         };
         let holds_no_lock = match op {
-            Op::Open | Op::OpenDir | Op::Flush | Op::Fsync => true,
-            // The path walk after an operation refreshes the directory that it has changed.
-            Op::GetAttr => changer.phase == Phase::Changed,
+            Op::Open | Op::OpenDir | Op::Flush | Op::Fsync => {
+                changer.unlocked = Some(now);
+                true
+            }
+            // The path walk after an operation refreshes the directory that it has changed. So may
+            // a permission check under the directory's lock, which makes this the last resort.
+            Op::GetAttr => {
+                changer.phase == Phase::Changed
+                    && changer.unlocked.is_none_or(|at| now >= at + RIVAL_FOR)
+            }
             _ => false,
         };
         let pauses = is_in_the_way && holds_no_lock;
@@ -183,16 +196,23 @@ impl Moves {
             self.changed.notify_waiters();
         };
         lasts(WAIT_MAX);
-        self.wait(|state, now| state.busy_until(from, now)).await;
+        drop(self.wait(|state, now| state.busy_until(from, now)).await);
         lasts(QUIET);
     }
 
-    async fn wait(&self, until: impl Fn(&mut State, Instant) -> Option<Instant>) {
+    async fn wait(
+        &self,
+        until: impl Fn(&mut State, Instant) -> Option<Instant>,
+    ) -> MutexGuard<'_, State> {
         let give_up = Instant::now() + WAIT_MAX;
         loop {
             let (changed, now) = (self.changed.notified(), Instant::now());
-            let Some(until) = until(&mut self.state.lock(), now).filter(|_| now < give_up) else {
-                return;
+            let until = {
+                let mut state = self.state.lock();
+                match until(&mut state, now).filter(|_| now < give_up) {
+                    Some(until) => until,
+                    None => return state,
+                }
             };
             // Either outcome is a reason to look again.
             timeout_at(until.min(give_up).into(), changed).await.ok();
