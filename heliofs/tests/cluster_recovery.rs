@@ -191,7 +191,7 @@ fn a_recovery_that_is_killed_at_any_moment_is_repeated() {
     copy(&directory, &whole);
     let begun = std::time::Instant::now();
     recover(&cluster, left, &["--force"]).success();
-    let took = begun.elapsed();
+    let mut took = begun.elapsed();
     let mut cut_off = 0;
     for round in 0..12 {
         fs::remove_dir_all(&directory).unwrap();
@@ -208,6 +208,10 @@ fn a_recovery_that_is_killed_at_any_moment_is_repeated() {
         std::thread::sleep(took.mul_f64(1.0 - f64::from(round) / 24.0));
         process.signal(Signal::SIGKILL);
         cut_off += u32::from(!process.wait(Duration::from_secs(10)).success());
+        if cut_off == 0 {
+            // The machine may have been busier during the measurement.
+            took = took.mul_f64(0.8);
+        }
         let told = recover(&cluster, left, &["--force", "--json"]).success();
         assert_eq!(told.json()["node"], cluster.nodes[left].id);
     }
