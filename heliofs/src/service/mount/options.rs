@@ -59,8 +59,9 @@ pub(crate) struct Serving {
     /// again. At least 1s.
     #[arg(long, value_parser = parse_io_timeout, default_value = "30s", value_name = "TIME")]
     pub(crate) io_timeout: Duration,
-    /// close waits until the file's data is in the bucket and committed. Without it close returns at once while no other mount
-    /// has the file open; the data follows within the flush age, or at once when another mount opens or stats the file.
+    /// close waits until the file's data is in the bucket and committed. By default it may return
+    /// earlier if no other mount has the file open, space is reserved, and the mount's backlog can
+    /// be uploaded in about a second.
     #[arg(long)]
     pub(crate) close_sync: bool,
     /// Every create, mkdir, rename and unlink waits until it is on the disks of a majority. Without it those in directories that
