@@ -58,6 +58,36 @@ pub(crate) struct Adapter {
 }
 
 impl Adapter {
+    /// Sets an fcntl lock on `range`, or a flock if there is none.
+    fn set_lock(
+        &self,
+        request: &Request,
+        (ino, handle): (INodeNo, FileHandle),
+        (lock_owner, pid): (LockOwner, u32),
+        (typ, sleep): (i32, bool),
+        range: Option<(u64, u64)>,
+        reply: ReplyEmpty,
+    ) {
+        let caller = caller(request);
+        let (start, end) = range.unwrap_or((0, i64::MAX as u64));
+        let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
+        let asked = self.asked(request, Op::SetLock, arguments);
+        let scope = Scope::of(locking(typ, sleep))
+            .handle(handle)
+            .locks(ino, lock_owner);
+        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
+            let lock = LockRange {
+                owner: lock_owner.0,
+                kind: lock_kind(typ)?,
+                start,
+                end,
+                flock: range.is_none(),
+                pid,
+            };
+            fs.lock((handle.0, ino.0), lock, sleep, caller).await
+        });
+    }
+
     pub(crate) fn new(fs: Arc<Fs>) -> Self {
         Self {
             fs,
@@ -793,23 +823,14 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let caller = caller(request);
-        let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
-        let asked = self.asked(request, Op::SetLock, arguments);
-        let scope = Scope::of(locking(typ, sleep))
-            .handle(handle)
-            .locks(ino, lock_owner);
-        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            let lock = LockRange {
-                owner: lock_owner.0,
-                kind: lock_kind(typ)?,
-                start,
-                end,
-                flock: false,
-                pid,
-            };
-            fs.lock((handle.0, ino.0), lock, sleep, caller).await
-        });
+        self.set_lock(
+            request,
+            (ino, handle),
+            (lock_owner, pid),
+            (typ, sleep),
+            Some((start, end)),
+            reply,
+        );
     }
 
     fn flock(
@@ -823,23 +844,14 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let (caller, start, end) = (caller(request), 0, i64::MAX as u64);
-        let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
-        let asked = self.asked(request, Op::SetLock, arguments);
-        let scope = Scope::of(locking(typ, sleep))
-            .handle(handle)
-            .locks(ino, lock_owner);
-        self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            let lock = LockRange {
-                owner: lock_owner.0,
-                kind: lock_kind(typ)?,
-                start,
-                end,
-                flock: true,
-                pid,
-            };
-            fs.lock((handle.0, ino.0), lock, sleep, caller).await
-        });
+        self.set_lock(
+            request,
+            (ino, handle),
+            (lock_owner, pid),
+            (typ, sleep),
+            None,
+            reply,
+        );
     }
 
     fn ioctl(
