@@ -30,7 +30,8 @@ pub struct FsOptions {
     pub segment_bytes: u64,
     /// Uncommitted data is committed after this time, whether or not anybody asks.
     pub flush_age: Duration,
-    /// close returns at once while the session holds the file's write lease; otherwise it waits until the data is committed.
+    /// `close` may return before the commit if the mount has the write delegation, reserved space
+    /// and a short backlog. Otherwise it waits until the data is committed.
     pub defer_close: bool,
     /// Changes in held directories are answered at once; otherwise a hold only saves asking for names that are missing.
     pub defer_names: bool,
