@@ -12,21 +12,21 @@ help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
 demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte compared; a mirror region takes over
-	@.ci/demo
+	@scripts/demo
 
 demo-edge: ## A region without a bucket of its own, 100 ms away: its mounts find a group of proxies and share what they read
-	@.ci/demo-edge
+	@scripts/demo-edge
 
 test: ## The whole test suite
-	@.ci/setup test
+	@scripts/setup test
 ifneq ($(NEXTEST),)
-	cargo nextest run --release --workspace --config-file .ci/nextest.toml
+	cargo nextest run --release --workspace --config-file .config/nextest.toml
 else
 	cargo test --release --workspace --no-fail-fast -- --test-threads=2
 endif
 
 build: ## The heliofs command, at $(CARGO_TARGET_DIR)/release/heliofs
-	@.ci/setup build
+	@scripts/setup build
 	cargo build --release --workspace --bin heliofs
 
 install: build ## Installs the command below $(PREFIX) (default /usr/local), with the fstab helper, man pages, completions and units
@@ -34,45 +34,45 @@ install: build ## Installs the command below $(PREFIX) (default /usr/local), wit
 		PREFIX=$(PREFIX) DESTDIR=$(DESTDIR) $$folder/install.sh && rm -r $$folder
 
 package: ## A Debian package and a tarball in dist/; HELIOFS=PROGRAM: of one that is built
-	@.ci/setup package
+	@scripts/setup package
 	$(if $(HELIOFS),,cargo build --release --workspace --bin heliofs)
 	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
 
 suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DIR_SYNC=1: with --writeback, with codecs, with --dir-sync
-	@.ci/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
+	@scripts/suites $(if $(REDUCED),--reduced) $(if $(WRITEBACK),--writeback) $(if $(ENCODED),--encoded) $(if $(DIR_SYNC),--dir-sync) $(SUITES)
 
 suites-objects: ## Suites and clients of S3 and Swift against a gateway, over TLS; SUITES=clients: only one
-	@.ci/suites-objects $(SUITES)
+	@scripts/suites-objects $(SUITES)
 
 faults: ## Each fault of an S3 server for a minute, under fsx and a checked load
-	@.ci/faults
+	@scripts/faults
 
 churn: ## Stored bytes beside live bytes under random changes; OPERATIONS and LIVE_MIB set the size
-	@.ci/churn
+	@scripts/churn
 
 chaos: ## Each way to break a cluster with three seeds, a minute each, then both sides of a mirror; goes on where it stopped; JOBS=2: two runs at once
-	@.ci/setup test
+	@scripts/setup test
 	cargo build --release --workspace --bins
 	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3 --pause 100 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/five matrix --time 60 --nodes 5 --pause 100 --jobs $(or $(JOBS),1) \
 		--nemesis cut-leader,cut-followers,cut-link,power,members,combined
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
-		cargo test --release --workspace --test processes mirror_chaos:: -- --nocapture
+		cargo test --release --workspace --test processes mirror::chaos:: -- --nocapture
 
 chaos-production: ## Operator actions and combined faults with all features, then ten random feature sets, a minute each; resumable; JOBS=2: two runs at once
-	@.ci/setup test
+	@scripts/setup test
 	cargo build --release --workspace --bins
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 300 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 300 --jobs $(or $(JOBS),1) \
 		--nemesis combined --seeds 10
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
-	@.ci/setup test
+	@scripts/setup test
 	cargo build --release --workspace --bins
 	$(CARGO_TARGET_DIR)/release/jepsen run --nemesis kill-leaders --workload registers,names,counter,publish --faults 1000 --pause 50
 
 simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 for more schedules
-	@.ci/setup build
+	@scripts/setup build
 	cargo build --release --workspace --bin simulate
 	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),10000)
 
@@ -80,16 +80,16 @@ model: ## Every state of the model of holders and outboxes: all scenes and varia
 	python3 jepsen/model/holder.py --all
 
 wipes: ## A hundred times a proxy with dirty segments is killed and its disk wiped
-	HELIOFS_WIPES=100 cargo test --release --workspace --test processes proxy_writeback::nothing_is_lost
+	HELIOFS_WIPES=100 cargo test --release --workspace --test processes proxy::writeback::nothing_is_lost
 
 soak: ## Ten minutes of two mounts that answer ahead, under killed and silent leaders
-	HELIOFS_SOAK_SECONDS=600 cargo test --release --workspace --test processes directory_soak:: -- --nocapture
+	HELIOFS_SOAK_SECONDS=600 cargo test --release --workspace --test processes mount::directory_soak:: -- --nocapture
 
 planted: ## Bugs on purpose: the chaos harness must find each; BUGS="NAME…" for some
-	@.ci/planted $(BUGS)
+	@scripts/planted $(BUGS)
 
 caps: ## 2 GiB of log written at a source whose mirror, with a cap of 256 MiB, is away; it comes back and keeps its objects
-	HELIOFS_CAP_MIB=256 cargo test --release --workspace --test processes mirror_copy::a_mirror_away_past_its_cap -- --nocapture
+	HELIOFS_CAP_MIB=256 cargo test --release --workspace --test processes mirror::copy::a_mirror_away_past_its_cap -- --nocapture
 
 fuzz: ## A million rounds of decoding damaged segments and records
 	FUZZ_ITERATIONS=1000000 cargo test --release --workspace --lib --test fuzz_records of_any_bytes
@@ -116,10 +116,10 @@ bench-failover: ## How long creates stand still when the leader is killed, or fr
 	@benches/failover
 
 token-trials: ## A thousand times: what was written before a token is in the mirror's own bucket after it was waited for
-	HELIOFS_TOKEN_TRIALS=1000 cargo nextest run --release --workspace --config-file .ci/nextest.toml -P trials --test processes mirror_copy::a_token
+	HELIOFS_TOKEN_TRIALS=1000 cargo nextest run --release --workspace --config-file .config/nextest.toml -P trials --test processes mirror::copy::a_token
 
 promotion-pause: ## How long nobody writes while three nodes hand over to three that are 100 ms away; at most 5 s
-	HELIOFS_PAUSE_MAX_MS=5000 cargo test --release --workspace --test processes mirror_promote::three_nodes -- --nocapture
+	HELIOFS_PAUSE_MAX_MS=5000 cargo test --release --workspace --test processes mirror::promote::three_nodes -- --nocapture
 
 bench-copy: ## How fast objects are copied into a mirror's own bucket by one worker and by two, over a link
 	@benches/copy
@@ -131,6 +131,6 @@ bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, an
 	@benches/mirror
 
 lint: ## What CI checks before it tests
-	@.ci/setup build
+	@scripts/setup build
 	cargo fmt --check
 	cargo clippy --release --workspace --all-targets -- -D warnings

@@ -119,7 +119,7 @@ pub fn scratch() -> tempfile::TempDir {
         .unwrap()
 }
 
-/// Where `.ci/setup` puts tools.
+/// Where `scripts/setup` puts tools.
 pub fn tools() -> PathBuf {
     let cache = std::env::var_os("HELIOFS_CACHE")
         .map(PathBuf::from)
@@ -142,7 +142,7 @@ pub fn need_root_and_fuse() {
     );
     assert!(
         std::path::Path::new("/dev/fuse").exists(),
-        "/dev/fuse is missing: run .ci/setup test"
+        "/dev/fuse is missing: run scripts/setup test"
     );
 }
 

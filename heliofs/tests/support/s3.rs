@@ -94,7 +94,7 @@ impl S3 {
         let program = tools().join("weed/bin/weed");
         assert!(
             program.exists(),
-            "{} is missing: run .ci/setup test",
+            "{} is missing: run scripts/setup test",
             program.display()
         );
         let scratch = scratch();

@@ -47,7 +47,7 @@ fn ask(line: &str) -> String {
                 // It would report each process that a signal ended.
                 .stderr(Stdio::null())
                 .spawn()
-                .expect("setpriv and bash are there: run .ci/setup test");
+                .expect("setpriv and bash are there: run scripts/setup test");
             let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
             Shell {
                 child,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use support::cluster::{HELIOFS, Ran, run};
 use support::{Cluster, Process, free_ports, scratch, wait_for};
 
-use crate::packaging::Generated;
+use crate::cli::packaging::Generated;
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 

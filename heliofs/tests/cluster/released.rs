@@ -10,7 +10,7 @@ use crate::{HELIOFS, support};
 fn its_node_buckets_and_staged_files_open_at_the_new_core_level() {
     let (scratch, here) = (
         support::scratch(),
-        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released"),
+        concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/released"),
     );
     let mut check = Command::new("unshare");
     check

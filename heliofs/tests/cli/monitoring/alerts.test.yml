@@ -1,6 +1,6 @@
 # For `promtool test rules`. Each alert is silent, then fires, and then resolves. Samples are one
 # minute apart, and `1x9` stands for ten samples of 1.
-rule_files: [../../../packaging/monitoring/alerts.yml]
+rule_files: [../../../../packaging/monitoring/alerts.yml]
 evaluation_interval: 1m
 tests:
   - name: HeliofsNodeDown

@@ -6,7 +6,7 @@ use std::path::Path;
 use heliofs_proto::v1;
 use meta_client::Token;
 
-use crate::cluster_seal::holds;
+use crate::cluster::seal::holds;
 use crate::support::mirror::{self, catch_up};
 use crate::support::s3::{ACCESS_KEY, SECRET_KEY};
 use crate::support::token::{keep, token};

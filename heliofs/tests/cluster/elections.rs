@@ -56,7 +56,7 @@ impl Nodes {
         };
         fs::write(
             nodes.file("dns.c"),
-            include_str!("cluster_elections/slow_dns.c"),
+            include_str!("elections/slow_dns.c"),
         )
         .unwrap();
         let mut compile = Command::new("cc");

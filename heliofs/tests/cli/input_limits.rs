@@ -5,7 +5,7 @@ use std::fs;
 use heliofs_proto::input;
 use heliofs_proto::v1::{self, admin_object::Is};
 
-use crate::least_privilege::{client, run};
+use crate::cluster::least_privilege::{client, run};
 use crate::support::token::keep;
 use crate::support::{Cluster, Ran};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::mirror_rot::{flip, with_marker};
+use crate::mirror::rot::{flip, with_marker};
 use crate::support::cluster::run;
 use crate::support::health::{Monitor, tls_flags};
 use crate::support::mirror::{Regions, VOLUME, catch_up, mirror_of};
@@ -15,7 +15,7 @@ use crate::support::{Cluster, Mount, Proxy, noise, scratch, tools, wait_for};
 
 const RULES: &str = "packaging/monitoring/alerts.yml";
 const DASHBOARD: &str = "packaging/monitoring/dashboard.json";
-const RULE_TESTS: &str = "heliofs/tests/monitoring/alerts.test.yml";
+const RULE_TESTS: &str = "heliofs/tests/cli/monitoring/alerts.test.yml";
 const GUIDE: &str = "docs/guide/monitoring.md";
 
 const STALLED: &str = "heliofs_meta_mirror_stalled_bool{volume=\"photos\"}";
@@ -53,7 +53,7 @@ fn every_alert_fires_and_is_documented() {
         let fires = format!("alertname=\"{alert}\", alertstate=\"firing\"");
         assert!(tests.contains(&fires), "{RULE_TESTS} lacks {alert}");
     }
-    // `.ci/setup test` unpacks it unless the machine has one.
+    // `scripts/setup test` unpacks it unless the machine has one.
     let unpacked = Some(tools().join("promtool/usr/bin/promtool")).filter(|it| it.exists());
     let mut promtool = Command::new(unpacked.unwrap_or_else(|| "promtool".into()));
     run(promtool.args(["test", "rules"]).arg(path(RULE_TESTS))).success();

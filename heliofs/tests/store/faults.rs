@@ -162,11 +162,11 @@ impl Load {
 fn fsx(directory: &Path, until: Instant) -> u64 {
     let scratch = scratch();
     // From the package's directory, in which tests run: this may have been compiled in another checkout.
-    let config = "../.ci/fsx.toml";
+    let config = "../scripts/fsx.toml";
     let program = tools().join("cargo/bin/fsx");
     assert!(
         program.exists(),
-        "{} is missing: run .ci/setup suites",
+        "{} is missing: run scripts/setup suites",
         program.display()
     );
     let mut rounds = 0;

@@ -1,0 +1,19 @@
+//! The commands, as a user types them.
+
+mod admin_apply;
+mod auth;
+mod bad_input;
+mod commands;
+mod dump;
+mod guard;
+mod init;
+mod input_limits;
+mod json;
+mod measure;
+mod messages;
+mod monitoring;
+pub(crate) mod packaging;
+mod sync;
+mod warmup;
+mod watch;
+mod who;

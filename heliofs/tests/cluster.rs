@@ -1,0 +1,21 @@
+//! Metadata clusters: elections, crashes, upgrades, TLS and access tokens.
+
+mod certificate_renewal;
+mod client_session;
+mod coherence;
+mod crash;
+mod directory_tokens;
+mod elections;
+mod failover;
+pub(crate) mod least_privilege;
+mod meta_stores;
+mod move;
+mod partition;
+mod recovery;
+mod released;
+mod rolling_upgrade;
+mod room;
+pub(crate) mod seal;
+mod strangers;
+mod tls;
+mod tokens;

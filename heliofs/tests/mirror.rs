@@ -1,0 +1,21 @@
+//! Mirror regions: replication, promotion and failback.
+
+mod chaos;
+mod check;
+mod client_failover;
+mod clusters;
+mod copy;
+mod fence;
+mod follow;
+mod forced;
+mod keys;
+mod link;
+mod overwriting;
+mod promote;
+mod regions;
+mod rejoin;
+mod reload;
+mod repack;
+mod rot;
+mod settings;
+mod views;

@@ -1,0 +1,24 @@
+//! Mounts: POSIX behaviour, consistency between mounts, and the safety of unflushed data.
+
+mod clone;
+mod directory_leases;
+mod directory_soak;
+mod fsync;
+mod interrupts;
+mod life;
+mod live_writer;
+mod locks;
+mod lost_data;
+mod million;
+mod path_coherence;
+mod posix;
+mod publishing;
+mod quota;
+mod safe_close;
+mod snapshot;
+mod syncfs;
+mod times_and_renames;
+mod tmpfile;
+mod trash;
+mod write_leases;
+mod writeback;

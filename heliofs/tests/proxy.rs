@@ -1,0 +1,4 @@
+//! Proxy groups as regional caches.
+
+mod group;
+mod writeback;
