@@ -9,7 +9,7 @@ mod elections;
 mod failover;
 pub(crate) mod least_privilege;
 mod meta_stores;
-mod move;
+mod new_addresses;
 mod partition;
 mod recovery;
 mod released;

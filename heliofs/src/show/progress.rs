@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use heliofs_admin::progress::{Progress, Stage, Unit};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 /// A bar over `length` of something; invisible unless somebody looks. `bytes`: shown as sizes.
@@ -22,4 +23,38 @@ pub(crate) fn bar(what: &str, length: u64, bytes: bool, json: bool) -> ProgressB
     }
     bar.set_message(what.to_owned());
     bar
+}
+
+/// Shows the progress of an administrative operation on standard error.
+pub(crate) struct Bars {
+    /// Programs that read JSON get no bars.
+    pub(crate) json: bool,
+}
+
+impl Progress for Bars {
+    fn stage(&self, name: &str, total: u64, unit: Unit) -> Box<dyn Stage> {
+        Box::new(Bar(bar(name, total, unit == Unit::Bytes, self.json)))
+    }
+
+    fn note(&self, text: &str) {
+        eprintln!("{text}");
+    }
+}
+
+struct Bar(ProgressBar);
+
+impl Stage for Bar {
+    fn advance(&self, amount: u64) {
+        self.0.inc(amount);
+    }
+
+    fn extend(&self, amount: u64) {
+        self.0.inc_length(amount);
+    }
+}
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
 }

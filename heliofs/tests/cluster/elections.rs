@@ -54,11 +54,7 @@ impl Nodes {
                 .collect(),
             directory,
         };
-        fs::write(
-            nodes.file("dns.c"),
-            include_str!("elections/slow_dns.c"),
-        )
-        .unwrap();
+        fs::write(nodes.file("dns.c"), include_str!("elections/slow_dns.c")).unwrap();
         let mut compile = Command::new("cc");
         compile.args(["-shared", "-fPIC", "-o"]);
         run(compile.args([nodes.file("dns.so"), nodes.file("dns.c")])).success();

@@ -1,0 +1,1 @@
+//! Operations on a metadata cluster and on what it stores for all volumes.

@@ -1,0 +1,1 @@
+//! Copies new and changed objects between buckets or local directories.

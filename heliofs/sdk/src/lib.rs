@@ -1,0 +1,1 @@
+//! Reads and writes a heliofs volume from a Rust program, without a mount.
