@@ -9,8 +9,6 @@
 mod cli;
 mod commands;
 mod directories;
-#[cfg(test)]
-mod layout;
 mod service;
 mod show;
 mod target;
