@@ -1,33 +1,35 @@
-//! Tells the service manager when this process serves, and when it stops: for units with `Type=notify`.
+//! Notifies the service manager when this process is ready and when it stops, for `Type=notify`.
 
-use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// This process serves.
-pub(crate) const READY: &str = "READY=1";
-/// It was told to end, and does.
-pub(crate) const STOPPING: &str = "STOPPING=1";
+use sd_notify::NotifyState;
 
-/// Without a service manager it does nothing.
-///
-/// Source: sd_notify(3).
-pub(crate) fn tell(state: &str) {
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET")
-        && let Err(error) = send(&socket, state)
-    {
-        tracing::warn!(?socket, %error, state, "the service manager was not told");
+/// This process serves requests.
+pub(crate) const READY: NotifyState<'static> = NotifyState::Ready;
+/// This process is shutting down.
+pub(crate) const STOPPING: NotifyState<'static> = NotifyState::Stopping;
+
+/// Sends `state` to the service manager. Without one it does nothing.
+pub(crate) fn tell(state: NotifyState<'_>) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
+        return;
+    };
+    let sent = match socket.as_bytes().strip_prefix(b"@") {
+        Some(name) => send_to_abstract(name, &state),
+        None => sd_notify::notify(std::slice::from_ref(&state)),
+    };
+    if let Err(error) = sent {
+        tracing::warn!(?socket, %error, %state, "cannot notify the service manager");
     }
 }
 
-fn send(socket: &OsStr, state: &str) -> io::Result<()> {
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
-    };
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)?;
+/// sd_notify(3) allows a socket in the abstract namespace, but the crate takes its name for a path.
+fn send_to_abstract(name: &[u8], state: &NotifyState<'_>) -> io::Result<()> {
+    let address = SocketAddr::from_abstract_name(name)?;
+    UnixDatagram::unbound()?.send_to_addr(format!("{state}\n").as_bytes(), &address)?;
     Ok(())
 }
 
@@ -36,22 +38,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_a_path_or_an_abstract_name() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("notify");
+    fn a_socket_in_the_abstract_namespace_is_notified() {
         let name = format!("heliofs-test-{}", std::process::id());
-        let abstract_name = SocketAddr::from_abstract_name(&name).unwrap();
-        for (listener, socket) in [
-            (UnixDatagram::bind(&path), path.clone().into_os_string()),
-            (
-                UnixDatagram::bind_addr(&abstract_name),
-                format!("@{name}").into(),
-            ),
-        ] {
-            send(&socket, READY).unwrap();
-            let mut heard = [0; 64];
-            let length = listener.unwrap().recv(&mut heard).unwrap();
-            assert_eq!(&heard[..length], READY.as_bytes());
-        }
+        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let manager = UnixDatagram::bind_addr(&address).unwrap();
+        send_to_abstract(name.as_bytes(), &READY).unwrap();
+        let mut received = [0; 64];
+        let length = manager.recv(&mut received).unwrap();
+        assert_eq!(&received[..length], b"READY=1\n");
     }
 }
