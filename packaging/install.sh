@@ -13,6 +13,7 @@ put() { # MODE FILE PLACE
 put 755 heliofs "$PREFIX/bin/heliofs"
 put 755 restart-nodes "$PREFIX/lib/heliofs/restart-nodes"
 put 644 sysusers.conf "$PREFIX/lib/sysusers.d/heliofs.conf"
+put 644 LICENSE "$PREFIX/share/doc/heliofs/LICENSE"
 for unit in systemd/*; do
     install -d "$DESTDIR$PREFIX/lib/systemd/system"
     sed "s|/usr/bin/|$PREFIX/bin/|" "$unit" >"$DESTDIR$PREFIX/lib/$(dirname "$unit")/system/$(basename "$unit")"

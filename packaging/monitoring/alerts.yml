@@ -1,4 +1,4 @@
-# Rules for Prometheus. They expect each cluster's nodes under a job of its own whose name begins with heliofs-meta, and mounts under
+# Prometheus alert rules. Give each cluster's nodes their own job whose name begins with heliofs-meta, and put mounts in
 # jobs whose names begin with heliofs-mount.
 groups:
   - name: heliofs-nodes
@@ -8,7 +8,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Metadata node {{ $labels.instance }} does not answer"
+          summary: "Metadata node {{ $labels.instance }} is down"
           description: "Start it again, or replace it if its disk is lost. `heliofs raft status` says why a node stopped."
       - alert: HeliofsAllNodesDown
         expr: max by (job) (up{job=~"heliofs-meta.*"}) == 0
@@ -44,7 +44,7 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "No node of {{ $labels.job }} leads: nothing can be read or changed"
+          summary: "{{ $labels.job }} has no leader, so its metadata is unavailable"
           description: "A majority of the nodes must run and reach one another."
       - alert: HeliofsNodeBehind
         expr: heliofs_meta_committed_index - heliofs_meta_applied_index > 10000
@@ -52,21 +52,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Node {{ $labels.instance }} applies changes too slowly"
-          description: "Its disk or its processor is too slow, or busy with something else."
+          description: "Its disk or CPU is too slow or overloaded."
       - alert: HeliofsMetadataDiskNearlyFull
         expr: heliofs_meta_disk_free_bytes < 2^30
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "Node {{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left"
-          description: "Below 256 MiB it gives up the lead; if a majority of the nodes is so, new data gets ENOSPC."
+          summary: "Node {{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space"
+          description: "Below 256 MiB the node gives up leadership. If a majority of the nodes is that full, writes fail with ENOSPC."
       - alert: HeliofsMirrorBehind
         expr: heliofs_meta_mirror_lag_seconds > 60
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The mirror of {{ $labels.volume }} is {{ $value | humanizeDuration }} behind"
-          description: "`heliofs mirror status` at the mirror says what it waits for."
+          description: "`heliofs mirror status` at the mirror shows what it is waiting for."
   # The leader exports these metrics. The rules drop `instance`, so that an alert survives a change of leader.
   - name: heliofs-volumes
     rules:
@@ -163,18 +163,18 @@ groups:
           summary: "{{ $labels.instance }} cannot serve {{ $labels.volume }}"
           description: "The /ready endpoint of this mount, gateway, proxy or worker gives the reason."
       - alert: HeliofsDataNotStored
-        # Longer than --flush-age may be. Where --upload-delay is longer, raise it.
+        # This exceeds the largest --flush-age. Raise it if you use a longer --upload-delay.
         expr: heliofs_fuse_unsaved_oldest_seconds > 120
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has held data of {{ $labels.volume }} for {{ $value | humanizeDuration }}"
-          description: "It would be lost with the machine. The mount's log says why it can't be stored."
+          summary: "{{ $labels.instance }} has had unflushed data of {{ $labels.volume }} for {{ $value | humanizeDuration }}"
+          description: "The data is lost if this machine fails. The mount's log says why it cannot be uploaded."
       - alert: HeliofsChangesLost
         expr: increase(heliofs_fuse_ahead_lost_total[10m]) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} has lost changes of {{ $labels.volume }}"
+          summary: "{{ $labels.instance }} has lost deferred operations of {{ $labels.volume }}"
           description: "The mount's log names them."
       - alert: HeliofsDataLost
         expr: increase(heliofs_fuse_data_lost_total[10m]) > 0
@@ -194,24 +194,24 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The bucket of {{ $labels.volume }} fails for {{ $labels.instance }}"
-          description: "Reads end with EIO, and new data is kept in memory. The mount's log has the bucket's answers."
+          summary: "Requests from {{ $labels.instance }} to the bucket of {{ $labels.volume }} are failing"
+          description: "Reads fail with EIO, and new data is kept in memory. The mount's log has the bucket's responses."
       - alert: HeliofsDamagedData
         expr: increase(heliofs_blockstore_corrupt_pages_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has read data of {{ $labels.volume }} that is damaged"
-          description: "No program got it. `heliofs fsck` finds out whether the bucket or a local disk is to blame."
+          summary: "{{ $labels.instance }} has detected corrupt data in {{ $labels.volume }}"
+          description: "No application received it. `heliofs fsck` shows whether the bucket or a local disk is at fault."
       - alert: HeliofsCacheDiskFull
         expr: heliofs_blockstore_disk_caches_full > 0
         for: 15m
         labels: { severity: info }
         annotations:
-          summary: "{{ $labels.instance }} caches nothing more on a disk that is too full"
-          description: "Make room there, or see --cache-dir and --free-space-ratio."
+          summary: "{{ $labels.instance }} has stopped caching on a disk that is too full"
+          description: "Free some space on it, or change --cache-dir and --free-space-ratio."
       - alert: HeliofsProxyUploadsOverdue
         expr: heliofs_proxy_dirty_oldest_seconds > 300
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} holds writes that the bucket lacks"
-          description: "Mirrors stand still meanwhile. Keep its disk folder; its log says why uploads fail."
+          summary: "{{ $labels.instance }} has writes that are overdue for upload"
+          description: "Mirrors stall until they are uploaded. Do not delete the proxy's --disk-folder. Its log says why uploads fail."
