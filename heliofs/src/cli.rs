@@ -1,4 +1,4 @@
-//! What can be typed, and which command runs for it.
+//! Defines the command line and dispatches to the commands.
 
 use std::path::PathBuf;
 
@@ -9,14 +9,27 @@ use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::show::failure::{Outcome, While};
 
+const EXAMPLES: &str = "\
+Examples:
+  # Try heliofs on this machine.
+  heliofs up
+
+  # Create a volume in a running cluster, mount it and check the cluster.
+  heliofs format helio://10.0.0.1 photos --storage s3 --bucket https://s3.example/photos
+  heliofs mount helio://10.0.0.1/photos /mnt/photos
+  heliofs status helio://10.0.0.1
+
+Run `heliofs COMMAND --help` for the options of a command.";
+
 /// A POSIX file system on object storage, with metadata in a Raft cluster.
 #[derive(Parser)]
-#[command(name = "heliofs", version = commands::version::LONG, propagate_version = true)]
+#[command(name = "heliofs", version = commands::version::LONG.as_str(), propagate_version = true)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Cli {
-    /// Prints JSON instead of tables and sentences.
+    /// Print JSON instead of text.
     #[arg(long, global = true)]
     pub(crate) json: bool,
-    /// Logs more; twice: even more. RUST_LOG has the last word.
+    /// Log in more detail. Repeat it for even more. RUST_LOG overrides it.
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
     #[command(subcommand)]
@@ -26,92 +39,92 @@ pub(crate) struct Cli {
 /// The commands.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Everything in one process: a metadata node, a directory as bucket, a mount. Needs no flags.
+    /// Run a metadata node, a local bucket and a mount in one process, with no setup.
     Up(commands::up::Options),
-    /// Runs a metadata node.
+    /// Run a metadata node.
     Meta(commands::meta::Options),
-    /// Looks at and changes the nodes of a metadata cluster.
+    /// Inspect a metadata cluster and change its membership.
     #[command(subcommand)]
     Raft(commands::raft::Command),
-    /// Makes, shows and deletes tokens, stores, volumes and proxy groups.
+    /// Manage access tokens, stores, volumes and proxy groups.
     #[command(subcommand)]
     Admin(commands::admin::Command),
-    /// Creates a volume.
+    /// Create a volume.
     Format(commands::format::Options),
-    /// Makes and shows certificates, with which nodes speak TLS.
+    /// Create, renew and inspect TLS certificates.
     #[command(subcommand)]
     Cert(commands::cert::Command),
-    /// Sets up nodes, proxies and mounts that start with this machine.
+    /// Set up nodes, proxies, gateways and mounts to start at boot.
     #[command(subcommand)]
     Init(commands::init::Command),
-    /// Saves how a volume is reached from here, under a name that stands for all of it.
+    /// Save a volume's address and credentials under a short name.
     Auth(commands::auth::Options),
-    /// Mounts a volume.
+    /// Mount a volume.
     Mount(commands::mount::Options),
-    /// Serves objects to the mounts of a region that is far from their bucket, from this machine's disk.
+    /// Run a caching proxy for mounts that are far from their bucket.
     Proxy(commands::proxy::Options),
-    /// Serves a volume's files as objects, over S3 and Swift.
+    /// Serve a volume over the S3 and Swift APIs.
     Gateway(commands::gateway::Options),
-    /// Unmounts a volume.
+    /// Unmount a volume.
     #[command(alias = "unmount")]
     Umount(commands::umount::Options),
-    /// Shows a cluster's nodes, volumes and mounts.
+    /// Show a cluster's nodes, volumes and mounts.
     Status(commands::status::Options),
-    /// Shows what a mount does, a line each second: operations, bytes, cache hits, unsaved data.
+    /// Show a mount's live operation rate, throughput, cache hits and unflushed data.
     Stats(commands::stats::Options),
-    /// Shows which operations programs ask a mount for, and how long they take.
+    /// Show the count and latency of a mount's operations, by type.
     Profile(commands::profile::Options),
-    /// Shows what the metadata knows of a file: attributes, extents, segments.
+    /// Show a file's attributes, extents and segments.
     Info(commands::info::Options),
-    /// Lists who has files open or locked, on any machine.
+    /// List open and locked files on all clients.
     Lsof(commands::lsof::Options),
-    /// Shows or changes a volume's settings.
+    /// Show or change a volume's settings.
     Config(commands::config::Options),
-    /// Writes a volume's metadata into a file, as of one moment, while it is in use.
+    /// Write a consistent copy of a live volume's metadata to a file.
     Dump(commands::dump::Options),
-    /// Makes a volume from a file of `heliofs dump`.
+    /// Create a volume from a file that `heliofs dump` wrote.
     Load(commands::load::Options),
-    /// Checks metadata, objects and data against each other.
+    /// Check a volume's metadata, objects and data for consistency.
     Fsck(commands::fsck::Options),
-    /// Finds objects that nothing refers to.
+    /// Find objects that no metadata refers to.
     Gc(commands::gc::Options),
-    /// Copies what lives in sparse objects together.
+    /// Rewrite the live data of sparse objects to reclaim space.
     Compact(commands::compact::Options),
-    /// Destroys a volume and its objects.
+    /// Delete a volume and its objects.
     Destroy(commands::destroy::Options),
-    /// Removes whole trees in one step.
+    /// Remove directory trees in one step.
     Rmr(commands::rmr::Options),
-    /// Copies a file or a tree by sharing its data.
+    /// Copy a file or directory tree without copying its data.
     Clone(commands::clone::Options),
-    /// Reads files through a mount, so that they lie in its caches.
+    /// Prefetch files into a mount's caches.
     Warmup(commands::warmup::Options),
-    /// Shows what is below directories, and where most of it lies.
+    /// Show the disk usage of directories and their largest entries.
     Summary(commands::summary::Options),
-    /// Measures a mount: large files, small files, attributes.
+    /// Benchmark a mount with large files, small files and stat calls.
     Bench(commands::bench::Options),
-    /// Copies what a bucket, a prefix or a local path lacks of another.
+    /// Copy new and changed objects between buckets or local directories.
     Sync(commands::sync::Options),
-    /// Measures an object store.
+    /// Benchmark an object store.
     Objbench(commands::objbench::Options),
-    /// Limits what directories, users and groups may use.
+    /// Manage the quotas of directories, users and groups.
     #[command(subcommand)]
     Quota(commands::quota::Command),
-    /// Makes, shows and removes read-only copies of directories.
+    /// Manage read-only snapshots of directories.
     #[command(subcommand)]
     Snapshot(commands::snapshot::Command),
-    /// Shows what mounts with --writeback have staged or kept aside, and takes it out.
+    /// Inspect and recover the data in a mount's staging directory.
     #[command(subcommand)]
     Staging(commands::staging::Command),
-    /// Shows what is in the trash, and puts it back.
+    /// List and restore deleted files from the trash.
     Restore(commands::restore::Options),
-    /// Prints a volume's history.
+    /// Print the log of changes to a volume.
     Changelog(commands::changelog::Options),
-    /// Mirrors of volumes in other regions: slots at the source, status at the mirror.
+    /// Manage read-only mirrors in other regions, and fail over to them.
     #[command(subcommand)]
     Mirror(commands::mirror::Command),
-    /// Prints versions.
+    /// Print the version, the commit and the wire protocol version.
     Version,
-    /// Writes man pages and completions.
+    /// Write man pages and shell completions.
     #[command(hide = true)]
     Manual(commands::manual::Options),
     /// Started by mounts.
