@@ -9,6 +9,8 @@
 mod cli;
 mod commands;
 mod directories;
+#[cfg(test)]
+mod reference;
 mod service;
 mod show;
 mod target;
@@ -30,7 +32,7 @@ fn raise_open_files() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, most)| setrlimit(Resource::RLIMIT_NOFILE, most, most));
     if let Err(error) = raised {
-        eprintln!("heliofs: the limit of open files stays as it is: {error}");
+        eprintln!("heliofs: cannot raise the limit on open files: {error}");
     }
 }
 
@@ -49,7 +51,7 @@ fn main() -> ExitCode {
             let text = error.render().to_string();
             let first = text.lines().next().unwrap_or_default();
             return Failure::usage(first.trim_start_matches("error: "))
-                .hint("--help shows what can be given")
+                .hint("run the command with --help to see its options")
                 .report(true);
         }
         Err(error) => error.exit(),
