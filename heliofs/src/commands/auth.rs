@@ -25,14 +25,16 @@ const ASKED_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// The volume's name here, and what commands are then given instead of a META-URL. Without it: lists what is saved.
+    /// The name to save. Other commands then accept it in place of a META-URL. Omit it to list the
+    /// saved names.
     name: Option<String>,
-    /// helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME], several with commas between; the volume is NAME unless it is named.
+    /// The volume's address: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]. Separate several with
+    /// commas. VOLUME defaults to NAME.
     #[arg(long, value_name = "META-URL")]
     meta: Option<String>,
     #[command(flatten)]
     buckets: BucketAccess,
-    /// Forgets what was saved.
+    /// Delete the saved name and its credentials.
     #[arg(long, requires = "name")]
     delete: bool,
 }
@@ -42,7 +44,7 @@ fn list(json: bool) -> Outcome {
     match fs::read_dir(directory()?) {
         Ok(entries) => {
             for entry in entries {
-                let path = entry.while_("list what is saved")?.path();
+                let path = entry.while_("list the saved names")?.path();
                 if path
                     .extension()
                     .is_some_and(|extension| extension == "json")
@@ -52,7 +54,7 @@ fn list(json: bool) -> Outcome {
             }
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error).while_("list what is saved"),
+        Err(error) => return Err(error).while_("list the saved names"),
     }
     names.sort();
     let mut rows = Vec::new();
@@ -69,7 +71,7 @@ fn list(json: bool) -> Outcome {
     }
     if rows.is_empty() {
         return output::line(
-            "nothing is saved: heliofs auth NAME --meta META-URL --token-file FILE",
+            "no names are saved; save one with: heliofs auth NAME --meta META-URL --token-file FILE",
         );
     }
     for (name, meta) in rows {
@@ -103,8 +105,8 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return list(json);
     };
     if !is_name(name) {
-        return Err(Failure::usage(format!("`{name}` can't be a name"))
-            .hint("lower-case letters, digits and dashes"));
+        return Err(Failure::usage(format!("`{name}` is not a valid name"))
+            .hint("use lower-case letters, digits and dashes"));
     }
     let directory = directory()?;
     let file = directory.join(format!("{name}.json"));
@@ -121,7 +123,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
                 _ => {}
             }
         }
-        return output::line(format_args!("{name} is forgotten"));
+        return output::line(format_args!("deleted the saved name {name}"));
     }
     let before = find(name)?;
     let meta = match (&options.meta, &before) {
@@ -170,7 +172,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return output::print_json(&json!({ "name": name, "meta": saved.meta, "file": file }));
     }
     if let Some(key) = saved.buckets.access_key() {
-        eprintln!("the access key {key} is saved, too: save the name again when that changes");
+        eprintln!("the access key {key} was also saved; run this command again when you rotate it");
     }
     output::line(format_args!(
         "saved in {}: heliofs mount {name} DIRECTORY",

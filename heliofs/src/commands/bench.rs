@@ -18,22 +18,23 @@ use crate::show::{output, progress};
 /// Where, and how much.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A directory, in a mount or elsewhere. A directory is made in it, and removed in the end.
+    /// The directory to test, on any file system. The benchmark creates a subdirectory and removes
+    /// it afterwards.
     #[arg(value_name = "PATH")]
     path: PathBuf,
-    /// Bytes per read and write of the large files.
+    /// The size of each read and write of the large files.
     #[arg(long, value_parser = units::parse_size, default_value = "1M", value_name = "SIZE")]
     block_size: u64,
-    /// Size of each large file; one for each thread. 0: none.
+    /// The size of the large file that each thread writes. 0 skips this test.
     #[arg(long, value_parser = units::parse_size, default_value = "1G", value_name = "SIZE")]
     big_file_size: u64,
-    /// Size of each small file.
+    /// The size of each small file.
     #[arg(long, value_parser = units::parse_size, default_value = "128K", value_name = "SIZE")]
     small_file_size: u64,
-    /// Small files for each thread. 0: none.
+    /// The number of small files per thread. 0 skips this test.
     #[arg(long, default_value_t = 100, value_name = "N")]
     small_file_count: u32,
-    /// Threads that work at once.
+    /// The number of concurrent threads.
     #[arg(short = 'p', long, default_value_t = 1, value_name = "N")]
     threads: u32,
 }
@@ -54,7 +55,7 @@ struct Made(PathBuf);
 impl Drop for Made {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "what the benchmark made is left");
+            tracing::warn!(path = %self.0.display(), %error, "cannot remove the benchmark's files");
         }
     }
 }
@@ -198,7 +199,7 @@ fn read(path: &Path, size: u64, block: u64) -> std::io::Result<()> {
     match total == size {
         true => Ok(()),
         false => Err(std::io::Error::other(format!(
-            "{total} bytes instead of {size}"
+            "read {total} bytes instead of {size}"
         ))),
     }
 }
@@ -216,7 +217,7 @@ fn show(measured: &[Measured], json: bool) -> Outcome {
         });
         return output::print_json(&measured.collect::<Vec<_>>().into());
     }
-    let mut table = output::table(["what", "files per second", "bytes per second", "each"]);
+    let mut table = output::table(["test", "files per second", "bytes per second", "latency"]);
     for it in measured {
         let seconds = it.took.as_secs_f64().max(1e-9);
         let rate = match it.bytes {
@@ -232,6 +233,6 @@ fn show(measured: &[Measured], json: bool) -> Outcome {
     }
     output::print_table(&table)?;
     output::line(
-        "writes wait until the data is stored (fsync); reads pass the kernel's cache, not the mount's",
+        "writes include fsync; reads bypass the kernel's page cache, but not the mount's cache",
     )
 }

@@ -34,13 +34,14 @@ const PUBLIC: u32 = 0o644;
 /// What to do with certificates.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes a certificate for each node, signed by the CA in the same directory, which is made first if there is none.
+    /// Create a certificate for each node. The CA in the same directory signs them, and is created
+    /// if it does not exist.
     Create(Create),
-    /// Makes certificates anew from today on, with the same names and keys. Nodes take them without a restart.
+    /// Renew certificates with the same names and keys. Nodes load them without a restart.
     Renew(Renew),
-    /// Shows for whom certificates are and how long they are valid.
+    /// Show the names and expiry dates of certificates.
     Show {
-        /// Files in PEM.
+        /// Certificate files (PEM).
         #[arg(required = true, value_name = "FILE")]
         files: Vec<PathBuf>,
     },
@@ -49,11 +50,12 @@ pub(crate) enum Command {
 /// For which nodes.
 #[derive(Args)]
 pub(crate) struct Create {
-    /// A node's host names and addresses, with commas between: all by which other nodes and clients reach it. The first names the
-    /// files, NAME.pem and NAME.key.
+    /// All host names and addresses at which clients and other nodes reach a node, separated by
+    /// commas. The files are named after the first: NAME.pem and NAME.key.
     #[arg(required = true, value_name = "NAME[,NAME…]")]
     nodes: Vec<String>,
-    /// Where the files are, and ca.pem and ca.key [default: here].
+    /// The directory for the certificates, their keys, ca.pem and ca.key [default: the current
+    /// directory].
     #[arg(
         long,
         value_name = "DIR",
@@ -64,7 +66,7 @@ pub(crate) struct Create {
     /// How long the certificates are valid.
     #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
     valid: Duration,
-    /// Replaces certificates and keys that exist; never the CA.
+    /// Replace existing certificates and keys. The CA is never replaced.
     #[arg(long)]
     force: bool,
 }
@@ -72,10 +74,10 @@ pub(crate) struct Create {
 /// Which ones.
 #[derive(Args)]
 pub(crate) struct Renew {
-    /// Certificates, with their keys and the CA beside them.
+    /// Certificate files. Their keys and the CA must be in the same directory.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// How long they are valid from now on.
+    /// How long the certificates are valid from now.
     #[arg(long, value_parser = units::parse_positive_duration, default_value = "730d", value_name = "TIME")]
     valid: Duration,
 }
@@ -95,7 +97,7 @@ struct Ca {
 }
 
 fn new_key() -> Outcome<KeyPair> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).while_("make a key")
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).while_("generate a key")
 }
 
 fn named(name: &str) -> DistinguishedName {
@@ -125,7 +127,7 @@ impl Ca {
         params.not_before = (now - CLOCKS_APART).into();
         params.not_after = until.into();
         let key = new_key()?;
-        let certificate = params.self_signed(&key).while_("make a CA")?;
+        let certificate = params.self_signed(&key).while_("create a CA")?;
         let [certificate_file, key_file] = Self::files(directory);
         write(&key_file, key.serialize_pem().as_bytes(), PRIVATE)?;
         write(&certificate_file, certificate.pem().as_bytes(), PUBLIC)?;
@@ -141,10 +143,12 @@ impl Ca {
         let name = certificate.subject.strip_prefix("CN=");
         let Some(name) = name.filter(|name| name.starts_with(CA_NAME)) else {
             let made = format!(
-                "{} was not made by this command",
+                "{} was not created by `heliofs cert`",
                 certificate_file.display()
             );
-            return Err(Failure::new(made).hint("sign certificates with the program that made it"));
+            return Err(
+                Failure::new(made).hint("sign certificates with the tool that created this CA")
+            );
         };
         let key = read_key(&key_file)?;
         Ok(Self {
@@ -158,8 +162,10 @@ impl Ca {
         let now = SystemTime::now();
         let until = now.checked_add(valid).unwrap_or(self.until);
         let params = CertificateParams::new(names);
-        let mut params =
-            params.while_(format_args!("make a certificate for {}", names.join(", ")))?;
+        let mut params = params.while_(format_args!(
+            "create a certificate for {}",
+            names.join(", ")
+        ))?;
         params.distinguished_name = named(&names[0]);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -192,7 +198,7 @@ fn parse_node(node: &str) -> Outcome<Vec<String>> {
     match names.iter().find(|name| !is_host(name)) {
         Some(name) => Err(
             Failure::usage(format!("`{name}` is not a host name or address"))
-                .hint("write a node's names with commas and without ports: a.example,10.0.0.1"),
+                .hint("separate a node's names with commas and omit ports: a.example,10.0.0.1"),
         ),
         None => Ok(names),
     }
@@ -210,7 +216,7 @@ fn create(options: &Create, json: bool) -> Outcome {
         let is_taken = !options.force && (file.exists() || file.with_extension("key").exists());
         if is_taken || names[0] == "ca" {
             return Err(Failure::new(format!("{} exists", file.display())).hint(
-                "`heliofs cert renew` prolongs a certificate; --force makes another, with another key",
+                "`heliofs cert renew` extends a certificate; --force replaces it and its key",
             ));
         }
         if earlier.iter().any(|earlier| earlier[0] == names[0]) {
@@ -238,8 +244,8 @@ fn create(options: &Create, json: bool) -> Outcome {
     }
     show(&made, false)?;
     output::line(format_args!(
-        "nodes get --tls-ca {} --tls-cert FILE, with FILE's key beside it; clients get --tls-ca alone.\n\
-         {} makes whoever has it a node: keep it elsewhere",
+        "start nodes with --tls-ca {} --tls-cert FILE, with the key next to FILE; clients need only --tls-ca.\n\
+         anyone who has {} can impersonate a node: store it somewhere safe",
         ca_file.display(),
         ca_key.display()
     ))
@@ -250,8 +256,8 @@ fn renew(options: &Renew, json: bool) -> Outcome {
         let names = read(file)?.remove(0).names;
         if names.is_empty() {
             return Err(
-                Failure::new(format!("{} is no node's certificate", file.display()))
-                    .hint("a new CA is made in a directory of its own"),
+                Failure::new(format!("{} is not a node certificate", file.display()))
+                    .hint("to replace a CA, create a new one in a separate directory"),
             );
         }
         let directory = file.parent().unwrap_or(Path::new("."));

@@ -13,7 +13,7 @@ use crate::service::signals::Stop;
 use crate::show::changelog::{as_json, describe, user};
 use crate::show::failure::Outcome;
 use crate::show::output;
-use crate::show::units::{hex, show_time};
+use crate::show::units::show_time;
 use crate::target::connect::Access;
 
 /// Which volume's history, and which part of it.
@@ -21,18 +21,18 @@ use crate::target::connect::Access;
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]
+    /// The cluster's address: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME].
     #[arg(value_name = "META-URL")]
     url: String,
-    /// The volume.
+    /// The volume's name, unless META-URL includes it.
     name: Option<String>,
-    /// The first position to print; unless given, the oldest that the log still has.
+    /// The first position to print [default: the oldest in the log].
     #[arg(long, value_name = "EPOCH:SEQ")]
     from: Option<Position>,
-    /// Goes on with what happens from now on.
+    /// Keep running and print new changes as they commit.
     #[arg(short, long)]
     follow: bool,
-    /// Ends after this many entries.
+    /// Exit after this many entries.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
 }
@@ -108,6 +108,6 @@ fn print_beat(beat: &v1::ChangelogBeat) -> Outcome {
     output::line(json!({
         "beat": position.to_string(),
         "time": show_time(beat.time),
-        "digest": hex(&beat.digest),
+        "digest": hex::encode(&beat.digest),
     }))
 }

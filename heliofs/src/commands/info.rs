@@ -22,10 +22,10 @@ const EXTENTS_SHOWN: usize = 20;
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// Paths in mounts, or META-URL with the volume's name and then paths inside the volume.
+    /// Paths in mounts, or a META-URL with the volume's name followed by paths inside the volume.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<String>,
-    /// Counts what is below directories.
+    /// Also count the contents of directories, recursively.
     #[arg(short, long)]
     recursive: bool,
 }
@@ -88,7 +88,7 @@ async fn look(
             }
             if let Some(summary) = summary {
                 output::line(format_args!(
-                    "below it: {} files and {} directories with {} ({} stored)",
+                    "contains {} files and {} directories with {} ({} stored)",
                     summary.files,
                     summary.directories,
                     show_size(summary.size_bytes),
@@ -185,7 +185,7 @@ fn print(shown: &str, volume: &str, attr: &Attr, extents: &[Extent]) -> Outcome 
     output::print_table(&table)?;
     if extents.len() > EXTENTS_SHOWN {
         output::line(format_args!(
-            "… {} more; --json has all",
+            "… {} more; --json lists all extents",
             extents.len() - EXTENTS_SHOWN
         ))?;
     }

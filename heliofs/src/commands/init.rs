@@ -20,12 +20,13 @@ use crate::show::output;
 /// What to set up.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Stores a token where a node, a proxy or the mounts in fstab look for it.
+    /// Store an access token for nodes, a proxy, a gateway or the mounts in fstab.
     Creds(creds::Options),
-    /// Writes the settings of a service, and its unit if no package has. Mounts have a line in fstab instead.
+    /// Write a service's configuration, and its systemd unit unless a package has installed it. For
+    /// mounts, use `heliofs init fstab`.
     #[command(subcommand)]
     Systemd(systemd::Command),
-    /// Prints the line of fstab that mounts a volume at boot, or adds it.
+    /// Print or add the fstab entry that mounts a volume at boot.
     Fstab(fstab::Options),
 }
 

@@ -25,7 +25,8 @@ const ASKED: usize = 32;
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// Paths in mounts, or META-URL with the volume's name, and perhaps paths inside the volume. A directory stands for all that is below it.
+    /// Paths in mounts, or a META-URL with the volume's name, optionally followed by paths inside
+    /// the volume. A directory includes everything below it.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<String>,
 }
@@ -58,7 +59,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         return output::print_json(&all.collect());
     }
     if all.is_empty() {
-        return output::line("nobody has anything open there");
+        return output::line("no files are open there");
     }
     let mut table = output::table(["path", "host", "mounted at", "pid", "session", "use"]);
     for (ino, path, holder) in &all {

@@ -11,7 +11,7 @@ use crate::show::failure::{Outcome, While};
 /// Where to.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// The folder for shared files, such as ~/.local/share: below it man(1) and the shells look.
+    /// The data directory that man(1) and the shells search, such as ~/.local/share.
     share: PathBuf,
 }
 

@@ -33,43 +33,48 @@ use crate::target::connect::{self, Access};
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// TOML file with the same names, `_` for `-`. May be repeated: a node for each file, of different meta stores.
+    /// A TOML configuration file. Its keys are these options' names, with `_` for `-`. Repeat it to
+    /// run one node per file, each of a different meta store.
     #[arg(long, value_name = "FILE")]
     config: Vec<PathBuf>,
-    /// The node's number in its cluster: never 0, never used again for another disk.
+    /// The node's ID in its cluster. It must not be 0, and must never be reused with another disk.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: Option<u64>,
-    /// Holds the log and the state; a fast, durable disk.
+    /// The directory for the Raft log and the state. Use a fast, durable disk.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Where to listen [default: 127.0.0.1:7870].
+    /// The address to listen on [default: 127.0.0.1:7870].
     #[arg(long, value_name = "ADDR")]
     listen: Option<SocketAddr>,
-    /// host:port where the other nodes and the clients reach this one [default: --listen].
+    /// The address at which clients and other nodes reach this node [default: --listen].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Serves /metrics and /ready here.
+    /// Serve /metrics and /ready at this address.
     #[arg(long, value_name = "ADDR")]
     metrics: Option<SocketAddr>,
-    /// Forms a cluster of this node alone if it belongs to none; others are added with `heliofs raft add`.
+    /// Form a single-node cluster unless this node already belongs to a cluster. Add more nodes
+    /// with `heliofs raft add`.
     #[arg(long)]
     init: bool,
-    /// How often the leader is heard [default: 150ms].
+    /// The interval between the leader's heartbeats [default: 150ms].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     heartbeat: Option<Duration>,
-    /// A node that heard nothing for --election-max, and then for this long at least, wants to lead [default: 500ms].
+    /// The minimum election timeout. It starts once a node has not heard from the leader for
+    /// --election-max [default: 500ms].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     election_min: Option<Duration>,
-    /// … and then for this long at most [default: 800ms].
+    /// The maximum election timeout [default: 800ms].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     election_max: Option<Duration>,
-    /// A mount that was silent for this long has lost its session [default: 30s].
+    /// Expire a client's session after it has been silent for this long [default: 30s].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     session_timeout: Option<Duration>,
-    /// How often all records are read again and compared with the digests; 0s: never [default: 10m].
+    /// How often all records are reread and checked against their digests. 0s disables it [default:
+    /// 10m].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     scrub_interval: Option<Duration>,
-    /// Leaves the core levels of volumes as they are, so that nodes can go back to the release before, and mirrors of that can be added.
+    /// Do not raise the feature version of volumes automatically. Nodes can then roll back to the
+    /// previous release, and mirrors that run it can be added.
     #[arg(long, env = "HELIOFS_KEEP_CORE_LEVEL")]
     keep_core_level: bool,
     /// For tests: stamps advance this much faster than time, so that horizons of hours are over in minutes.
@@ -85,7 +90,8 @@ pub(crate) struct Options {
     seal: SealKey,
     #[command(flatten)]
     mirror: mirror::Options,
-    /// How often each mirrored volume is compared with its source, as by `mirror verify`. 0s disables it [default: 1d].
+    /// How often each mirrored volume is compared with its source, as by `mirror verify`. 0s
+    /// disables it [default: 1d].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     mirror_verify_interval: Option<Duration>,
 }
@@ -117,7 +123,7 @@ impl Options {
         let missing = |flag: &str| {
             Failure::usage(format!("{flag} is missing")).hint(format!(
                 "for example: heliofs meta --id 1 --data-dir /var/lib/heliofs --token-file token --init \
-                 (give {flag}, or put it into the file of --config)"
+                 (give {flag}, or set it in the --config file)"
             ))
         };
         let id = self.id.or(file.id).ok_or_else(|| missing("--id"))?;
@@ -248,7 +254,7 @@ async fn serve(
     };
     cancel.cancel();
     let stopped = node.shutdown().await;
-    ended.and(stopped.while_("stop the node in order"))
+    ended.and(stopped.while_("shut down the node cleanly"))
 }
 
 /// How often a node looks whether its token file holds another token.
@@ -266,13 +272,13 @@ async fn follow_token(node: &Node, mut token: Token) -> Infallible {
         };
         match changed {
             Ok(another) => {
-                tracing::info!("the node calls others with another token from now on");
+                tracing::info!("the node now uses the new token to call other nodes");
                 (token, told) = (another, String::new());
             }
             Err(why) if why != told => {
                 tracing::warn!(
                     why,
-                    "the token file has changed; the token from before stays in use"
+                    "cannot use the changed token file; the previous token stays in use"
                 );
                 told = why;
             }

@@ -18,30 +18,31 @@ use crate::target::storage::{Keys, Storage};
 /// Where, and how much.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A directory, or http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com, BUCKET. It must exist.
+    /// An existing bucket: a directory, http://HOST:PORT/BUCKET,
+    /// https://BUCKET.s3.REGION.amazonaws.com or BUCKET.
     #[arg(value_name = "BUCKET")]
     bucket: String,
-    /// What kind of store it is.
+    /// The type of object store.
     #[arg(long, value_enum, default_value = "s3")]
     storage: Storage,
     #[command(flatten)]
     keys: Keys,
-    /// The bucket's region, when its URL does not say.
+    /// The bucket's region, if its URL does not include one.
     #[arg(long, default_value = "")]
     region: String,
-    /// Length of large objects.
+    /// The size of each large object.
     #[arg(long, value_parser = units::parse_size, default_value = "4M", value_name = "SIZE")]
     block_size: u64,
-    /// Length of small objects.
+    /// The size of each small object.
     #[arg(long, value_parser = units::parse_size, default_value = "64K", value_name = "SIZE")]
     small_size: u64,
-    /// Large objects.
+    /// The number of large objects.
     #[arg(long, default_value_t = 64, value_name = "N")]
     objects: u32,
-    /// Small objects.
+    /// The number of small objects.
     #[arg(long, default_value_t = 256, value_name = "N")]
     small_objects: u32,
-    /// Requests at once.
+    /// The number of concurrent requests.
     #[arg(long, default_value_t = 8, value_name = "N")]
     threads: usize,
 }
@@ -136,7 +137,7 @@ async fn measure(bucket: &Bucket, options: &Options, json: bool) -> Outcome<(Vec
                 match crc32fast::hash(&got) == sum {
                     true => Ok(()),
                     false => Err(StoreError::Invalid(format!(
-                        "object {n} came back as another"
+                        "object {n} was read back with different contents"
                     ))),
                 }
             })
@@ -244,9 +245,9 @@ fn show(measured: &[Measured], conditional: bool, json: bool) -> Outcome {
     }
     output::print_table(&table)?;
     output::line(match conditional {
-        true => "objects are never overwritten (create-if-absent works)",
+        true => "objects are never overwritten (conditional PUT works)",
         false => {
-            "the store overwrites objects: heliofs works with it, but two volumes in one place would not be noticed"
+            "the store overwrites objects: heliofs works with it, but cannot detect two volumes that share a prefix"
         }
     })
 }

@@ -34,15 +34,16 @@ const CLEAR: &str = "\x1b[H\x1b[2J";
 /// What to look at.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Where it is mounted, or what was saved with `cat MOUNTPOINT/.accesslog > LOGFILE`, also of JuiceFS.
+    /// A mount point, or a log saved with `cat MOUNTPOINT/.accesslog > LOGFILE`. JuiceFS access
+    /// logs work too.
     #[arg(value_name = "MOUNTPOINT|LOGFILE")]
     path: PathBuf,
     #[command(flatten)]
     filter: Filter,
-    /// Time that a table stands for [default: 2s; of a log: all of it]
+    /// The period that each table covers [default: 2s for a mount, the whole file for a log].
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     interval: Option<Duration>,
-    /// Ends after so many tables.
+    /// Exit after this many tables.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }
@@ -50,13 +51,13 @@ pub(crate) struct Options {
 /// Whose operations count; all if nobody is named.
 #[derive(Args, Clone)]
 struct Filter {
-    /// Only what these users did: numbers with commas between.
+    /// Count only operations by these user IDs, separated by commas.
     #[arg(long, value_name = "UID", value_delimiter = ',')]
     uid: Vec<u32>,
-    /// Only what was done as these groups.
+    /// Count only operations by these group IDs.
     #[arg(long, value_name = "GID", value_delimiter = ',')]
     gid: Vec<u32>,
-    /// Only what these threads did; a process with one thread has its number.
+    /// Count only operations by these thread IDs. For a single-threaded process this is its PID.
     #[arg(long, value_name = "PID", value_delimiter = ',')]
     pid: Vec<u32>,
 }
@@ -71,7 +72,7 @@ impl Filter {
 pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     if options.interval.is_some_and(|it| it < INTERVAL_MIN) {
         return Err(Failure::usage("the interval is too short")
-            .hint(format!("at least {}ms", INTERVAL_MIN.as_millis())));
+            .hint(format!("use at least {}ms", INTERVAL_MIN.as_millis())));
     }
     if options.path.is_dir() || options.path.ends_with(ACCESS_LOG) {
         watch(options, json)
@@ -120,14 +121,14 @@ fn open(mount_point: &Path) -> Outcome<File> {
     let place = mount_point.display();
     File::open(mount_point.join(ACCESS_LOG)).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Failure::new(format!(
-            "the mount at {place} is of an earlier release, which has no access log"
+            "the mount at {place} runs an earlier release, which has no access log"
         ))
         .hint("unmount it and mount it again"),
         io::ErrorKind::PermissionDenied => Failure::new(format!(
-            "only who has mounted {place} may read its access log"
+            "only the user who mounted {place} may read its access log"
         ))
         .hint("run this command as that user"),
-        _ => Failure::new(format!("the access log of {place} can't be read: {error}")),
+        _ => Failure::new(format!("cannot read the access log of {place}: {error}")),
     })
 }
 
@@ -160,7 +161,7 @@ fn replay(options: &Options, json: bool) -> Outcome {
     }
     let Some((from, until)) = times else {
         return Err(
-            Failure::new(format!("{shown_path} holds no line of an access log"))
+            Failure::new(format!("{shown_path} contains no access log entries"))
                 .hint("save one with `cat MOUNTPOINT/.accesslog > LOGFILE`"),
         );
     };
@@ -227,7 +228,7 @@ impl Tally {
         output::line(format_args!("{from}, {:.1} s", took.as_secs_f64()))?;
         if self.left_out > 0 {
             output::line(format_args!(
-                "{} operations are not counted: there were too many at once",
+                "{} operations are not counted: the access log overflowed",
                 self.left_out
             ))?;
         }

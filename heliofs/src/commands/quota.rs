@@ -25,14 +25,15 @@ const PAGE: u32 = 1000;
 /// What to do with quotas.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Sets or changes a quota. What is there already is counted in the background; more than the limit is left as it is.
+    /// Set or change a quota. Existing usage is counted in the background, and data that already
+    /// exceeds the limit is kept.
     Set(SetOptions),
-    /// Shows one quota and its usage.
+    /// Show one quota and its usage.
     Get(OneOptions),
-    /// Shows all quotas and their usage.
+    /// List all quotas and their usage.
     #[command(alias = "ls")]
     List(ListOptions),
-    /// Takes a quota back.
+    /// Remove a quota.
     #[command(alias = "delete", alias = "del")]
     Rm(OneOptions),
 }
@@ -42,20 +43,21 @@ pub(crate) enum Command {
 pub(crate) struct Payer {
     #[command(flatten)]
     access: Access,
-    /// A directory in a mount; or helio://HOST/VOLUME, and with --path or a second word the directory inside the volume.
+    /// A directory in a mount, or helio://HOST/VOLUME with the directory in --path or in a second
+    /// argument.
     #[arg(value_name = "PATH", num_args = 1..=2, required = true)]
     place: Vec<String>,
     /// The directory inside the volume.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["uid", "gid"])]
     path: Option<String>,
-    /// The quota of a user, in the volume that PATH lies in.
+    /// Select a user's quota in the volume that contains PATH.
     #[arg(long, value_name = "UID", conflicts_with = "gid")]
     uid: Option<u32>,
-    /// The quota of a group.
+    /// Select a group's quota in the volume that contains PATH.
     #[arg(long, value_name = "GID")]
     gid: Option<u32>,
-    /// The quota of a directory that is gone, by the number that `quota list` shows: files that have other names elsewhere may
-    /// still be charged to it.
+    /// Select the quota of a deleted directory, by the number that `quota list` shows. Files with
+    /// hard links elsewhere may still be charged to it.
     #[arg(long, value_name = "N", conflicts_with_all = ["path", "uid", "gid"])]
     removed: Option<u64>,
 }
@@ -65,10 +67,10 @@ pub(crate) struct Payer {
 pub(crate) struct SetOptions {
     #[command(flatten)]
     payer: Payer,
-    /// Bytes of stored data, such as 10G. 0: no limit; without it the limit stays as it was.
+    /// The limit on stored bytes, such as 10G. 0 means unlimited [default: unchanged].
     #[arg(long, value_parser = units::parse_large_size, value_name = "SIZE")]
     capacity: Option<u64>,
-    /// Files, directories and the like. 0: no limit; without it the limit stays as it was.
+    /// The limit on the number of inodes. 0 means unlimited [default: unchanged].
     #[arg(long, value_name = "N")]
     inodes: Option<u64>,
 }
@@ -88,7 +90,8 @@ pub(crate) struct ListOptions {
     /// A path in a mount, or helio://HOST/VOLUME.
     #[arg(value_name = "PATH")]
     place: String,
-    /// Users and groups without limits, too, as long as any of them has one.
+    /// Also list the usage of users and groups without limits. It is tracked while any of them has
+    /// a limit.
     #[arg(long)]
     all: bool,
 }
@@ -105,7 +108,8 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
     match command {
         Command::Set(options) => {
             if options.capacity.is_none() && options.inodes.is_none() {
-                return Err(Failure::usage("no limit is given").hint("--capacity SIZE, --inodes N"));
+                return Err(Failure::usage("no limit is given")
+                    .hint("use --capacity SIZE, --inodes N or both"));
             }
             let (target, inside) = target(&options.payer)?;
             let session = target.session(false).await?;
@@ -160,14 +164,14 @@ fn target(payer: &Payer) -> Outcome<(Target, String)> {
         return Ok((volume(&payer.access, &payer.place[0])?, String::new()));
     }
     match (url, named) {
-        (true, None) => Err(Failure::usage("whose quota is it?")
-            .hint("--path DIR inside the volume, --uid UID or --gid GID")),
+        (true, None) => Err(Failure::usage("no directory, user or group is given")
+            .hint("use --path DIR for a directory inside the volume, --uid UID or --gid GID")),
         // As JuiceFS has it: the path inside the volume, whatever mount names the volume.
         (_, Some(path)) => Ok((volume(&payer.access, &payer.place[0])?, path.clone())),
         (false, None) => {
             let found = places(&payer.access, &payer.place[..1])?;
             let place = found.into_iter().next();
-            let (target, mut inside) = place.ok_or_else(|| Failure::usage("no path is named"))?;
+            let (target, mut inside) = place.ok_or_else(|| Failure::usage("no path is given"))?;
             let inside = inside.pop().map(|place| place.inside).unwrap_or_default();
             Ok((target, inside.to_string_lossy().into_owned()))
         }
@@ -202,12 +206,12 @@ async fn named(session: &Session, payer: &Payer, inside: &str) -> Outcome<Named>
         .await?
         .ok_or_else(|| Failure::no_file(&shown))?;
     if attr.kind() != FileKind::Directory {
-        return Err(Failure::new(format!("{shown} is no directory")));
+        return Err(Failure::new(format!("{shown} is not a directory")));
     }
     if attr.ino == Ino::ROOT.0 {
         return Err(
-            Failure::usage("the limits of a whole volume are no quota").hint(
-                "heliofs config META-URL --capacity SIZE --inodes N; for users and groups: --uid, --gid",
+            Failure::usage("the root directory cannot have a quota").hint(
+                "limit the whole volume with heliofs config META-URL --capacity SIZE --inodes N, or use --uid or --gid",
             ),
         );
     }
@@ -226,31 +230,31 @@ fn needs_admin_token() -> Failure {
 /// As in rmr: the server trusts whoever has the token.
 async fn change(session: &Session, op: Op, shown: &str) -> Outcome<v1::Reply> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(Failure::new("quotas are root's to change")
+        return Err(Failure::new("only root can change quotas")
             .hint("try again as root, with an admin token"));
     }
     match session.mutate(v1::Caller::default(), op).await {
         Ok(reply) => Ok(reply),
         Err(ClientError::Verdict(verdict)) => Err(match verdict {
-            FsError::NotSupported => Failure::new("the volume is older than quotas")
-                .hint("when all metadata nodes and mirrors run this release: heliofs config META-URL --core-level 2"),
+            FsError::NotSupported => Failure::new("the volume's feature version does not support quotas")
+                .hint("when all metadata nodes and mirrors run this release, raise it: heliofs config META-URL --core-level 2"),
             FsError::Busy => Failure::new(format!(
-                "{shown}: quotas are being counted or taken back here"
+                "{shown}: quotas are being counted or removed here"
             ))
-            .hint("try again when `heliofs quota list` says so no more"),
+            .hint("try again when `heliofs quota list` shows that this has finished"),
             FsError::NotFound => Failure::new(format!("{shown} has no quota")),
             FsError::NotPermitted => needs_admin_token(),
             FsError::ReadOnly if session.welcome().read_only && !session.welcome().mirror => {
                 needs_admin_token()
             }
             FsError::TooBig => Failure::new(format!(
-                "{shown}: too many quotas would lie in each other (at most {QUOTA_DEPTH_MAX})"
+                "{shown}: too many nested quotas (at most {QUOTA_DEPTH_MAX})"
             ))
-            .hint("`heliofs quota list` shows them; take back one above or below"),
+            .hint("`heliofs quota list` shows them; remove one above or below this directory"),
             FsError::ReadOnly => Failure::new(format!("{shown}: the volume is read-only"))
-                .hint("is it a mirror? its quotas are set at the source"),
+                .hint("if it is a mirror, set the quota at the source"),
             FsError::Invalid => Failure::usage("a quota must limit something")
-                .hint("--capacity SIZE or --inodes N above 0; `heliofs quota rm` takes it back"),
+                .hint("set --capacity or --inodes above 0, or remove the quota with `heliofs quota rm`"),
             other => ClientError::Verdict(other).into(),
         }),
         Err(error) => Err(error.into()),
@@ -282,7 +286,7 @@ async fn get(session: &Session, payer: &Payer, inside: &str, json: bool) -> Outc
     match find(session, &named).await? {
         Some(quota) => show(&[(quota, named.shown)], json, false),
         None => Err(Failure::new(format!("{} has no quota", named.shown))
-            .hint("`heliofs quota list` shows those that there are")),
+            .hint("`heliofs quota list` shows the existing quotas")),
     }
 }
 
@@ -333,7 +337,7 @@ async fn find(session: &Session, named: &Named) -> Outcome<Option<Quota>> {
         quotas_max: 1,
     });
     let Answer::Quotas(page) = session.maintain(ask).await? else {
-        return Err(Failure::new("the server answered something else"));
+        return Err(Failure::new("the server sent an unexpected response"));
     };
     let quota = page.quotas.into_iter().next();
     Ok(quota.filter(|quota| {
@@ -353,7 +357,7 @@ async fn quotas(session: &Session) -> Outcome<Vec<Quota>> {
             quotas_max: PAGE,
         });
         let Answer::Quotas(page) = session.maintain(ask).await? else {
-            return Err(Failure::new("the server answered something else"));
+            return Err(Failure::new("the server sent an unexpected response"));
         };
         let end = page.end || page.quotas.is_empty();
         all.extend(page.quotas);

@@ -26,11 +26,12 @@ const RANGES_SHOWN: usize = 4;
 /// What to do with staged data.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Shows what is staged, and what was kept aside since others had changed its file.
+    /// List staged records, and the records that were kept aside because another client changed the
+    /// file.
     Ls(ListOptions),
-    /// Writes a record's bytes to a local file, at the offsets that they had.
+    /// Write a record's data to a local file, at its original offsets.
     Export(ExportOptions),
-    /// Removes what was kept aside.
+    /// Remove records that were kept aside.
     Rm(RemoveOptions),
 }
 
@@ -39,10 +40,10 @@ pub(crate) enum Command {
 pub(crate) struct ListOptions {
     #[command(flatten)]
     access: Access,
-    /// The first --cache-dir of the mount, or one volume's folder in it.
+    /// The mount's first --cache-dir, or one volume's directory in it.
     #[arg(value_name = "CACHE-DIR")]
     directory: PathBuf,
-    /// helio://HOST/VOLUME: asks that volume for the files' paths.
+    /// Look up the files' paths in this volume: helio://HOST/VOLUME.
     #[arg(long, value_name = "VOLUME-URL")]
     volume: Option<String>,
 }
@@ -52,19 +53,19 @@ pub(crate) struct ListOptions {
 pub(crate) struct ExportOptions {
     #[command(flatten)]
     access: Access,
-    /// The first --cache-dir of the mount, or one volume's folder in it.
+    /// The mount's first --cache-dir, or one volume's directory in it.
     #[arg(value_name = "CACHE-DIR")]
     directory: PathBuf,
     /// The record's number, as `staging ls` shows it.
     #[arg(value_name = "RECORD")]
     record: String,
-    /// A new file; what the record does not have is a hole in it.
+    /// The file to create. Ranges that the record does not cover become holes.
     #[arg(value_name = "FILE")]
     to: PathBuf,
     /// Export all records of the same file that were kept aside, oldest first. A large file has several.
     #[arg(long)]
     all_records: bool,
-    /// helio://HOST/VOLUME, whose data it is.
+    /// The volume that the data belongs to: helio://HOST/VOLUME.
     #[arg(long, value_name = "VOLUME-URL")]
     volume: String,
     #[command(flatten)]
@@ -74,13 +75,13 @@ pub(crate) struct ExportOptions {
 /// Which records.
 #[derive(Args)]
 pub(crate) struct RemoveOptions {
-    /// The first --cache-dir of the mount, or one volume's folder in it.
+    /// The mount's first --cache-dir, or one volume's directory in it.
     #[arg(value_name = "CACHE-DIR")]
     directory: PathBuf,
     /// Numbers of records that were kept aside, as `staging ls` shows them.
     #[arg(required = true, value_name = "RECORD")]
     records: Vec<String>,
-    /// Really: nobody else may have these bytes.
+    /// Confirm the removal. These records may be the only copy of their data.
     #[arg(long)]
     yes: bool,
 }
@@ -131,7 +132,7 @@ fn folders(directory: &Path) -> Outcome<Vec<Folder>> {
 /// The record of that number.
 fn find<'a>(folders: &'a [Folder], number: &str, directory: &Path) -> Outcome<&'a Found> {
     let known = u64::from_str_radix(number, 16)
-        .map_err(|_| Failure::usage(format!("{number} is no record's number")))?;
+        .map_err(|_| Failure::usage(format!("{number} is not a record number")))?;
     let records = folders.iter().flat_map(|folder| &folder.records);
     let mut matching = records.filter(|found| found.number == known);
     match (matching.next(), matching.next()) {
@@ -140,14 +141,14 @@ fn find<'a>(folders: &'a [Folder], number: &str, directory: &Path) -> Outcome<&'
             "several volumes have a record {number}"
         ))
         .hint(format!(
-            "name one volume's folder in {}",
+            "give one volume's directory in {}",
             directory.display()
         ))),
         (None, _) => Err(Failure::new(format!(
             "there is no record {number} in {}",
             directory.display()
         ))
-        .hint("`heliofs staging ls` shows them; it may have been stored meanwhile")),
+        .hint("`heliofs staging ls` shows them; the record may have been uploaded already")),
     }
 }
 
@@ -183,7 +184,7 @@ async fn list(options: ListOptions, json: bool) -> Outcome {
     for (folder, found, path) in &rows {
         let state = match (found.aside, folder.in_use) {
             (true, _) => "kept aside",
-            (false, true) => "being stored",
+            (false, true) => "being uploaded",
             (false, false) => "waits for a mount",
         };
         let age = SystemTime::now().duration_since(found.since);
@@ -268,7 +269,7 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
     let folders = folders(&options.directory)?;
     let found = find(&folders, &options.record, &options.directory)?;
     let header = found.header.as_ref().map_err(|why| {
-        Failure::damaged(format!("record {} can't be read: {why}", options.record))
+        Failure::damaged(format!("record {} cannot be read: {why}", options.record))
     })?;
     let target = options.access.target(&options.volume, None)?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
@@ -278,7 +279,7 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
     session.detach().await;
     if header.volume != id.0 {
         return Err(Failure::usage(format!(
-            "record {} is of the volume with id {}, and {} has id {}",
+            "record {} belongs to the volume with id {}, and {} has id {}",
             options.record, header.volume, target.volume, id.0
         )));
     }
@@ -311,7 +312,7 @@ async fn export(options: ExportOptions, json: bool) -> Outcome {
                 fs::remove_file(&options.to).while_(doing())?;
                 let number = record.number;
                 return Err(Failure::damaged(format!(
-                    "record {number:016x} can't be read: {why}"
+                    "record {number:016x} cannot be read: {why}"
                 )));
             }
         };
@@ -344,17 +345,17 @@ fn remove(options: &RemoveOptions, json: bool) -> Outcome {
         let found = find(&folders, number, &options.directory)?;
         if !found.aside {
             return Err(Failure::new(format!(
-                "record {number} is staged: sync has confirmed it, and it is not stored yet"
+                "record {number} is staged: fsync has acknowledged it, and it is not uploaded yet"
             ))
-            .hint("a mount of the volume with this cache directory stores it"));
+            .hint("mount the volume with this cache directory to upload it"));
         }
         chosen.push(found);
     }
     if !options.yes {
-        return Err(
-            Failure::usage("removing what nobody else may have must be confirmed")
-                .hint("use --yes; `heliofs staging export` saves it before"),
-        );
+        return Err(Failure::usage(
+            "this may be the only copy of the data, so the removal must be confirmed",
+        )
+        .hint("use --yes, after saving the data with `heliofs staging export` if you need it"));
     }
     for found in &chosen {
         fs::remove_file(&found.path).while_(format_args!("remove {}", found.path.display()))?;

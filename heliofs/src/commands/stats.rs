@@ -23,13 +23,13 @@ const LINES: u64 = 20;
 /// Which mount, and how often.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Where it is mounted, or a path in it.
+    /// The mount point, or a path in the mount.
     #[arg(value_name = "MOUNTPOINT")]
     path: PathBuf,
-    /// Time that a line stands for.
+    /// The period that each line covers.
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
     interval: Duration,
-    /// Ends after so many lines.
+    /// Exit after this many lines.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }
@@ -37,7 +37,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     if options.interval < INTERVAL_MIN {
         return Err(Failure::usage("the interval is too short")
-            .hint(format!("at least {}ms", INTERVAL_MIN.as_millis())));
+            .hint(format!("use at least {}ms", INTERVAL_MIN.as_millis())));
     }
     let note = mounts::named(&options.path)?;
     let mut before = Counts::of(&note)?;
@@ -104,7 +104,7 @@ impl Counts {
         let at = Instant::now();
         let earlier = || {
             Failure::new(format!(
-                "the mount at {shown} is of an earlier release, which does not tell what it counts"
+                "the mount at {shown} runs an earlier release, which does not report statistics"
             ))
             .hint("unmount it and mount it again; or look at its /metrics, if it has --metrics")
         };
@@ -118,15 +118,15 @@ impl Counts {
                 })
             }
             Err(_) if !note.alive() => Err(Failure::new(format!("the mount at {shown} has ended"))
-                .hint("its log says why, if nobody unmounted it")),
+                .hint("unless it was unmounted, its log gives the reason")),
             // It closes the connection at a question that it does not know.
             Err(error) if control::takes_none(&error) || control::is_no_answer(&error) => {
                 Err(earlier())
             }
             Err(error) => Err(Failure::new(format!(
-                "the mount at {shown} does not answer: {error}"
+                "the mount at {shown} does not respond: {error}"
             ))
-            .hint(format!("does process {} hang?", note.pid))),
+            .hint(format!("check whether process {} is hung", note.pid))),
         }
     }
 

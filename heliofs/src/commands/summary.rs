@@ -29,13 +29,13 @@ const DEPTH_MAX: u32 = 10;
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// Paths in mounts, or META-URL with the volume's name and then paths inside the volume.
+    /// Paths in mounts, or a META-URL with the volume's name followed by paths inside the volume.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<String>,
-    /// Levels below PATH that are shown; at most 10.
+    /// The number of levels to show below PATH, up to 10.
     #[arg(short, long, default_value_t = 2, value_name = "N")]
     depth: u32,
-    /// The largest entries of each directory that are shown.
+    /// The number of entries to show for each directory, largest first.
     #[arg(short, long, default_value_t = 10, value_name = "N")]
     entries: usize,
 }
@@ -54,8 +54,8 @@ struct Node {
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     if options.depth > DEPTH_MAX {
         return Err(
-            Failure::usage(format!("a depth of {} is too much", options.depth)).hint(format!(
-                "at most {DEPTH_MAX}; look at a directory further down"
+            Failure::usage(format!("a depth of {} is too large", options.depth)).hint(format!(
+                "use at most {DEPTH_MAX}, or start from a subdirectory"
             )),
         );
     }

@@ -54,7 +54,7 @@ pub(crate) fn spawn(
     Err(Failure::new(format!(
         "the background process ended before it was ready ({status})"
     ))
-    .hint("without -d it stays in the foreground and says why"))
+    .hint("run it without -d to see the error"))
 }
 
 /// In the child, first: a directory in use can't be unmounted.
@@ -70,7 +70,7 @@ pub(crate) fn leave_directory() -> Outcome {
 ///
 /// Source: Documentation/filesystems/autofs.rst, "Communicating with autofs: detecting the daemon".
 pub(crate) fn ready(value: &Value) -> Outcome {
-    nix::unistd::setsid().while_("start a session of its own")?;
+    nix::unistd::setsid().while_("start a new session")?;
     say(&json!({ "ready": value }))?;
     let null = File::options()
         .read(true)
@@ -85,7 +85,7 @@ pub(crate) fn ready(value: &Value) -> Outcome {
 pub(crate) fn failed(failure: &Failure) {
     tracing::error!(failure = %failure.to_json(), "the mount failed");
     if let Err(error) = say(&failure.to_json()) {
-        tracing::error!(?error, "the parent could not be told");
+        tracing::error!(?error, "cannot report the failure to the parent process");
     }
 }
 
@@ -93,5 +93,5 @@ fn say(value: &Value) -> Outcome {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{value}")
         .and_then(|()| out.flush())
-        .while_("speak to the parent process")
+        .while_("write to the parent process")
 }

@@ -23,7 +23,7 @@ pub(crate) fn keep_private() {
 pub(crate) fn hint(why: &str) -> &'static str {
     match why {
         why if meta_server::room::is_full(why) => {
-            "make room on the disk of --data-dir and start the node again: nothing is lost"
+            "free some space on the disk of --data-dir and start the node again; no data is lost"
         }
         why if why.contains(&OpenError::Sealed.to_string()) => seal_key::MISSING,
         why if why.contains("upgrade this node") => {

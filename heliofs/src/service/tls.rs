@@ -15,15 +15,16 @@ use crate::show::failure::{Failure, Outcome};
 pub(crate) struct Options {
     #[arg(skip)]
     ca: Option<PathBuf>,
-    /// The own certificate in PEM, signed by a CA in --tls-ca. Then TLS is taken beside clear text; nodes speak it with each other.
+    /// This server's TLS certificate (PEM), signed by a CA in --tls-ca. Nodes then use TLS with
+    /// each other. Plaintext is still accepted unless you set --tls-required.
     #[arg(long, value_name = "FILE")]
     #[serde(rename = "cert")]
     tls_cert: Option<PathBuf>,
-    /// The certificate's key [default: as --tls-cert, ending in .key].
+    /// The certificate's private key [default: the --tls-cert path with the extension .key].
     #[arg(long, value_name = "FILE")]
     #[serde(rename = "key")]
     tls_key: Option<PathBuf>,
-    /// Refuses clear text; nodes don't speak it with each other either.
+    /// Reject plaintext connections, and never fall back to plaintext between nodes.
     #[arg(long)]
     #[serde(rename = "required")]
     tls_required: bool,
@@ -57,10 +58,10 @@ impl Options {
             (None, None) if key.is_none() && !is_required => Ok(None),
             (ca, _) => {
                 let lacks = match ca {
-                    Some(_) => "--tls-cert is missing: a node that speaks TLS has a certificate",
-                    None => "--tls-ca is missing: by it a node knows the others",
+                    Some(_) => "--tls-cert is missing: a node needs a certificate to use TLS",
+                    None => "--tls-ca is missing: a node needs it to authenticate the other nodes",
                 };
-                Err(Failure::usage(lacks).hint("`heliofs cert` makes certificates for all nodes"))
+                Err(Failure::usage(lacks).hint("`heliofs cert` creates certificates for all nodes"))
             }
         }
     }

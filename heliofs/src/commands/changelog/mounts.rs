@@ -83,7 +83,7 @@ impl Mounts {
         let answers = match nodes::ask_all(&self.cluster).await {
             Ok(answers) => answers,
             Err(error) => {
-                tracing::warn!(why = error.message(), "mounts are not named");
+                tracing::warn!(why = error.message(), "cannot look up the names of mounts");
                 return;
             }
         };
@@ -107,7 +107,7 @@ impl Mounts {
                 Ok(Some(ChangelogItem::Beat(_))) => {}
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::warn!(%error, "mounts that have ended are not named");
+                    tracing::warn!(%error, "cannot look up the names of mounts that have ended");
                     break;
                 }
             }

@@ -32,17 +32,19 @@ enum Role {
 /// Which token, and for whom.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Who uses it.
+    /// The kind of process that uses the token.
     role: Role,
-    /// File with the token; `-` is standard input. Else: HELIOFS_TOKEN, then standard input.
+    /// The file with the access token, or `-` for standard input [default: HELIOFS_TOKEN, then
+    /// standard input].
     #[arg(long, value_name = "FILE", env = "HELIOFS_TOKEN_FILE")]
     token_file: Option<PathBuf>,
-    /// Of a proxy or gateway: its unit is heliofs-proxy@NAME [default: proxy]. Of a mount: the token becomes /etc/heliofs/NAME.token, beside
-    /// those of others.
+    /// For a proxy or gateway, the instance name, as in heliofs-proxy@NAME [default: the role]. For
+    /// a mount, store the token separately in /etc/heliofs/NAME.token.
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// Stores keys of the bucket for a proxy or gateway, too: HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY, or two more lines of standard input.
-    /// Without them it has the cluster's.
+    /// Also store bucket credentials for a proxy or gateway, which otherwise uses the ones in the
+    /// cluster. They are read from HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY, or from two more
+    /// lines of standard input.
     #[arg(long)]
     bucket_keys: bool,
     #[command(flatten)]
@@ -72,12 +74,12 @@ impl Options {
         // Said before anything is read: whoever types a secret does it once.
         if self.bucket_keys && self.role.service().is_none() {
             return Err(Failure::usage("--bucket-keys is for proxies and gateways").hint(
-                "mounts have the keys that `heliofs format` was given; `heliofs auth` saves others",
+                "mounts use the credentials given to `heliofs format`; save different ones with `heliofs auth`",
             ));
         }
         if self.name.is_some() && self.role == Role::Meta {
             return Err(Failure::usage("--name is for proxies, gateways and mounts")
-                .hint("all nodes of a machine have the token in /etc/heliofs/token"));
+                .hint("all nodes on a machine share the token in /etc/heliofs/token"));
         }
         let typed = Path::new("-");
         let file = self.token_file.as_deref().filter(|file| *file != typed);
@@ -99,8 +101,8 @@ impl Options {
         };
         if lacks_keys {
             let at = lines.len().checked_sub(2).ok_or_else(|| {
-                Failure::usage("no keys of the bucket were given").hint(
-                    "HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY in the environment, or a line each of standard input, the token's first",
+                Failure::usage("no bucket credentials were given").hint(
+                    "set HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY, or pass each on a line of standard input, after the token",
                 )
             })?;
             let secret = lines.remove(at + 1);
@@ -145,8 +147,8 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
     let found = place.read(&path)?;
     let text = token_text(found.as_deref(), &given.tokens);
     if found.is_some_and(|found| found != text) && !place.may_replace() {
-        return Err(Failure::new(format!("{} holds another token", place.at(&path).display()))
-            .hint("--force replaces it, for all that use it; --name NAME gives a proxy, gateway or mount one of its own"));
+        return Err(Failure::new(format!("{} contains a different token", place.at(&path).display()))
+            .hint("--force replaces it for everything that uses it; --name NAME stores a separate token for a proxy, gateway or mount"));
     }
     let mut report = Report::default();
     // Mounts run as root, and may share the file with a node.
@@ -157,7 +159,7 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
     place.replace(&path, &text, PRIVATE, owner, &mut report)?;
     report
         .done
-        .push(format!("the token was taken from {}", given.from));
+        .push(format!("the token was read from {}", given.from));
     if let Some(service) = options.role.service() {
         let name = options.name.as_deref().unwrap_or(service.name);
         let mut variables = vec![("HELIOFS_TOKEN_FILE", path)];

@@ -27,12 +27,13 @@ pub(crate) struct Options {
     /// helio://HOST[,HOST…]/VOLUME, or a name that root has saved with `heliofs auth`.
     #[arg(value_name = "META-URL")]
     url: String,
-    /// Where it is mounted.
+    /// The mount point.
     directory: String,
-    /// More options of the mount, separated by commas: cache-size=50G, x-systemd.automount, …
+    /// Additional mount options, separated by commas, such as cache-size=50G or
+    /// x-systemd.automount.
     #[arg(short = 'o', value_name = "OPTIONS", value_delimiter = ',')]
     options: Vec<String>,
-    /// Adds the line to fstab. An earlier line of ours for the directory is replaced.
+    /// Add the entry to fstab. It replaces an existing heliofs entry for the same mount point.
     #[arg(long)]
     write: bool,
     #[command(flatten)]
@@ -43,11 +44,10 @@ impl Options {
     /// Errors: what would fail at boot.
     fn check(&self) -> Outcome {
         if !self.directory.starts_with('/') || self.directory.trim_end_matches('/').is_empty() {
-            return Err(Failure::usage(format!(
-                "`{}` is no directory for a mount",
-                self.directory
-            ))
-            .hint("write an absolute path, such as /photos"));
+            return Err(
+                Failure::usage(format!("`{}` is not a valid mount point", self.directory))
+                    .hint("use an absolute path, such as /photos"),
+            );
         }
         if !self.place.is_this_machine() || saved::find(&self.url)?.is_none() {
             for url in parse_list(&self.url)? {
@@ -65,7 +65,9 @@ impl Options {
         ];
         match Cli::try_parse_from(typed).map(|cli| cli.command) {
             Ok(Command::Mount(mut mount)) => mount.take_options(),
-            _ => Err(Failure::usage(format!("a mount does not take `{options}`"))),
+            _ => Err(Failure::usage(format!(
+                "`{options}` is not a valid mount option"
+            ))),
         }
     }
 
@@ -148,19 +150,21 @@ pub(super) fn run(options: &Options) -> Outcome<Report> {
     let before = place.read(FSTAB)?.unwrap_or_default();
     if before.contains(&0) {
         return Err(
-            Failure::new("fstab is not plain text, and mount(8) can't read it")
+            Failure::new("fstab is not plain text, and mount(8) cannot read it")
                 .hint("save it again as UTF-8"),
         );
     }
     let merged = merge(&before, &line).map_err(|other| {
-        Failure::new(format!("fstab mounts something else there: {other}"))
-            .hint("choose another directory, or remove that line")
+        Failure::new(format!(
+            "fstab already has an entry for this mount point: {other}"
+        ))
+        .hint("choose another directory, or remove that line")
     })?;
     let file = place.at(FSTAB);
     let found = fs::symlink_metadata(&file).ok();
     if found.as_ref().is_some_and(fs::Metadata::is_symlink) {
-        return Err(Failure::new(format!("{} is a link", file.display())).hint(
-            "another program looks after it; give that this command's line without --write",
+        return Err(Failure::new(format!("{} is a symbolic link", file.display())).hint(
+            "another tool probably manages it; run this command without --write and add the entry there",
         ));
     }
     let mode = found.map_or(0o644, |found| found.permissions().mode() & 0o7777);

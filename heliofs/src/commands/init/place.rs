@@ -31,7 +31,7 @@ pub(super) type Owner = (u32, u32);
 /// Which system, and what may be replaced there.
 #[derive(Args)]
 pub(super) struct Place {
-    /// Sets up the system in this directory, an image say, instead of this machine.
+    /// Set up the system in this directory, such as an image, instead of this machine.
     #[arg(
         long,
         value_name = "DIR",
@@ -39,7 +39,7 @@ pub(super) struct Place {
         hide_default_value = true
     )]
     root: PathBuf,
-    /// Replaces what exists and differs.
+    /// Replace existing files that differ.
     #[arg(long)]
     force: bool,
 }
@@ -97,10 +97,10 @@ impl Place {
     fn differs(&self, path: &str) -> Failure {
         let file = self.at(path);
         Failure::new(format!(
-            "{} exists, and says something else",
+            "{} exists and has different contents",
             file.display()
         ))
-        .hint("to keep it, go on without this command; --force replaces it")
+        .hint("skip this command to keep it, or use --force to replace it")
     }
 
     /// Writes a file, whatever is there. Without an `owner` it stays whose it is.
@@ -124,7 +124,7 @@ impl Place {
             if let Some((user, group)) = owner.filter(|_| owner != before) {
                 chown(&file, Some(user), Some(group)).while_(format_args!("change {shown}"))?;
             }
-            report.done.push(format!("{shown} is as it should be"));
+            report.done.push(format!("{shown} is up to date"));
             return Ok(());
         }
         self.make_folder_of(&file)?;
@@ -193,7 +193,7 @@ impl Place {
         let made = make.output().while_("run systemd-sysusers")?;
         self.find_user(name)?.ok_or_else(|| {
             let why = String::from_utf8_lossy(&made.stderr);
-            Failure::new(format!("cannot make the user {name}: {}", why.trim())).hint(format!(
+            Failure::new(format!("cannot create the user {name}: {}", why.trim())).hint(format!(
                 "try again as root, or: useradd --system --home-dir /var/lib/heliofs {name}"
             ))
         })
@@ -221,7 +221,7 @@ pub(super) fn parse_name(text: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     match text.starts_with(|first: char| first.is_ascii_alphanumeric()) && text.bytes().all(plain) {
         true => Ok(text.to_owned()),
-        false => Err("letters, digits, and dashes between them".to_owned()),
+        false => Err("use letters, digits, and dashes between them".to_owned()),
     }
 }
 
@@ -230,7 +230,8 @@ pub(super) fn read_lines(wanted: &str) -> Outcome<Vec<String>> {
     if io::IsTerminal::is_terminal(&io::stdin()) {
         let mut out = io::stderr().lock();
         // Whoever looks at a terminal waits for a word; nobody else is told.
-        writeln!(out, "{wanted}, one a line, then Ctrl-D:").while_("write to the terminal")?;
+        writeln!(out, "Enter {wanted}, one per line, then press Ctrl-D:")
+            .while_("write to the terminal")?;
     }
     let text = text::read_from(io::stdin(), text::FILE_BYTES_MAX).while_("read standard input")?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());

@@ -68,27 +68,29 @@ pub(super) const GATEWAY: Service = Service {
 /// Which service.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// A metadata node.
+    /// Set up a metadata node.
     Meta(Node),
-    /// A member of a proxy group.
+    /// Set up a member of a proxy group.
     Proxy(Proxy),
-    /// Files of a volume as S3 and Swift objects.
+    /// Set up an S3 and Swift gateway.
     Gateway(Gateway),
 }
 
 /// A node's settings; the file has room for more.
 #[derive(Args)]
 pub(crate) struct Node {
-    /// The node's number in its cluster: never 0, never used again for another disk.
+    /// The node's ID in its cluster. It must not be 0, and must never be reused with another disk.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
-    /// This machine's address in the cluster's network [default: 127.0.0.1:7870, which only this machine reaches].
+    /// This machine's address in the cluster's network [default: 127.0.0.1:7870, reachable from
+    /// this machine only].
     #[arg(long, value_name = "ADDR")]
     listen: Option<SocketAddr>,
-    /// host:port where the other nodes and the clients reach it [default: --listen].
+    /// The address at which clients and other nodes reach this node [default: --listen].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Names the unit, heliofs-meta@NAME, and the settings, /etc/heliofs/NAME.toml.
+    /// The instance name. The unit is heliofs-meta@NAME, and its configuration is
+    /// /etc/heliofs/NAME.toml.
     #[arg(long, value_parser = parse_name, default_value = NODE)]
     name: String,
     #[command(flatten)]
@@ -98,10 +100,10 @@ pub(crate) struct Node {
 /// What a proxy is started with.
 #[derive(Args)]
 pub(crate) struct Proxy {
-    /// Volumes to serve: helio://HOST[,HOST…]/NAME.
+    /// The volumes to serve: helio://HOST[,HOST…]/NAME.
     #[arg(value_name = "META-URL", required = true)]
     volumes: Vec<String>,
-    /// Where to listen for mounts.
+    /// The address to listen on for mounts.
     #[arg(long, value_name = "ADDR")]
     bind_addr: SocketAddr,
     #[command(flatten)]
@@ -114,7 +116,7 @@ pub(crate) struct Gateway {
     /// The volume: helio://HOST[,HOST…]/NAME.
     #[arg(value_name = "META-URL")]
     volume: String,
-    /// Where to listen for S3 and Swift requests.
+    /// The address to listen on for S3 and Swift requests.
     #[arg(value_name = "ADDR", default_value = "127.0.0.1:9000")]
     address: SocketAddr,
     #[command(flatten)]
@@ -124,15 +126,17 @@ pub(crate) struct Gateway {
 /// What proxies and gateways have in common.
 #[derive(Args)]
 struct OfEach {
-    /// Keeps what was fetched; a directory that the user heliofs can write to [default: /var/cache/heliofs-SERVICE].
+    /// The cache directory. The user heliofs must be able to write to it [default:
+    /// /var/cache/heliofs-SERVICE].
     #[arg(long, value_name = "DIR")]
     disk_folder: Option<PathBuf>,
-    /// Names the unit, heliofs-SERVICE@NAME, and the settings, /etc/heliofs/NAME.env [default: the service].
+    /// The instance name. The unit is heliofs-SERVICE@NAME, and its configuration is
+    /// /etc/heliofs/NAME.env [default: the service's name].
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     #[command(flatten)]
     place: Place,
-    /// More flags of the service.
+    /// Additional flags for the service.
     #[arg(last = true, value_name = "FLAGS")]
     more: Vec<String>,
 }
@@ -206,7 +210,7 @@ impl Node {
             .listen
             .map_or("127.0.0.1".to_owned(), |it| it.to_string());
         report.next.push(format!(
-            "heliofs raft init helio://{address}   # on a cluster's first node; then, there: heliofs raft add"
+            "heliofs raft init helio://{address}   # on the first node only; add the others with heliofs raft add"
         ));
         Ok(report)
     }
@@ -237,7 +241,7 @@ pub(super) fn set_variables(
     let shown = place.at(&path);
     let found = String::from_utf8(found).while_(format_args!("read {}", shown.display()))?;
     let text = variables::set(&found, variables, place.may_replace()).map_err(|name| {
-        Failure::new(format!("{} has another {name}", shown.display()))
+        Failure::new(format!("{} sets a different {name}", shown.display()))
             .hint("--force replaces it; --name NAME sets up another proxy on this machine")
     })?;
     place.replace(&path, text.as_bytes(), PRIVATE, None, report)?;
@@ -276,8 +280,11 @@ impl Service {
         // The unit has them in one variable, and systemd takes that apart.
         let broken = |word: &&String| word.contains([' ', '\t', '\n', '"', '\'', '\\']);
         if let Some(word) = more.iter().find(broken) {
-            return Err(Failure::usage(format!("`{word}` has blanks or quotes"))
-                .hint("the unit can't pass them on; choose another name for the file"));
+            return Err(
+                Failure::usage(format!("`{word}` contains whitespace or quotes")).hint(
+                    "the systemd unit cannot pass these characters; choose another file name",
+                ),
+            );
         }
         let command = ["heliofs", self.name].map(str::to_owned).into_iter();
         match Cli::try_parse_from(command.chain(typed).chain(more.iter().cloned())) {

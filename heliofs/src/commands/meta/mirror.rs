@@ -30,24 +30,27 @@ const FIND_EVERY: Duration = Duration::from_secs(2);
 #[derive(Args, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Options {
-    /// Mirrors volumes of this cluster: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME].
+    /// Mirror the volumes of this source cluster: helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME].
     #[arg(long, value_name = "META-URL")]
     #[serde(rename = "of")]
     mirror_of: Option<String>,
-    /// A volume to mirror, and its name here if it is another; may be repeated [default: all].
+    /// A volume to mirror, optionally with a different local name. May be repeated [default: all
+    /// volumes].
     #[arg(long, value_name = "NAME[=NAME]", requires = "mirror_of")]
     #[serde(rename = "volumes")]
     mirror_volume: Vec<String>,
-    /// File with a replication token of the source. Else: HELIOFS_MIRROR_TOKEN_FILE, ~/.config/heliofs/mirror-token,
-    /// /etc/heliofs/mirror-token, this cluster's token.
+    /// The file with a replication token of the source [default: HELIOFS_MIRROR_TOKEN_FILE, then
+    /// ~/.config/heliofs/mirror-token, /etc/heliofs/mirror-token and this cluster's token].
     #[arg(long, value_name = "FILE", requires = "mirror_of")]
     #[serde(rename = "token_file")]
     mirror_token_file: Option<PathBuf>,
-    /// The name of this mirror's slots at the source [default: made of the cluster's id].
+    /// The name of this mirror's replication slots at the source [default: derived from the
+    /// cluster's ID].
     #[arg(long, value_name = "NAME", requires = "mirror_of")]
     #[serde(rename = "name")]
     mirror_name: Option<String>,
-    /// Log that the source keeps for this mirror at most; past it, it loads anew [default: 1G].
+    /// The most log that the source retains for this mirror. A mirror that falls further behind
+    /// reloads the volume [default: 1G].
     #[arg(long, value_parser = units::parse_size, value_name = "SIZE", requires = "mirror_of")]
     #[serde(rename = "log_cap", deserialize_with = "settings::bytes")]
     mirror_log_cap: Option<u64>,
@@ -123,7 +126,7 @@ impl Options {
             let before = &volumes[..at];
             if before.iter().any(|(s, l)| s == source || l == local) {
                 return Err(Failure::usage(format!(
-                    "--mirror-volume {source}={local}: one of the names was given before"
+                    "--mirror-volume {source}={local}: one of the names is already in use"
                 )));
             }
         }
@@ -171,7 +174,7 @@ async fn find_source(source: Cluster) -> Infallible {
         match source.find_peers().await {
             Ok(()) => known_nodes::save(),
             // What is known stays; whoever follows the source says that it is away.
-            Err(error) => tracing::debug!(%error, "the source does not say where its nodes are"),
+            Err(error) => tracing::debug!(%error, "cannot get the addresses of the source's nodes"),
         }
         tokio::time::sleep(FIND_EVERY).await;
     }

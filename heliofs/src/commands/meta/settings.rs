@@ -126,7 +126,7 @@ impl FileSettings {
             Some("leader-lease") => ReadMode::LeaderLease,
             Some(other) => {
                 return Err(Failure::usage(format!("reads = \"{other:.80}\" is unknown"))
-                    .hint("read-index, or leader-lease, which trusts that all clocks run at about the same rate"));
+                    .hint("use read-index, or leader-lease, which assumes that all clocks run at about the same rate"));
             }
         };
         let time = |time: Option<Time>| time.map(|time| time.0);
@@ -171,18 +171,16 @@ pub(super) fn check(config: &NodeConfig) -> Outcome {
         return wrong("id must be at least 1");
     }
     if raft.election_min >= raft.election_max {
-        return wrong(
-            "election_min must be below election_max: nodes that wait equally long split their votes",
-        );
+        return wrong("election_min must be below election_max: equal timeouts cause split votes");
     }
     if raft.heartbeat * 3 > raft.election_min {
         return wrong(
-            "heartbeat must be at most a third of election_min, or one lost packet elects a new leader",
+            "heartbeat must be at most a third of election_min, or one lost packet triggers an election",
         );
     }
     if config.sessions.timeout < config.sessions.lease * 3 {
         return wrong(
-            "a session's timeout must be at least three leases, or one lost packet ends mounts",
+            "a session's timeout must be at least three leases, or one lost packet expires sessions",
         );
     }
     if config.log.entries_min >= config.log.entries_max {

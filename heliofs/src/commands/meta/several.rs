@@ -32,7 +32,7 @@ fn resolve(options: &Options) -> Outcome<Vec<(String, Resolved)>> {
             .chain([config.data_dir.display().to_string()]);
         if let Some(shared) = own.find(|it| !taken.insert(it.clone())) {
             return Err(Failure::usage(format!("two nodes would use {shared}"))
-                .hint("give each file a listen, metrics and data_dir of its own; flags hold for all of them"));
+                .hint("set a different listen, metrics and data_dir in each file; flags apply to all nodes"));
         }
         let name = file.file_stem().unwrap_or_default();
         nodes.push((name.to_string_lossy().into_owned(), node));
@@ -77,7 +77,7 @@ fn on_own_threads(name: String, node: impl Future<Output = Outcome>) -> Outcome 
     ended.inspect_err(|failure| {
         tracing::error!(
             why = failure.message(),
-            "this node has ended; the others go on"
+            "this node has stopped; the others keep running"
         )
     })
 }

@@ -35,7 +35,7 @@ impl Target for NodeTarget {
         self.leading(true).await;
         // What earlier leaders logged must be applied before anybody looks how far a volume is.
         while let Err(error) = self.0.reads.linearizable().await {
-            tracing::debug!(%error, "a new leader can't read yet");
+            tracing::debug!(%error, "the new leader cannot serve reads yet");
             if self.0.leadership.borrow().leading().is_none() {
                 return;
             }
@@ -105,7 +105,7 @@ impl Target for NodeTarget {
 
     fn complete(&self, volume: VolumeId) -> Position {
         self.0.state.complete(volume).unwrap_or_else(|error| {
-            tracing::warn!(%volume, %error, "what the bucket lacks can't be read");
+            tracing::warn!(%volume, %error, "cannot read the copy backlog");
             Position::START
         })
     }
@@ -142,7 +142,7 @@ impl Target for NodeTarget {
             Proposed::Local(LocalReply::NoSuchVolume) => {
                 Answered::Refused("the volume is gone from the mirror".to_owned())
             }
-            other => Answered::Refused(format!("unexpected answer {other:?}")),
+            other => Answered::Refused(format!("unexpected response {other:?}")),
         })
     }
 

@@ -14,8 +14,9 @@ pub(crate) const MISSING: &str = "nothing is wrong with its disk: give it all ke
 /// The flag.
 #[derive(Args, Clone, Default)]
 pub(crate) struct SealKey {
-    /// File with the key that encrypts secrets in the data directory; the same on all nodes, and not on that disk. Of several lines
-    /// the first one seals.
+    /// The file with the key that encrypts secrets in the data directory. Use the same key on all
+    /// nodes, and store it on a different disk. If the file has several keys, one per line, the
+    /// first one encrypts.
     #[arg(long, value_name = "FILE", env = "HELIOFS_SEAL_KEY_FILE")]
     seal_key_file: Option<PathBuf>,
 }
@@ -28,7 +29,7 @@ impl SealKey {
         };
         Seal::parse(&read_private(&file, "seal key")?).map_err(|why| {
             Failure::usage(format!("{}: {why}", file.display()))
-                .hint("(umask 077; openssl rand -hex 32 >FILE) makes one")
+                .hint("create one with (umask 077; openssl rand -hex 32 >FILE)")
         })
     }
 }
