@@ -15,16 +15,16 @@ mod service;
 mod show;
 mod target;
 mod volume;
-mod whole_file;
 
 use std::process::ExitCode;
 
 use clap::Parser;
+use heliofs_sdk::internal::whole_file;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::Cli;
 use crate::service::{background, fstab};
-use crate::show::failure::Failure;
+use crate::show::failure::{Failure, Report};
 use crate::target::known_nodes;
 
 /// A node has a file open per table of its state, a mount one per upload and cached file: more than the 1,024 that most shells allow.

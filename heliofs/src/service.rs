@@ -2,7 +2,6 @@
 
 pub(crate) mod allocator;
 pub(crate) mod background;
-pub(crate) mod copying;
 pub(crate) mod executor;
 pub(crate) mod fstab;
 pub(crate) mod log;
@@ -14,3 +13,5 @@ pub(crate) mod signals;
 pub(crate) mod tls;
 pub(crate) mod tls_metrics;
 pub(crate) mod verify_mirrors;
+
+pub(crate) use heliofs_sdk::internal::copying;

@@ -6,4 +6,5 @@ pub(crate) mod cluster;
 pub(crate) mod failure;
 pub(crate) mod output;
 pub(crate) mod progress;
-pub(crate) mod units;
+
+pub(crate) use heliofs_sdk::internal::units;

@@ -4,14 +4,14 @@ pub(crate) mod buckets;
 pub(crate) mod connect;
 pub(crate) mod control;
 pub(crate) mod deployment;
-pub(crate) mod health;
 pub(crate) mod known_nodes;
 pub(crate) mod lookup;
 pub(crate) mod mounts;
 pub(crate) mod nodes;
 pub(crate) mod passphrase;
 pub(crate) mod paths;
-pub(crate) mod readdress;
 pub(crate) mod regions;
 pub(crate) mod saved;
 pub(crate) mod storage;
+
+pub(crate) use heliofs_sdk::internal::{health, readdress};

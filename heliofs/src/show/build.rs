@@ -1,4 +1,3 @@
 //! The name of this build.
 
-/// What nodes and mounts call themselves in `heliofs status`.
-pub(crate) const BUILD: &str = concat!("heliofs ", env!("CARGO_PKG_VERSION"));
+pub(crate) use heliofs_sdk::internal::BUILD;

@@ -1,16 +1,15 @@
 //! How a mount or a worker reaches the buckets of a volume, when not as the cluster says.
 
-use std::collections::HashSet;
 use std::ffi::OsString;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use blockstore::object::s3::S3Place;
 use clap::Args;
-use heliofs_proto::v1::StorageConfig;
-use parking_lot::Mutex;
+use heliofs_sdk::BucketOverride;
+use heliofs_sdk::internal::{self, credential_pair as pair};
 use serde::{Deserialize, Serialize};
 
-use crate::show::failure::{Failure, Outcome};
+use crate::show::failure::Outcome;
 use crate::target::saved;
 
 /// Addresses and keys from the command line or the environment; what is not given is as the cluster says.
@@ -39,25 +38,10 @@ pub(crate) struct BucketAccess {
     #[arg(skip)]
     #[serde(skip)]
     second_is_saved: bool,
-    /// The buckets, by their uuids, for which the given keys turned out to be the cluster's. They change with those.
-    #[arg(skip)]
-    #[serde(skip)]
-    following: Arc<Mutex<HashSet<String>>>,
-    /// See [`BucketAccess::for_one_volume`].
-    #[arg(skip)]
-    #[serde(skip)]
-    bound: Option<Arc<Bound>>,
     /// The name that `heliofs auth` saved settings under, and what was given besides those.
     #[arg(skip)]
     #[serde(skip)]
     saved_as: Option<Arc<(String, BucketAccess)>>,
-}
-
-/// The uuids of the buckets that `--bucket` and `--bucket2` refer to.
-#[derive(Debug, Default)]
-struct Bound {
-    first: OnceLock<String>,
-    second: OnceLock<String>,
 }
 
 /// A pair of keys as given, else of HELIOFS_ACCESS_KEY and HELIOFS_SECRET_KEY with `which` behind; `None`: neither is there.
@@ -71,20 +55,6 @@ pub(crate) fn find_keys(
     let access = given_or(access, &format!("HELIOFS_ACCESS_KEY{which}"));
     let secret = given_or(secret, &format!("HELIOFS_SECRET_KEY{which}"));
     pair(access, secret, which)
-}
-
-fn pair(
-    access: Option<String>,
-    secret: Option<String>,
-    which: &str,
-) -> Outcome<Option<(String, String)>> {
-    match (access, secret) {
-        (Some(access), Some(secret)) => Ok(Some((access, secret))),
-        (None, None) => Ok(None),
-        _ => Err(Failure::usage(format!(
-            "an access key and a secret key belong together: one of --access-key{which} and --secret-key{which} is missing"
-        ))),
-    }
 }
 
 /// The region of a bucket: as `given`; else what its address says, which is an empty text here; else that of AWS_REGION.
@@ -107,98 +77,42 @@ fn given_or(given: &Option<String>, variable: &str) -> Option<String> {
         .filter(|value| !value.is_empty())
 }
 
-/// How one bucket is reached.
-struct Way {
-    bucket: Option<String>,
-    keys: Option<(String, String)>,
-}
-
-impl Way {
-    fn find(
-        bucket: &Option<String>,
-        access: &Option<String>,
-        secret: &Option<String>,
-        which: &str,
-    ) -> Outcome<Self> {
-        Ok(Self {
-            bucket: given_or(bucket, &format!("HELIOFS_BUCKET{which}")),
-            keys: find_keys(access, secret, which)?,
+impl BucketAccess {
+    /// The plain values: these flags, else the environment. Saved settings are read again
+    /// whenever the result is reloaded.
+    pub(crate) fn resolve(&self) -> internal::BucketAccess {
+        let (first, second) = self.overrides();
+        let mut access = internal::BucketAccess::new(first, second);
+        if self.names_second() && !self.second_is_saved {
+            access = access.requiring_second();
+        }
+        let Some(saved_as) = self.saved_as.clone() else {
+            return access;
+        };
+        access.reloading(move || {
+            let (name, given) = &*saved_as;
+            let saved = saved::find(name)?;
+            Ok(saved.map(|saved| given.clone().or(saved.buckets).overrides()))
         })
     }
 
-    fn apply(self, storage: StorageConfig, following: &mut HashSet<String>) -> StorageConfig {
-        let said = (storage.access_key, storage.secret_key);
-        // Often they are still in the environment from `format`.
-        if self.keys.as_ref() == Some(&said) {
-            following.insert(storage.uuid.clone());
-        }
-        let own = self.keys.filter(|_| !following.contains(&storage.uuid));
-        let (access_key, secret_key) = own.unwrap_or(said);
-        StorageConfig {
-            bucket: self.bucket.unwrap_or(storage.bucket),
-            access_key,
-            secret_key,
-            ..storage
-        }
-    }
-}
-
-impl BucketAccess {
-    /// The buckets as this process reaches them.
-    ///
-    /// Errors: half a pair of keys; something about a second bucket for a volume that has one.
-    pub(crate) fn apply(
-        &self,
-        storage: StorageConfig,
-        second: Option<StorageConfig>,
-    ) -> Outcome<(StorageConfig, Option<StorageConfig>)> {
-        if let Some(bound) = &self.bound {
-            let is_first_use = bound.first.set(storage.uuid.clone()).is_ok();
-            if let Some(second) = second
-                .as_ref()
-                .filter(|it| bound.first.get() != Some(&it.uuid))
-            {
-                bound.second.get_or_init(|| second.uuid.clone());
-            }
-            if !is_first_use {
-                let second = second.map(|second| self.apply_bound(bound, second));
-                return Ok((self.apply_bound(bound, storage)?, second.transpose()?));
-            }
-        }
-        let first = Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?;
-        let following = &mut self.following.lock();
-        let first = first.apply(storage, following);
-        let Some(second) = second else {
-            return match self.names_second() && !self.second_is_saved {
-                true => Err(Failure::usage(
-                    "--bucket2 and its keys are for mirrors with a bucket of their own, and this volume has one bucket",
-                )
-                .hint("`heliofs mirror bucket` gives a mirror a bucket of its own")),
-                false => Ok((first, None)),
-            };
+    fn overrides(&self) -> (BucketOverride, BucketOverride) {
+        let find = |bucket, access, secret, which: &str| {
+            let mut found = BucketOverride::default();
+            found.url = given_or(bucket, &format!("HELIOFS_BUCKET{which}"));
+            found.access_key = given_or(access, &format!("HELIOFS_ACCESS_KEY{which}"));
+            found.secret_key = given_or(secret, &format!("HELIOFS_SECRET_KEY{which}"));
+            found
         };
-        let other = Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?;
-        Ok((first, Some(other.apply(second, following))))
+        (
+            find(&self.bucket, &self.access_key, &self.secret_key, ""),
+            find(&self.bucket2, &self.access_key2, &self.secret_key2, "2"),
+        )
     }
 
-    fn apply_bound(&self, bound: &Bound, storage: StorageConfig) -> Outcome<StorageConfig> {
-        let way = if bound.first.get() == Some(&storage.uuid) {
-            Way::find(&self.bucket, &self.access_key, &self.secret_key, "")?
-        } else if bound.second.get() == Some(&storage.uuid) {
-            Way::find(&self.bucket2, &self.access_key2, &self.secret_key2, "2")?
-        } else {
-            return Ok(storage);
-        };
-        Ok(way.apply(storage, &mut self.following.lock()))
-    }
-
-    /// Ties each override to the bucket that it is first applied to. A promotion swaps the roles
-    /// of the buckets, and one bucket's address or credentials must not be used for the other.
-    pub(crate) fn for_one_volume(self) -> Self {
-        Self {
-            bound: Some(Arc::default()),
-            ..self
-        }
+    /// See [`internal::BucketAccess::for_one_volume`].
+    pub(crate) fn for_one_volume(&self) -> internal::BucketAccess {
+        self.resolve().for_one_volume()
     }
 
     /// What is given here, and for the rest what `heliofs auth` has saved under `name`, if any.
@@ -210,25 +124,6 @@ impl BucketAccess {
             },
             None => self,
         })
-    }
-
-    /// The same, with the settings that `heliofs auth` has saved by now.
-    pub(crate) fn reloaded(&self) -> Self {
-        let Some((name, given)) = self.saved_as.as_deref() else {
-            return self.clone();
-        };
-        match saved::find(name) {
-            Ok(Some(saved)) => Self {
-                bound: self.bound.clone(),
-                saved_as: self.saved_as.clone(),
-                ..given.clone().or(saved.buckets)
-            },
-            Ok(None) => self.clone(),
-            Err(failure) => {
-                tracing::warn!(why = failure.message(), "cannot reload the saved settings");
-                self.clone()
-            }
-        }
     }
 
     /// Whether anything is said here of a source region's bucket.
@@ -290,56 +185,5 @@ impl BucketAccess {
         .into_iter()
         .filter_map(|(name, value)| Some((name, value.clone()?.into())))
         .collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_given_is_taken_and_the_rest_is_as_the_cluster_says() {
-        let storage = |bucket: &str| StorageConfig {
-            bucket: bucket.to_owned(),
-            access_key: "a".to_owned(),
-            secret_key: "s".to_owned(),
-            ..StorageConfig::default()
-        };
-        let access = BucketAccess {
-            bucket2: Some("there".to_owned()),
-            ..BucketAccess::default()
-        };
-        let (own, second) = access.apply(storage("one"), Some(storage("two"))).unwrap();
-        assert_eq!((own, second), (storage("one"), Some(storage("there"))));
-        assert!(access.apply(storage("one"), None).is_err());
-        // A name saved with them by an earlier release can be mounted.
-        let saved = BucketAccess::default().or(access.clone());
-        assert!(saved.apply(storage("one"), None).is_ok());
-        let half = BucketAccess {
-            access_key: Some("x".to_owned()),
-            ..BucketAccess::default()
-        };
-        assert!(half.apply(storage("one"), None).is_err());
-    }
-
-    #[test]
-    fn given_keys_that_are_the_cluster_s_change_with_them_and_others_stay() {
-        let key_for = |access: &BucketAccess, uuid: &str, said: &str| {
-            let storage = StorageConfig {
-                uuid: uuid.to_owned(),
-                access_key: said.to_owned(),
-                secret_key: "s".to_owned(),
-                ..StorageConfig::default()
-            };
-            access.apply(storage, None).unwrap().0.access_key
-        };
-        let access = BucketAccess {
-            access_key: Some("old".to_owned()),
-            secret_key: Some("s".to_owned()),
-            ..BucketAccess::default()
-        };
-        assert_eq!(key_for(&access.clone(), "one", "old"), "old");
-        assert_eq!(key_for(&access, "one", "new"), "new");
-        assert_eq!(key_for(&access, "another bucket", "new"), "old");
     }
 }

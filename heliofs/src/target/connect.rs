@@ -1,15 +1,15 @@
 //! From what a user types to a cluster, a volume, a session.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+pub(crate) use heliofs_sdk::internal::{Connected, Target, host_name, meta_store_at};
+use heliofs_sdk::internal::{locate, token_for_each};
 use meta_client::url::parse_list;
-use meta_client::{Cluster, ClusterOptions, Dial, MetaUrl, Region, Session, SessionOptions, Token};
+use meta_client::{Cluster, ClusterOptions, Dial, Region, Token};
 use meta_transport::{Files, Tls};
 
-use crate::show::build;
 use crate::show::failure::{Failure, Outcome};
 use crate::target::mounts::MountNote;
 use crate::target::{known_nodes, saved};
@@ -32,24 +32,6 @@ pub(crate) struct Access {
     /// File with the CAs of all clusters that are named, in PEM: connects with TLS only, and checks who answers.
     #[arg(long, value_name = "FILE", env = "HELIOFS_TLS_CA")]
     pub(crate) tls_ca: Option<PathBuf>,
-}
-
-/// A cluster and how it was named.
-pub(crate) struct Connected {
-    /// What was typed, parsed.
-    pub(crate) url: MetaUrl,
-    /// Calls without a session.
-    pub(crate) cluster: Cluster,
-}
-
-/// A cluster and one of its volumes.
-pub(crate) struct Target {
-    /// Calls without a session.
-    pub(crate) cluster: Cluster,
-    /// The peers as typed, with the volume's name.
-    pub(crate) url: MetaUrl,
-    /// The volume's name.
-    pub(crate) volume: String,
 }
 
 impl Access {
@@ -145,7 +127,7 @@ impl Access {
 
     /// A token for each of `count` clusters, from the first place that has some.
     pub(crate) fn tokens(&self, count: usize) -> Outcome<Vec<Token>> {
-        each(self.find_tokens()?, count)
+        token_for_each(self.find_tokens()?, count)
     }
 
     /// The clusters at a META-URL, or of a name that was saved with `heliofs auth`; at least one.
@@ -163,7 +145,7 @@ impl Access {
         };
         let tokens = access.find_tokens()?;
         let urls = parse_list(&url)?;
-        let tokens = each(tokens, urls.len())?;
+        let tokens = token_for_each(tokens, urls.len())?;
         let options = access.options()?;
         let connected = urls.into_iter().zip(tokens).map(|(url, token)| {
             let cluster = Cluster::new(url.peers.clone(), token, options.clone());
@@ -218,124 +200,6 @@ impl Access {
         }
         Ok(connected)
     }
-}
-
-/// Another meta store of the deployment of `first`, reached in the same way.
-pub(crate) fn meta_store_at(first: &Cluster, addresses: Vec<String>) -> Cluster {
-    Cluster::new(addresses, first.token(), first.options().clone())
-}
-
-/// The further meta store that keeps a volume.
-async fn locate(first: &Cluster, volume: &str) -> Option<Cluster> {
-    match first.locate(volume).await {
-        Ok(addresses) => (!addresses.is_empty()).then(|| meta_store_at(first, addresses)),
-        // Whoever uses the cluster waits for it, and says what is wrong.
-        Err(error) => {
-            tracing::debug!(%error, "the cluster does not say which meta store keeps the volume");
-            None
-        }
-    }
-}
-
-/// A token for each of `count` clusters: one may be for all.
-fn each(tokens: Vec<Token>, count: usize) -> Outcome<Vec<Token>> {
-    match tokens.len() {
-        1 => Ok(vec![tokens[0].clone(); count]),
-        given if given == count => Ok(tokens),
-        given => Err(
-            Failure::usage(format!("{given} tokens were given for {count} clusters"))
-                .hint("one for all, or one a line in the order of the clusters"),
-        ),
-    }
-}
-
-impl Connected {
-    /// The volume that the URL names, or `name`, in just this cluster.
-    pub(crate) fn target(self, name: Option<&str>) -> Outcome<Target> {
-        let Self { mut url, cluster } = self;
-        let volume = match (name, &url.volume) {
-            (Some(name), None) => name.to_owned(),
-            (None, Some(name)) => name.clone(),
-            (Some(name), Some(other)) if name == other => name.to_owned(),
-            (Some(name), Some(other)) => {
-                return Err(Failure::usage(format!(
-                    "the volume is named twice: {other} and {name}"
-                )));
-            }
-            (None, None) => {
-                return Err(Failure::usage("no volume is named")
-                    .hint(format!("write META-URL NAME, or {url}/NAME")));
-            }
-        };
-        url.volume = Some(volume.clone());
-        Ok(Target {
-            cluster,
-            url,
-            volume,
-        })
-    }
-}
-
-impl Target {
-    /// The volume in the meta store that keeps it, if the cluster knows of one.
-    pub(crate) async fn located(self) -> Self {
-        match locate(&self.cluster, &self.volume).await {
-            Some(cluster) => Self {
-                url: MetaUrl {
-                    peers: cluster.peers(),
-                    ..self.url
-                },
-                cluster,
-                ..self
-            },
-            None => self,
-        }
-    }
-
-    /// For sessions that follow the volume.
-    pub(crate) fn region(&self) -> Region {
-        Region {
-            cluster: self.cluster.clone(),
-            volume: self.volume.clone(),
-        }
-    }
-
-    /// A session for a command.
-    pub(crate) async fn session(&self, read_only: bool) -> Outcome<Session> {
-        self.attach(self.options(read_only)).await
-    }
-
-    /// A session for a command whose questions take minutes to answer.
-    pub(crate) async fn patient_session(&self, read_only: bool) -> Outcome<Session> {
-        let options = SessionOptions {
-            op_deadline: Duration::from_secs(300),
-            ..self.options(read_only)
-        };
-        self.attach(options).await
-    }
-
-    fn options(&self, read_only: bool) -> SessionOptions {
-        SessionOptions {
-            volume: self.volume.clone(),
-            host: host_name(),
-            build: build::BUILD.to_owned(),
-            read_only,
-            short_lived: true,
-            ..SessionOptions::default()
-        }
-    }
-
-    async fn attach(&self, options: SessionOptions) -> Outcome<Session> {
-        Ok(Session::attach(self.cluster.clone(), options).await?)
-    }
-}
-
-/// This machine's name, for `heliofs status`.
-pub(crate) fn host_name() -> String {
-    nix::unistd::gethostname().map_or_else(
-        |_| "unknown".to_owned(),
-        |name| name.to_string_lossy().into_owned(),
-    )
 }
 
 /// This user's settings. Also without HOME, which mount(8) and systemd don't set.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use blockstore::{AgeKey, KeyOpener, Passphrase, RsaKey};
 use clap::Args;
+use heliofs_sdk::internal::KeySource;
 use meta_client::text;
 use zeroize::Zeroizing;
 
@@ -78,6 +79,12 @@ impl PassphraseSource {
                 "--passphrase-file FILE, or {VARIABLE} in the environment; --encrypt-key FILE for an RSA or age key"
             ))
         })
+    }
+
+    /// [`PassphraseSource::required`], for an engine that may turn out not to need it.
+    pub(crate) fn source(&self) -> KeySource {
+        let flags = self.clone();
+        KeySource::new(move || flags.required())
     }
 
     /// As a flag, for the background process. The path is made absolute; the variable is inherited.

@@ -1,8 +1,7 @@
 //! All clusters of a META-URL, for processes that outlive a promotion.
 
 use futures::future::join_all;
-use heliofs_proto::v1::{MirrorOf, Volume};
-use meta_client::Region;
+pub(crate) use heliofs_sdk::internal::regions::{collect, is_handed_over};
 use meta_client::regions::RegionSet;
 
 use crate::show::failure::Outcome;
@@ -13,18 +12,4 @@ pub(crate) async fn locate(access: &Access, url: &str, name: Option<&str>) -> Ou
     let targets = access.targets(url, name)?;
     let targets = join_all(targets.into_iter().map(Target::located)).await;
     Ok(collect(targets.iter().map(Target::region)))
-}
-
-/// The set of the regions of one META-URL.
-pub(crate) fn collect(regions: impl IntoIterator<Item = Region>) -> RegionSet {
-    let mut regions = regions.into_iter();
-    RegionSet::new(regions.next().expect("a META-URL names a cluster"), regions)
-}
-
-/// Whether this is a former source that has not rejoined, so that its state is frozen.
-pub(crate) fn is_handed_over(volume: &Volume) -> bool {
-    volume
-        .mirror
-        .as_ref()
-        .is_some_and(MirrorOf::was_handed_over)
 }

@@ -188,7 +188,7 @@ async fn relocate(regions: &RegionSet, host: &WorkerHost, tasks: &mut Tasks) -> 
 async fn watch(
     options: &Options,
     regions: &RegionSet,
-    access: &BucketAccess,
+    access: &heliofs_sdk::internal::BucketAccess,
     host: &Arc<WorkerHost>,
     tasks: &mut Tasks,
     bar: &indicatif::ProgressBar,

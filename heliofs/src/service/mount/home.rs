@@ -68,7 +68,7 @@ impl Opened {
             );
         }
         let serving = &home.serving;
-        let (storage, opener) = home.unlocked.apply(storage, &serving.passphrase)?;
+        let (storage, opener) = home.unlocked.apply(storage, &serving.passphrase.source())?;
         let storage = &storage;
         // Of its own: the counters of the store before can't be registered twice.
         let registry = Registry::new();
@@ -131,6 +131,7 @@ impl Opened {
 /// See the module.
 pub(super) struct Home {
     serving: Serving,
+    access: heliofs_sdk::internal::BucketAccess,
     location: Arc<Location>,
     unlocked: Unlocked,
     /// Whether readiness includes the bucket. Mounts are too many to poll it.
@@ -196,17 +197,17 @@ struct InUse {
 
 impl Home {
     pub(super) fn new(
-        mut serving: Serving,
+        serving: Serving,
         location: Location,
         registry: Registry,
         probes_bucket: bool,
     ) -> Outcome<Arc<Self>> {
-        serving.buckets = serving.buckets.for_one_volume();
         let (volume, location) = (location.regions.first().volume, Arc::new(location));
         let directories = (serving.cache_size > 0).then(|| serving.cache_directories());
         Ok(Arc::new(Self {
             cache_free: directories.map(|all| CacheFree::new(all, &registry, &volume)),
             group: serving.group(&location, &registry)?,
+            access: serving.buckets.for_one_volume(),
             serving,
             location,
             unlocked: Unlocked::default(),
@@ -220,7 +221,7 @@ impl Home {
     /// The buckets that `welcome` names, as they are reached from here.
     pub(super) fn buckets(&self, welcome: &Welcome) -> Outcome<readdress::Buckets> {
         let (storage, second) = readdress::of(welcome);
-        let buckets = self.serving.buckets.reloaded().apply(storage, second)?;
+        let buckets = self.access.reloaded().apply(storage, second)?;
         Ok(readdress::without_lost_source(buckets, welcome.mirror))
     }
 
@@ -274,7 +275,7 @@ impl Home {
         let served = Arc::downgrade(fs);
         tokio::spawn(readdress::follow(
             move || served.upgrade().map(|fs| fs.session()),
-            self.serving.buckets.clone(),
+            self.access.clone(),
             opened.reaches(),
             opened.welcome.clone(),
             opened.reached.clone(),

@@ -6,10 +6,10 @@
 
 use blockstore::KeyOpener;
 use heliofs_proto::v1::{Encryption, StorageConfig};
+use heliofs_sdk::internal::KeySource;
 use parking_lot::Mutex;
 
 use crate::show::failure::Outcome;
-use crate::target::passphrase::PassphraseSource;
 
 /// The wrapped key that this process started with, and what unwraps it.
 #[derive(Default)]
@@ -20,7 +20,7 @@ impl Unlocked {
     pub(super) fn apply(
         &self,
         storage: &StorageConfig,
-        source: &PassphraseSource,
+        source: &KeySource,
     ) -> Outcome<(StorageConfig, Option<KeyOpener>)> {
         let mut storage = storage.clone();
         let Some(current) = &mut storage.encryption else {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use blockstore::object::RateLimit;
 use blockstore::{Bucket, StoreOptions};
 use heliofs_proto::v1::Welcome;
+use heliofs_sdk::internal::BucketAccess;
 use mirror_sync::check::Checker;
 use mirror_sync::copy::{Copier, Host, delete_dead};
 use tokio::task::JoinSet;
@@ -13,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 use super::Options;
 use crate::service::copying::{self, WorkerHost};
 use crate::show::failure::Outcome;
-use crate::target::buckets::BucketAccess;
 use crate::target::health::{self, Probe};
 use crate::target::readdress::{self, Open};
 

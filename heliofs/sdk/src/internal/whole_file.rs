@@ -5,14 +5,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
-use crate::show::failure::{Outcome, While};
+use crate::error::{Result, While};
 
 /// Permission bits of files that only their owner may read.
-pub(crate) const PRIVATE: u32 = 0o600;
+pub const PRIVATE: u32 = 0o600;
 
 /// Creates a file that only its owner may read. An existing file is replaced rather than
 /// truncated, because it would keep its mode and somebody may have it open.
-pub(crate) fn create_private(path: &Path) -> io::Result<fs::File> {
+pub fn create_private(path: &Path) -> io::Result<fs::File> {
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -26,17 +26,12 @@ pub(crate) fn create_private(path: &Path) -> io::Result<fs::File> {
 }
 
 /// With the permission bits `mode`, and whole or not at all.
-pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Outcome {
+pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result {
     write_for(path, bytes, mode, None)
 }
 
 /// As [`write`]. `owner`: the file's user and group, from its first moment.
-pub(crate) fn write_for(
-    path: &Path,
-    bytes: &[u8],
-    mode: u32,
-    owner: Option<(u32, u32)>,
-) -> Outcome {
+pub fn write_for(path: &Path, bytes: &[u8], mode: u32, owner: Option<(u32, u32)>) -> Result {
     let doing = || format!("write {}", path.display());
     let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
     let mut file = tempfile::Builder::new()

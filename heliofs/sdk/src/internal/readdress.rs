@@ -11,30 +11,30 @@ use meta_client::Session;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::show::failure::{Failure, Outcome};
-use crate::target::buckets::BucketAccess;
-use crate::target::health;
+use crate::error::{Error, Result};
+use crate::internal::buckets::BucketAccess;
+use crate::internal::health;
 
 /// How often the cluster is asked.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(10);
+pub const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// A bucket that does not answer within this time can't be reached from here.
 const REACHED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What this process has open of a volume's buckets.
 #[derive(Clone, Default)]
-pub(crate) struct Open {
+pub struct Open {
     /// The region's own bucket, each time that it is open.
-    pub(crate) own: Vec<Reach>,
+    pub own: Vec<Reach>,
     /// The other region's.
-    pub(crate) second: Vec<Reach>,
+    pub second: Vec<Reach>,
 }
 
 /// The region's own bucket and the other one's.
-pub(crate) type Buckets = (StorageConfig, Option<StorageConfig>);
+pub type Buckets = (StorageConfig, Option<StorageConfig>);
 
 /// The buckets as the cluster named them to a session.
-pub(crate) fn of(welcome: &Welcome) -> Buckets {
+pub fn of(welcome: &Welcome) -> Buckets {
     (
         welcome.storage.clone().unwrap_or_default(),
         welcome.second.clone(),
@@ -44,7 +44,7 @@ pub(crate) fn of(welcome: &Welcome) -> Buckets {
 /// Leaves out the bucket of a promoted volume's former source if it is a directory that is gone.
 /// Unlike a remote bucket, it cannot even be opened, and its loss may be why the mirror was promoted.
 /// `is_required` keeps it regardless, as a mirror must.
-pub(crate) fn without_lost_source((own, second): Buckets, is_required: bool) -> Buckets {
+pub fn without_lost_source((own, second): Buckets, is_required: bool) -> Buckets {
     (own, second.filter(|second| is_required || !is_lost(second)))
 }
 
@@ -53,7 +53,7 @@ fn is_lost(storage: &StorageConfig) -> bool {
 }
 
 /// How they are reached; other settings are no reason to do anything.
-pub(crate) fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
+pub fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
     std::iter::once(&buckets.0)
         .chain(&buckets.1)
         .map(|it| {
@@ -70,7 +70,7 @@ pub(crate) fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
 }
 
 /// Whether both are the same buckets: those of a volume that has moved are opened anew by whoever hears of it.
-pub(crate) fn same(one: &Buckets, other: &Buckets) -> bool {
+pub fn same(one: &Buckets, other: &Buckets) -> bool {
     let uuids = |buckets: &Buckets| -> Vec<String> {
         ways(buckets).iter().map(|way| way[0].to_owned()).collect()
     };
@@ -79,7 +79,7 @@ pub(crate) fn same(one: &Buckets, other: &Buckets) -> bool {
 
 /// Has all that is `open` follow what the cluster says, as it is reached from here (`access`), until `stop`, or until there is no
 /// `session`. `in_use`: how the buckets were opened.
-pub(crate) async fn follow(
+pub async fn follow(
     session: impl Fn() -> Option<Session>,
     mut access: BucketAccess,
     open: Open,
@@ -126,7 +126,7 @@ pub(crate) async fn follow(
         stop_if_left(&open, &in_use.0, &welcome.prefix).await;
         let taken = take_up(&access, &open, &now, &welcome.prefix);
         let taken = tokio::time::timeout(REACHED_WITHIN, taken).await;
-        match taken.unwrap_or_else(|_| Err(Failure::new("it does not answer"))) {
+        match taken.unwrap_or_else(|_| Err(Error::new("it does not answer"))) {
             Ok(reached) => {
                 tracing::info!(
                     bucket = now.0.bucket,
@@ -170,7 +170,7 @@ async fn take_up(
     open: &Open,
     (storage, second): &Buckets,
     prefix: &str,
-) -> Outcome<Buckets> {
+) -> Result<Buckets> {
     let (storage, second) = access.apply(storage.clone(), second.clone())?;
     let bucket = Bucket::open(&storage, prefix, &StoreOptions::default())?;
     bucket.check_marker(&storage.uuid).await?;

@@ -13,7 +13,7 @@ use prometheus::{IntCounter, IntGauge, Opts, Registry};
 use tokio::time::{sleep, timeout};
 
 /// The pause between checks. Each check costs one metadata read and two small GET requests.
-pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(3);
+pub const CHECK_EVERY: Duration = Duration::from_secs(3);
 
 /// Longer than an election, so that a change of leader does not take all gateways out of service.
 const RESPOND_WITHIN: Duration = Duration::from_secs(5);
@@ -59,13 +59,13 @@ impl Cause {
 }
 
 /// A failed check. The detail goes to the log only.
-pub(crate) struct Fault {
+pub struct Fault {
     cause: Cause,
     detail: String,
 }
 
 /// Opens a bucket for checks, which must neither queue behind transfers nor count as them.
-pub(crate) fn open_probe(storage: &StorageConfig, prefix: &str) -> Result<Arc<Bucket>, StoreError> {
+pub fn open_probe(storage: &StorageConfig, prefix: &str) -> Result<Arc<Bucket>, StoreError> {
     let options = StoreOptions {
         deadline: RESPOND_WITHIN,
         attempt_timeout: RESPOND_WITHIN / 2,
@@ -75,8 +75,8 @@ pub(crate) fn open_probe(storage: &StorageConfig, prefix: &str) -> Result<Arc<Bu
 }
 
 /// The buckets that a gateway or a worker needs.
-pub(crate) struct Probe {
-    pub(crate) own: Arc<Bucket>,
+pub struct Probe {
+    pub own: Arc<Bucket>,
     /// The bucket that a worker copies from.
     source: Option<Arc<Bucket>>,
     /// Counts the client's failed requests to its own bucket; `None` if it never writes.
@@ -87,7 +87,7 @@ pub(crate) struct Probe {
 
 impl Probe {
     /// `written` is the handle that the client uploads through.
-    pub(crate) fn new(
+    pub fn new(
         own: Arc<Bucket>,
         source: Option<Arc<Bucket>>,
         written: Option<&Bucket>,
@@ -126,7 +126,7 @@ impl Probe {
 }
 
 /// Checks the volume's cluster and, if it is given, its bucket.
-pub(crate) async fn check(region: &Region, bucket: Option<&Bucket>) -> Result<(), Fault> {
+pub async fn check(region: &Region, bucket: Option<&Bucket>) -> Result<(), Fault> {
     // The bucket comes first. Otherwise a promotion of this very cluster between the two reads
     // would look like the promotion of another.
     let bucket_epoch = match bucket {
@@ -172,7 +172,7 @@ fn check_certificate() -> Result<(), Fault> {
 }
 
 /// The result of the latest check of one volume.
-pub(crate) struct Health {
+pub struct Health {
     volume: String,
     cause: Mutex<Option<Cause>>,
     ready: IntGauge,
@@ -180,7 +180,7 @@ pub(crate) struct Health {
 
 impl Health {
     /// Starts as ready, and shows its state as `heliofs_client_ready` in `registry`.
-    pub(crate) fn new(volume: &str, registry: &Registry) -> Self {
+    pub fn new(volume: &str, registry: &Registry) -> Self {
         let help = "1 if this mount, gateway, proxy or worker can serve the volume";
         let opts = Opts::new("heliofs_client_ready", help).const_label("volume", volume);
         let ready = IntGauge::with_opts(opts).expect("the name is a valid metric name");
@@ -196,7 +196,7 @@ impl Health {
     }
 
     /// Publishes the result of a check, and logs it if it has changed.
-    pub(crate) fn record(&self, result: Result<(), Fault>) {
+    pub fn record(&self, result: Result<(), Fault>) {
         let result = result.and_then(|()| check_certificate());
         let cause = result.as_ref().err().map(|fault| fault.cause);
         self.ready.set(cause.is_none().into());
@@ -227,7 +227,7 @@ impl Readiness for Health {
 }
 
 /// Returns once the session has reconnected, or was replaced, since it received `welcome`.
-pub(crate) async fn reconnected(session: impl Fn() -> Option<Session>, welcome: &Arc<Welcome>) {
+pub async fn reconnected(session: impl Fn() -> Option<Session>, welcome: &Arc<Welcome>) {
     while session().is_some_and(|session| Arc::ptr_eq(&session.welcome(), welcome)) {
         sleep(POLL_SESSION).await;
     }
@@ -237,7 +237,7 @@ pub(crate) async fn reconnected(session: impl Fn() -> Option<Session>, welcome: 
 type Current<T> = Box<dyn Fn() -> Option<T> + Send + Sync>;
 
 /// The health of a client that has a session.
-pub(crate) struct SessionHealth {
+pub struct SessionHealth {
     health: Health,
     session: Current<Session>,
     probe: Current<Arc<Probe>>,
@@ -254,7 +254,7 @@ struct Verdict {
 
 impl SessionHealth {
     /// Checks once, and then in the background for as long as there is a `session`.
-    pub(crate) async fn start(
+    pub async fn start(
         health: Health,
         session: Current<Session>,
         probe: Current<Arc<Probe>>,

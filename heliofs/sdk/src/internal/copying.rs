@@ -15,15 +15,15 @@ use prometheus::{IntGauge, Opts, Registry};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::show::failure::{Failure, Outcome};
-use crate::target::health::Probe;
+use crate::error::{Error, Result};
+use crate::internal::health::Probe;
 
 /// Objects that a mount copies at once, beside what it is for.
-pub(crate) const MOUNT_PARALLEL: usize = 8;
+pub const MOUNT_PARALLEL: usize = 8;
 
 /// Counters of a copier: `heliofs_mirror_copy_…`.
 #[derive(Clone)]
-pub(crate) struct CopyMetrics {
+pub struct CopyMetrics {
     segments: IntGauge,
     bytes: IntGauge,
     pulled: IntGauge,
@@ -33,7 +33,7 @@ pub(crate) struct CopyMetrics {
 
 impl CopyMetrics {
     /// In `registry`, for one volume.
-    pub(crate) fn new(registry: &Registry, volume: &str) -> Self {
+    pub fn new(registry: &Registry, volume: &str) -> Self {
         let gauge = |name: &str, help: &str| {
             let opts = Opts::new(format!("heliofs_mirror_copy_{name}"), help)
                 .const_label("volume", volume);
@@ -57,7 +57,7 @@ impl CopyMetrics {
     }
 
     /// As it is now.
-    pub(crate) fn show(&self, progress: &CopyProgress) {
+    pub fn show(&self, progress: &CopyProgress) {
         let set =
             |gauge: &IntGauge, value: u64| gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         set(&self.segments, progress.copied_segments);
@@ -94,12 +94,12 @@ impl Host for MountHost {
 }
 
 /// Both buckets, opened for copying: apart from those that reads wait for.
-pub(crate) fn open(
+pub fn open(
     welcome: &Welcome,
     storage: &StorageConfig,
     second: &StorageConfig,
     options: &StoreOptions,
-) -> Outcome<Buckets> {
+) -> Result<Buckets> {
     let prefix = &welcome.prefix;
     let recorded = welcome.second.as_ref();
     let options = StoreOptions {
@@ -124,10 +124,10 @@ const SECOND_WITHIN: Duration = Duration::from_secs(3);
 /// believe that it lacks something.
 ///
 /// Errors: it is another volume's.
-pub(crate) async fn check_second(bucket: &Bucket, uuid: &str) -> Outcome {
+pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
     match tokio::time::timeout(SECOND_WITHIN, bucket.check_marker(uuid)).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(error @ StoreError::AlreadyExists { .. })) => Err(Failure::new(format!(
+        Ok(Err(error @ StoreError::AlreadyExists { .. })) => Err(Error::new(format!(
             "the second bucket is not the source's: {error}"
         ))
         .hint("--bucket2 says where the source's bucket is, seen from here")),
@@ -143,7 +143,7 @@ pub(crate) async fn check_second(bucket: &Bucket, uuid: &str) -> Outcome {
 }
 
 /// Starts the copier of a mount, and its checks of both buckets every `interval` unless that is 0, until `stop`.
-pub(crate) fn start(
+pub fn start(
     (buckets, checked): (Buckets, Buckets),
     interval: Duration,
     fs: Arc<Fs>,
@@ -163,7 +163,7 @@ pub(crate) fn start(
 
 /// A mount that copies nothing counts what its reads bring from the source region nevertheless, until `stop`. `bucket`: the uuid of
 /// this region's.
-pub(crate) fn count(
+pub fn count(
     bucket: String,
     fs: Arc<Fs>,
     store: Arc<SegmentStore>,
@@ -175,15 +175,15 @@ pub(crate) fn count(
 }
 
 /// A worker: a session, renewed when it ends, and what was done.
-pub(crate) struct WorkerHost {
+pub struct WorkerHost {
     /// The session now.
-    pub(crate) session: Mutex<Session>,
+    pub session: Mutex<Session>,
     /// The buckets in use, for health checks.
-    pub(crate) probe: Mutex<Option<Arc<Probe>>>,
+    pub probe: Mutex<Option<Arc<Probe>>>,
     /// What was done last.
-    pub(crate) progress: Mutex<CopyProgress>,
+    pub progress: Mutex<CopyProgress>,
     /// The same, for /metrics.
-    pub(crate) metrics: CopyMetrics,
+    pub metrics: CopyMetrics,
 }
 
 impl Host for WorkerHost {

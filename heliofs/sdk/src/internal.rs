@@ -1,0 +1,21 @@
+//! What the `heliofs` command and `heliofs-admin` share with this crate. It is not a stable API.
+
+// The fields of these plain structs are not API either.
+#![allow(missing_docs)]
+
+pub(crate) mod buckets;
+pub mod copying;
+pub mod health;
+mod key;
+pub mod readdress;
+pub mod regions;
+mod target;
+pub mod units;
+pub mod whole_file;
+
+pub use self::buckets::{BucketAccess, credential_pair};
+pub use self::key::KeySource;
+pub use self::target::{
+    BUILD, Connected, Target, host_name, locate, meta_store_at, token_for_each,
+};
+pub use crate::error::While;
