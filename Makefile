@@ -1,12 +1,13 @@
 # heliofs: `make demo` shows it working, `make test` tests it. `make help` lists the rest.
-# One build profile (release) for everything, so that RocksDB compiles once.
+# What users install and what measures uses the release profile. Tests, the demo and lint use the dev profile.
 
 SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
-NEXTEST := $(shell command -v cargo-nextest)
+# Separately, so that the harness tests exactly what users install.
+BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -17,17 +18,18 @@ demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte
 demo-edge: ## A region without a bucket of its own, 100 ms away: its mounts find a group of proxies and share what they read
 	@scripts/demo-edge
 
-test: ## The whole test suite
-	@scripts/setup test
-ifneq ($(NEXTEST),)
-	cargo nextest run --release --workspace --config-file .config/nextest.toml
-else
-	cargo test --release --workspace --no-fail-fast -- --test-threads=2
-endif
+test: ## The whole test suite, as root; ONLY=mount::locks: the tests whose names contain that
+	@scripts/test $(ONLY)
+
+test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
+	@scripts/test --long
+
+docs: ## Regenerates the reference pages in docs/reference
+	@HELIOFS_UPDATE_DOCS=1 scripts/test reference::
 
 build: ## The heliofs command, at $(CARGO_TARGET_DIR)/release/heliofs
 	@scripts/setup build
-	cargo build --release --workspace --bin heliofs
+	cargo build --release --locked -p heliofs
 
 install: build ## Installs the command below $(PREFIX) (default /usr/local), with the fstab helper, man pages, completions and units
 	@folder=$$(mktemp -d) && packaging/assemble $(CARGO_TARGET_DIR)/release/heliofs $$folder && \
@@ -35,7 +37,7 @@ install: build ## Installs the command below $(PREFIX) (default /usr/local), wit
 
 package: ## A Debian package and a tarball in dist/; HELIOFS=PROGRAM: of one that is built
 	@scripts/setup package
-	$(if $(HELIOFS),,cargo build --release --workspace --bin heliofs)
+	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
 	@packaging/package $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs)
 
 suites: ## pjdfstest, fsx, stress-ng and dbench on a real mount; REDUCED=1: in three minutes; WRITEBACK=1, ENCODED=1, DIR_SYNC=1: with --writeback, with codecs, with --dir-sync
@@ -52,47 +54,47 @@ churn: ## Stored bytes beside live bytes under random changes; OPERATIONS and LI
 
 chaos: ## Each way to break a cluster with three seeds, a minute each, then both sides of a mirror; goes on where it stopped; JOBS=2: two runs at once
 	@scripts/setup test
-	cargo build --release --workspace --bins
+	$(BUILD_HARNESS)
 	$(CARGO_TARGET_DIR)/release/jepsen matrix --time 60 --seeds 3 --pause 100 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/five matrix --time 60 --nodes 5 --pause 100 --jobs $(or $(JOBS),1) \
 		--nemesis cut-leader,cut-followers,cut-link,power,members,combined
 	HELIOFS_CHAOS_SECONDS=600 HELIOFS_CHAOS_HISTORY=$(CURDIR)/chaos-runs/mirror.jsonl \
-		cargo test --release --workspace --test processes mirror::chaos:: -- --nocapture
+		scripts/test --one mirror::chaos::
 
 chaos-production: ## Operator actions and combined faults with all features, then ten random feature sets, a minute each; resumable; JOBS=2: two runs at once
 	@scripts/setup test
-	cargo build --release --workspace --bins
+	$(BUILD_HARNESS)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 300 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 300 --jobs $(or $(JOBS),1) \
 		--nemesis combined --seeds 10
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
 	@scripts/setup test
-	cargo build --release --workspace --bins
+	$(BUILD_HARNESS)
 	$(CARGO_TARGET_DIR)/release/jepsen run --nemesis kill-leaders --workload registers,names,counter,publish --faults 1000 --pause 50
 
 simulate: ## Leaders and mounts in simulated time, under faults; SEEDS=100000 for more schedules
 	@scripts/setup build
-	cargo build --release --workspace --bin simulate
+	cargo build --release --locked -p heliofs-simulation
 	$(CARGO_TARGET_DIR)/release/simulate --seeds $(or $(SEEDS),10000)
 
 model: ## Every state of the model of holders and outboxes: all scenes and variants, in minutes
 	python3 jepsen/model/holder.py --all
 
 wipes: ## A hundred times a proxy with dirty segments is killed and its disk wiped
-	HELIOFS_WIPES=100 cargo test --release --workspace --test processes proxy::writeback::nothing_is_lost
+	HELIOFS_WIPES=100 scripts/test --one proxy::writeback::nothing_is_lost
 
 soak: ## Ten minutes of two mounts that answer ahead, under killed and silent leaders
-	HELIOFS_SOAK_SECONDS=600 cargo test --release --workspace --test processes mount::directory_soak:: -- --nocapture
+	HELIOFS_SOAK_SECONDS=600 scripts/test --one mount::directory_soak::
 
 planted: ## Bugs on purpose: the chaos harness must find each; BUGS="NAME…" for some
 	@scripts/planted $(BUGS)
 
 caps: ## 2 GiB of log written at a source whose mirror, with a cap of 256 MiB, is away; it comes back and keeps its objects
-	HELIOFS_CAP_MIB=256 cargo test --release --workspace --test processes mirror::copy::a_mirror_away_past_its_cap -- --nocapture
+	HELIOFS_CAP_MIB=256 scripts/test --one mirror::copy::a_mirror_away_past_its_cap
 
 fuzz: ## A million rounds of decoding damaged segments and records
-	FUZZ_ITERATIONS=1000000 cargo test --release --workspace --lib --test fuzz_records of_any_bytes
+	FUZZ_ITERATIONS=1000000 scripts/test --one of_any_bytes
 
 bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
 	@benches/quick
@@ -116,10 +118,10 @@ bench-failover: ## How long creates stand still when the leader is killed, or fr
 	@benches/failover
 
 token-trials: ## A thousand times: what was written before a token is in the mirror's own bucket after it was waited for
-	HELIOFS_TOKEN_TRIALS=1000 cargo nextest run --release --workspace --config-file .config/nextest.toml -P trials --test processes mirror::copy::a_token
+	HELIOFS_TOKEN_TRIALS=1000 scripts/test --one mirror::copy::a_token
 
 promotion-pause: ## How long nobody writes while three nodes hand over to three that are 100 ms away; at most 5 s
-	HELIOFS_PAUSE_MAX_MS=5000 cargo test --release --workspace --test processes mirror::promote::three_nodes -- --nocapture
+	HELIOFS_PAUSE_MAX_MS=5000 scripts/test --one mirror::promote::three_nodes
 
 bench-copy: ## How fast objects are copied into a mirror's own bucket by one worker and by two, over a link
 	@benches/copy
@@ -130,7 +132,12 @@ fill: ## A volume of 10 GiB is copied into a mirror's own bucket by two workers,
 bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, and how quickly it catches up
 	@benches/mirror
 
-lint: ## What CI checks before it tests
-	@scripts/setup build
-	cargo fmt --check
-	cargo clippy --release --workspace --all-targets -- -D warnings
+lint: ## rustfmt, clippy, shellcheck, ruff and mypy
+	@scripts/lint
+
+semver: ## Checks that Rust programs written for the last release still compile
+	@scripts/semver
+
+deny: ## Checks the licences and sources of all dependencies, and the banned ones
+	@scripts/setup deny
+	cargo deny check licenses bans sources

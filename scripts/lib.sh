@@ -268,35 +268,23 @@ umount_juicefs() {
     forget "$JUICEFS_PID"
 }
 
+# The fully optimized programs, for benchmarks. They are built separately, so that heliofs is exactly what users install.
 build() {
     [[ -z $GIVEN ]] || return 0
-    (cd "$REPO" && cargo build --release --locked --workspace --bin heliofs --bin heliofs-load "$@")
+    (cd "$REPO" && cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-benches)
     [[ -x $HELIOFS ]] || fail "the build left no $HELIOFS"
 }
 
-# build_in_haste [FLAG OF CARGO]…: for runs that measure nothing. Our largest crates are not optimized, which saves a third of the first
-# build; all others are those of every later build. Sets HELIOFS, to a place where nobody takes it for the release.
-build_in_haste() {
+# build_for_tests [FLAG OF CARGO]…: the programs of `make test`, for runs that measure nothing. Sets HELIOFS and LOAD.
+build_for_tests() {
     [[ -z $GIVEN ]] || return 0
-    local crate flags=() place=$CARGO_TARGET_DIR/unoptimized
-    for crate in heliofs heliofs-proxy meta-server meta-leader fuse-client mirror-sync; do
-        flags+=(--config "profile.release.package.$crate.opt-level=0")
-    done
-    mkdir -p "$place"
-    if [[ -e $HELIOFS ]]; then mv "$HELIOFS" "$place/release"; fi
-    build "${flags[@]}" "$@"
-    rm -f "$place/heliofs"
-    mv "$HELIOFS" "$place/heliofs"
-    if [[ -e $place/release ]]; then mv "$place/release" "$HELIOFS"; fi
-    HELIOFS=$place/heliofs
+    # With the examples, dependencies get the features that tests give them, and do not compile a second time.
+    (cd "$REPO" && cargo build --locked --workspace --bins --examples "$@")
+    HELIOFS=$CARGO_TARGET_DIR/debug/heliofs
+    LOAD=$CARGO_TARGET_DIR/debug/heliofs-load
 }
 
 build_for_demo() {
-    if [[ -x $HELIOFS ]]; then
-        step "building heliofs"
-        build
-    else
-        step "building heliofs, partly unoptimized (about a quarter of an hour at first; \`make build\` makes the fast one)"
-        build_in_haste
-    fi
+    step "building heliofs with the profile for tests (\`make build\` makes the fast one)"
+    build_for_tests
 }
