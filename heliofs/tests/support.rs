@@ -31,6 +31,8 @@ pub mod mount;
 pub mod net;
 pub mod odd_s3;
 pub mod outage;
+pub mod ports;
+pub mod prerequisites;
 pub mod process;
 pub mod relay;
 pub mod s3;
@@ -49,12 +51,12 @@ pub use load::{Acknowledged, Load};
 pub use mount::Mount;
 pub use net::LostReplies;
 pub use outage::Outage;
+pub use ports::free_ports;
+pub use prerequisites::{need_root, need_root_and_fuse, need_seaweedfs, tools};
 pub use process::Process;
 pub use relay::Relay;
 pub use s3::S3;
 
-use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -93,18 +95,12 @@ pub fn noise(length: usize, seed: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Ports that nobody had a moment ago, from below those that the system gives to outgoing connections. Tests that run at the same
-/// time get them from different ranges.
-pub fn free_ports(count: usize) -> Vec<u16> {
-    let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT");
-    let slot: u16 = slot.map_or(0, |slot| slot.parse().unwrap());
-    let first = 10_000 + slot % 10 * 1_000;
-    let mut held: Vec<(u16, TcpListener)> = Vec::new();
-    while held.len() < count {
-        let port = rand::random_range(first..first + 1_000);
-        held.extend(TcpListener::bind(("127.0.0.1", port)).map(|listener| (port, listener)));
+/// The size of a soak or scale test: `short` in `make test`, and `long` in `make test-long`.
+pub fn short_or_long<T>(short: T, long: T) -> T {
+    match std::env::var_os("HELIOFS_LONG") {
+        Some(_) => long,
+        None => short,
     }
-    held.into_iter().map(|(port, _)| port).collect()
 }
 
 /// If this environment variable is set, scratch directories stay.
@@ -117,33 +113,6 @@ pub fn scratch() -> tempfile::TempDir {
         .disable_cleanup(std::env::var_os(KEEP_SCRATCH).is_some())
         .tempdir()
         .unwrap()
-}
-
-/// Where `scripts/setup` puts tools.
-pub fn tools() -> PathBuf {
-    let cache = std::env::var_os("HELIOFS_CACHE")
-        .map(PathBuf::from)
-        .unwrap_or_else(|| {
-            let base = std::env::var_os("XDG_CACHE_HOME")
-                .map(PathBuf::from)
-                .unwrap_or_else(|| {
-                    PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache")
-                });
-            base.join("heliofs")
-        });
-    cache.join("tools")
-}
-
-/// Mount tests can't be skipped quietly: where they should run, /dev/fuse is there.
-pub fn need_root_and_fuse() {
-    assert!(
-        nix::unistd::geteuid().is_root(),
-        "this test mounts file systems: run it as root"
-    );
-    assert!(
-        std::path::Path::new("/dev/fuse").exists(),
-        "/dev/fuse is missing: run scripts/setup test"
-    );
 }
 
 /// What a process that serves metrics at `address` says of the sum or gauge `name`.

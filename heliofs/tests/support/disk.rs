@@ -25,7 +25,7 @@ fn must(command: &mut Command) {
 impl Disk {
     /// A new, empty one.
     pub fn new(mib: u64) -> Self {
-        super::need_root_and_fuse();
+        super::need_root();
         let scratch = scratch();
         let image = scratch.path().join("image");
         let path = scratch.path().join("disk");

@@ -82,6 +82,7 @@ fn must(program: &str, arguments: &[&str]) -> String {
 impl Lan {
     /// Needs root, ip and nft.
     pub fn new(hosts: usize) -> Self {
+        super::need_root();
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let process = std::process::id();
         // Process ids of tests that run at the same time are close to each other: these differ.

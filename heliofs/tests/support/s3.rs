@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use super::{Process, free_ports, scratch, tools, wait_for};
+use super::{Process, free_ports, need_seaweedfs, scratch, wait_for};
 
 pub const ACCESS_KEY: &str = "test-access";
 pub const SECRET_KEY: &str = "test-secret-key";
@@ -91,12 +91,7 @@ impl S3 {
 
     /// As [`S3::spawn`], with more credentials than the fixed ones.
     pub fn spawn_accepting(more: &[Credentials]) -> Self {
-        let program = tools().join("weed/bin/weed");
-        assert!(
-            program.exists(),
-            "{} is missing: run scripts/setup test",
-            program.display()
-        );
+        let program = need_seaweedfs();
         let scratch = scratch();
         let data = scratch.path().join("data");
         std::fs::create_dir(&data).unwrap();

@@ -1,0 +1,57 @@
+//! What tests need from the machine. A test that needs any of it is marked `#[ignore]`, so that
+//! plain `cargo test` passes for every user. `make test` runs it, and fails if something is missing.
+
+use std::path::{Path, PathBuf};
+
+/// nextest passes `--ignored` exactly for marked tests, so `make test` finds a forgotten mark.
+fn assert_marked(needs: &str) {
+    let is_marked = std::env::args().any(|argument| argument == "--ignored");
+    assert!(
+        is_marked || std::env::var_os("NEXTEST").is_none(),
+        "mark this test with #[ignore = \"needs {needs}\"]"
+    );
+}
+
+/// Where `scripts/setup` puts tools.
+pub fn tools() -> PathBuf {
+    let cache = std::env::var_os("HELIOFS_CACHE")
+        .map(PathBuf::from)
+        .unwrap_or_else(|| {
+            let base = std::env::var_os("XDG_CACHE_HOME")
+                .map(PathBuf::from)
+                .unwrap_or_else(|| {
+                    PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache")
+                });
+            base.join("heliofs")
+        });
+    cache.join("tools")
+}
+
+/// The SeaweedFS program.
+pub fn need_seaweedfs() -> PathBuf {
+    assert_marked("SeaweedFS");
+    let program = tools().join("weed/bin/weed");
+    assert!(
+        program.exists(),
+        "{} is missing: run scripts/setup test",
+        program.display()
+    );
+    program
+}
+
+pub fn need_root() {
+    assert_marked("root");
+    assert!(
+        nix::unistd::geteuid().is_root(),
+        "this test creates mounts, disks or networks: run it as root"
+    );
+}
+
+pub fn need_root_and_fuse() {
+    assert_marked("root and FUSE");
+    need_root();
+    assert!(
+        Path::new("/dev/fuse").exists(),
+        "/dev/fuse is missing: run scripts/setup test"
+    );
+}
