@@ -3,6 +3,7 @@
 
 SHELL := /bin/bash
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
+TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/tools
 # Separately, so that the harness tests exactly what users install.
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
@@ -140,4 +141,4 @@ semver: ## Checks that Rust programs written for the last release still compile
 
 deny: ## Checks the licences and sources of all dependencies, and the banned ones
 	@scripts/setup deny
-	cargo deny check licenses bans sources
+	PATH=$$PATH:$(TOOLS)/cargo/bin cargo deny --locked check licenses bans sources

@@ -143,7 +143,7 @@ fn what_somebody_else_wrote_is_kept_unless_it_is_to_be_replaced() {
     image.init("systemd meta --id 3", &[]).success();
     image
         .init("systemd meta --id 2", &[])
-        .failure(1, "says something else");
+        .failure(1, "has different contents");
     assert!(image.read(settings).contains("\nid = 3\n"));
     image.init("systemd meta --id 2 --force", &[]).success();
     assert!(image.read(settings).contains("\nid = 2\n"));
@@ -152,7 +152,7 @@ fn what_somebody_else_wrote_is_kept_unless_it_is_to_be_replaced() {
     let other = [("HELIOFS_TOKEN", "fedcba9876543210")];
     image
         .init("creds mount", &other)
-        .failure(1, "holds another token");
+        .failure(1, "contains a different token");
     image.init("creds mount --name photos", &other).success();
     assert_eq!(image.read("/etc/heliofs/token"), format!("{SECRET}\n"));
     // A node and the mounts of a machine share it, whoever comes first.
@@ -174,7 +174,7 @@ fn what_somebody_else_wrote_is_kept_unless_it_is_to_be_replaced() {
             2,
             "--colour",
         ),
-        ("fstab helio://a/v photos", 2, "no directory"),
+        ("fstab helio://a/v photos", 2, "not a valid mount point"),
         (
             "fstab helio://a/v /photos -o colour=red",
             2,

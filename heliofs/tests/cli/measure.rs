@@ -57,7 +57,7 @@ fn a_summary_shows_where_most_lies_and_adds_up() {
         .failure(1, "no such file");
     cluster
         .run(&["summary", &url, "/", "--depth", "99"])
-        .failure(2, "too much");
+        .failure(2, "too large");
 }
 
 #[test]

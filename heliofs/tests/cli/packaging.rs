@@ -238,10 +238,10 @@ fn a_node_tells_its_service_manager_when_it_serves() {
             .env("HELIOFS_TOKEN", "0123456789abcdef")
             .env("NOTIFY_SOCKET", &path);
     });
-    assert_eq!(hear(), "READY=1");
+    assert_eq!(hear(), "READY=1\n");
     assert!(std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     node.signal(nix::sys::signal::Signal::SIGTERM);
-    assert_eq!(hear(), "STOPPING=1");
+    assert_eq!(hear(), "STOPPING=1\n");
     assert!(node.wait(Duration::from_secs(30)).success());
 }
 

@@ -41,7 +41,7 @@ fn lsof_names_who_has_a_file_open_or_locked() {
         mounts.all(|mount| mount["opens"] == 0).then_some(())
     });
     let nothing = cluster.run(&["lsof", &url]).success().out;
-    assert!(nothing.contains("nobody"), "{nothing}");
+    assert!(nothing.contains("no files are open"), "{nothing}");
 
     // In a private directory the leader does not know of this before somebody asks.
     let read = File::open(a.join("dir/read")).unwrap();

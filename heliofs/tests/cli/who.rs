@@ -134,7 +134,7 @@ fn a_reader_of_the_access_log_sees_who_does_what_from_its_open_on() {
         .failure(1, "not in a mount");
     cluster
         .run(&["profile", cluster.token_file.to_str().unwrap()])
-        .failure(1, "no line of an access log");
+        .failure(1, "no access log entries");
 
     // The mount ends, and the file with it.
     mount.process.signal(Signal::SIGTERM);

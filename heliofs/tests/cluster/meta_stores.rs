@@ -275,5 +275,5 @@ volume-proxy-groups:
     music.unmount();
     process.signal(Signal::SIGTERM);
     assert!(!process.wait(WITHIN).success());
-    assert!(process.log().contains("the others go on"));
+    assert!(process.log().contains("the others keep running"));
 }

@@ -84,8 +84,8 @@ fn a_node_on_a_full_disk_asks_for_room_and_not_for_another_node() {
     let status = process.wait(Duration::from_secs(60));
     assert_eq!(status.code(), Some(1), "{}", process.log_tail());
     let log = process.log();
-    assert!(log.contains("make room"), "{log}");
-    assert!(log.contains("nothing is lost"), "{log}");
+    assert!(log.contains("free some space"), "{log}");
+    assert!(log.contains("no data is lost"), "{log}");
     assert!(!log.contains("replace"), "{log}");
     fs::remove_file(filler).unwrap();
     cluster.start_node(0);
