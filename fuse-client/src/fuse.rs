@@ -11,6 +11,8 @@ mod capabilities;
 mod dispatch;
 mod interrupts;
 mod listing;
+#[cfg(test)]
+mod notification_tests;
 mod reply;
 mod scope;
 mod signals;
@@ -32,15 +34,15 @@ use fuser::{
     TimeOrNow, WriteFlags,
 };
 use heliofs_proto::v1::FileKind;
+use heliofs_vfs::errno::{Errno, FsResult};
+use heliofs_vfs::fs::Fs;
+use heliofs_vfs::fs::attr::AttrChange;
+use heliofs_vfs::fs::data::{Allocation, Seek, WriteHow};
+use heliofs_vfs::fs::lock::LockRange;
+use heliofs_vfs::fs::namespace::{Looked, NewNode};
+use heliofs_vfs::fs::xattr::SetXattrHow;
+use heliofs_vfs::metrics::Op;
 
-use crate::errno::{Errno, FsResult};
-use crate::fs::Fs;
-use crate::kernel::content::{Allocation, Seek, WriteHow};
-use crate::kernel::lock::LockRange;
-use crate::metrics::Op;
-use crate::names::attr::AttrChange;
-use crate::names::namespace::{Looked, NewNode};
-use crate::names::xattr::SetXattrHow;
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
 use arguments::{bytes, caller, kind_of_mode, lock_kind, locking, open_how, set_time};
 use dispatch::Requests;
@@ -113,7 +115,7 @@ impl Adapter {
             let lines = tokio::select! {
                 lines = log.read(handle.0, size as usize) => lines,
                 // The mount ends, and with it the file.
-                () = fs.cx.stop.cancelled() => Ok(Bytes::new()),
+                () = fs.kernel_side().stopped() => Ok(Bytes::new()),
             };
             reply::data(reply)(&fs, lines);
         });
@@ -134,7 +136,9 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
             let made = fs.make_node(parent.0, &name, node, caller);
-            fs.kernel.by_path(caller.pid, &[parent.0], made).await
+            fs.kernel_side()
+                .by_path(caller.pid, &[parent.0], made)
+                .await
         });
     }
 
@@ -144,8 +148,10 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
-            fs.kernel.by_path(caller.pid, &[parent.0], removed).await?;
-            fs.coherence().dentries.lock().remove((parent.0, &name));
+            fs.kernel_side()
+                .by_path(caller.pid, &[parent.0], removed)
+                .await?;
+            fs.kernel_side().removed(parent.0, &name);
             Ok(())
         });
     }
@@ -192,8 +198,8 @@ impl Filesystem for Adapter {
         let answer = move |fs: &Fs, mut entry| {
             if let Err(Errno::STALE) = entry {
                 // The kernel looks at it before it opens it, or goes through it.
-                fs.kernel.send_back(thread, None);
-                entry = Err(fs.kernel.vanished(thread, &[ino.0]));
+                fs.kernel_side().send_back(thread);
+                entry = Err(fs.kernel_side().vanished(thread, &[ino.0]));
             }
             reply::attr(reply)(fs, entry);
         };
@@ -375,7 +381,9 @@ impl Filesystem for Adapter {
                 caller,
             );
             let directories = [parent.0, newparent.0];
-            fs.kernel.by_path(caller.pid, &directories, renamed).await
+            fs.kernel_side()
+                .by_path(caller.pid, &directories, renamed)
+                .await
         });
     }
 
@@ -393,9 +401,11 @@ impl Filesystem for Adapter {
         let answer = reply::entry(reply, newparent.0, name.clone());
         let scope = Scope::of(Kind::Change).inode(ino).name(newparent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
-            fs.kernel.prepare_link(ino.0)?;
+            fs.kernel_side().prepare_link(ino.0)?;
             let linked = fs.link(ino.0, newparent.0, &name, caller);
-            fs.kernel.by_path(caller.pid, &[newparent.0], linked).await
+            fs.kernel_side()
+                .by_path(caller.pid, &[newparent.0], linked)
+                .await
         });
     }
 
@@ -452,7 +462,7 @@ impl Filesystem for Adapter {
         self.answer_in(scope, asked, answer, move |fs| async move {
             let read = flags & libc::O_ACCMODE != libc::O_WRONLY;
             let created = fs
-                .kernel
+                .kernel_side()
                 .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
             fs.coherence().kernel_knows(created.0.attr.ino).await;
@@ -475,8 +485,12 @@ impl Filesystem for Adapter {
         let exclusive = flags & libc::O_EXCL != 0;
         let asked = self.asked(request, Op::Create, format_args!("{parent},,0{mode:o}"));
         self.answer(asked, reply::unnamed(reply), move |fs| async move {
-            let created = fs.kernel.create_unnamed(parent.0, modes, exclusive, caller);
-            fs.kernel.by_path(caller.pid, &[parent.0], created).await
+            let created = fs
+                .kernel_side()
+                .create_unnamed(parent.0, modes, exclusive, caller);
+            fs.kernel_side()
+                .by_path(caller.pid, &[parent.0], created)
+                .await
         });
     }
 
@@ -756,7 +770,7 @@ impl Filesystem for Adapter {
             let value = fs.get_xattr(ino.0, &name).await;
             if value == Err(Errno::STALE) {
                 // The kernel reads the ACL before it lets a user open another user's file.
-                fs.kernel.send_back(thread, None);
+                fs.kernel_side().send_back(thread);
             }
             value
         });

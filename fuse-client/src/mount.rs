@@ -1,7 +1,7 @@
 //! Mounts a volume, takes it down, and cleans up after a mount that died.
 //!
 //! - [`device`]: mounting as root, so that the type is `fuse.heliofs`; [`fusermount`]: unmounting as another user
-//! - [`ending`]: what is stored before a mount ends; [`unstored`]: what isn't, by name
+//! - [`ending`]: what is stored before a mount ends
 //! - [`guard`], [`connection`]: end what a killed process left
 //! - [`table`]: what is mounted where
 
@@ -11,7 +11,6 @@ mod ending;
 pub mod fusermount;
 pub mod guard;
 mod table;
-mod unstored;
 
 use std::io;
 use std::os::fd::AsFd;
@@ -25,18 +24,19 @@ use ending::Orders;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::BoxFuture;
 use guard::Guard;
+use heliofs_vfs::coherence::Coherence;
+use heliofs_vfs::fs::Fs;
+use heliofs_vfs::metrics::Metrics;
+use heliofs_vfs::shutdown::Shutdown;
+pub use heliofs_vfs::shutdown::{Unstored, listed};
+use heliofs_vfs::write::staging::{Staging, StagingError};
 use meta_client::Session;
 use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
 use tokio::sync::{oneshot, watch};
-pub use unstored::{Unstored, listed};
 
-use crate::coherence::Coherence;
-use crate::data::write::staging::{Staging, StagingError};
-use crate::fs::Fs;
 use crate::fuse::Adapter;
-use crate::metrics::Metrics;
 use crate::options::{AtimePolicy, MountOptions};
 
 /// What `mount` shows as the type: `fuse.heliofs`.
@@ -126,6 +126,7 @@ pub struct Mounted {
     /// `None`: it was unmounted before it was looked at.
     connection: Option<Connection>,
     orders: Orders,
+    shutdown: Shutdown,
     ended: watch::Receiver<Option<Result<(), MountError>>>,
 }
 
@@ -162,8 +163,9 @@ pub fn mount<'a>(
         set_kernel_read_ahead(&mount_point, options.kernel_read_ahead_kib);
         let (sender, ended) = watch::channel(None);
         let orders = Orders::default();
+        let shutdown = Shutdown::new(fs.clone());
         let end = ending::finish(
-            fs.clone(),
+            shutdown.clone(),
             receiver,
             mount_point.clone(),
             notifiers,
@@ -176,6 +178,7 @@ pub fn mount<'a>(
             connection: Connection::of(&mount_point),
             mount_point,
             orders,
+            shutdown,
             ended,
         })
     })

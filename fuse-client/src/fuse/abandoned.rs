@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use heliofs_vfs::coherence::Coherence;
+use heliofs_vfs::meta_cache::Found;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::scope::Scope;
 use super::signals::same_process;
-use crate::coherence::Coherence;
-use crate::meta_cache::Found;
 
 struct Running {
     scope: Scope,

@@ -11,19 +11,19 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fuser::{FileAttr, Request};
 use heliofs_proto::v1::{self, FileKind};
+use heliofs_vfs::errno::{Errno, FsResult};
+use heliofs_vfs::fs::attr::AttrChange;
+use heliofs_vfs::fs::file::Opened;
+use heliofs_vfs::fs::namespace::Looked;
+use heliofs_vfs::fs::{Caller, Entry};
+use heliofs_vfs::handles::Handles;
+use heliofs_vfs::metrics::{Metrics, Op};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::interrupts::Origin;
 use super::listing::DirPage;
 use super::reply;
-use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry};
-use crate::handles::Handles;
-use crate::kernel::file::Opened;
-use crate::metrics::{Metrics, Op};
-use crate::names::attr::AttrChange;
-use crate::names::namespace::Looked;
 
 /// In the root, unless the volume has something of this name.
 pub(super) const NAME: &[u8] = b".accesslog";

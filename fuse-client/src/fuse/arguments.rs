@@ -7,12 +7,12 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use fuser::{Request, TimeOrNow};
 use heliofs_proto::v1::{FileKind, LockKind};
+use heliofs_vfs::errno::{Errno, FsResult};
+use heliofs_vfs::fs::Caller;
+use heliofs_vfs::fs::attr::SetTime;
+use heliofs_vfs::fs::file::OpenHow;
 
 use super::scope::Kind;
-use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
-use crate::kernel::file::OpenHow;
-use crate::names::attr::SetTime;
 
 pub(super) fn caller(request: &Request) -> Caller {
     // The kernel omits the ids only for idmapped mounts, which are not enabled.

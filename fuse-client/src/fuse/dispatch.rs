@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use futures::future::poll_immediate;
+use heliofs_vfs::adapter::cancel;
+use heliofs_vfs::errno::{Errno, FsResult};
+use heliofs_vfs::fs::Fs;
 
 use super::Adapter;
 use super::abandoned::Abandoned;
@@ -13,9 +16,6 @@ use super::interrupts::Interrupts;
 use super::reply::Reply;
 use super::scope::{Kind, Scope};
 use super::signals::Pending;
-use crate::cancel;
-use crate::errno::{Errno, FsResult};
-use crate::fs::Fs;
 
 /// The requests in flight.
 #[derive(Default)]
@@ -66,12 +66,12 @@ impl Adapter {
             let fs = &fs;
             let mut work = pin!(async {
                 let turn = async {
-                    fs.kernel.moves.admit(origin.thread, op).await;
+                    fs.kernel_side().admit(origin.thread, op).await;
                     for end in earlier {
                         end.cancelled().await;
                     }
                     // What was not begun need not fail with a session that has just ended.
-                    fs.cx.renewed(&fs.session()).await;
+                    fs.kernel_side().await_session().await;
                 };
                 match kind {
                     Kind::Close | Kind::Release => turn.await,

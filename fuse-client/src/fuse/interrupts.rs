@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use fuser::Request;
+use heliofs_vfs::adapter::cancel;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::scope::Kind;
 use super::signals::{self, Pending};
-use crate::cancel;
 
 /// A healthy request ends within this time, so it ends before its killed caller does, and a fast
 /// timer cannot cancel every attempt to take a free lock.

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use heliofs_proto::v1::{self, FileKind};
+use heliofs_vfs::errno::FsResult;
+use heliofs_vfs::fs::Fs;
+use heliofs_vfs::fs::dir::Listed;
 
 use super::reply::{GENERATION, Reply, errno, file_attr, file_type};
-use crate::errno::FsResult;
-use crate::fs::Fs;
-use crate::names::dir::Listed;
 
 /// A part of a listing.
 pub(super) struct DirPage {

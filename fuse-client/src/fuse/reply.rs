@@ -6,13 +6,13 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::{self, FileKind, LockKind};
+use heliofs_vfs::adapter::Lifetimes;
+use heliofs_vfs::errno::{Errno, FsResult};
+use heliofs_vfs::fs::file::Opened;
+use heliofs_vfs::fs::namespace::Looked;
+use heliofs_vfs::fs::{Entry, Fs};
 
 use super::access_log;
-use crate::errno::{Errno, FsResult};
-use crate::fs::{Entry, Fs};
-use crate::kernel::Lifetimes;
-use crate::kernel::file::Opened;
-use crate::names::namespace::Looked;
 
 /// Inode numbers are never reused.
 pub(super) const GENERATION: Generation = Generation(0);
@@ -97,7 +97,7 @@ fn with_lifetime(
     if name.is_some() {
         coherence.kernel_given(entry.attr.ino);
     }
-    let lifetime = fs.kernel.lifetimes(entry, name);
+    let lifetime = fs.kernel_side().lifetimes(entry, name);
     answer(lifetime, &attr);
 }
 

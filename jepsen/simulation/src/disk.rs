@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs, io};
 
-use fuse_client::StagingOptions;
-use fuse_client::write::staging::Staging;
+use heliofs_vfs::StagingOptions;
+use heliofs_vfs::write::staging::Staging;
 use nix::sys::statvfs::statvfs;
 
 use crate::machine::pause;

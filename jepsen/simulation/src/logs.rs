@@ -13,7 +13,7 @@ use tracing_subscriber::prelude::*;
 use crate::machine::elapsed;
 
 const TRACED: &str =
-    "simulate=info,meta_leader=debug,meta_client=debug,fuse_client=debug,blockstore=debug";
+    "simulate=info,meta_leader=debug,meta_client=debug,heliofs_vfs=debug,blockstore=debug";
 
 /// The fields of all errors that mounts have logged. A process runs one schedule.
 static ERRORS: Mutex<String> = Mutex::new(String::new());
@@ -22,7 +22,7 @@ struct KeepErrors;
 
 impl<S: Subscriber> Layer<S> for KeepErrors {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        if event.metadata().target().starts_with("fuse_client") {
+        if event.metadata().target().starts_with("heliofs_vfs") {
             event.record(&mut |_: &Field, value: &dyn Debug| {
                 writeln!(ERRORS.lock(), "{value:?}").expect("a string can grow");
             });

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use blockstore::layers::failing::{FailingStore, Rates};
 use blockstore::{Bucket, SegmentStore, StoreOptions};
-use fuse_client::fs::attr::AttrChange;
-use fuse_client::fs::data::WriteHow;
-use fuse_client::fs::file::{FileHandle, OpenHow};
-use fuse_client::fs::lock::LockRange;
-use fuse_client::fs::namespace::{Looked, NewNode};
-use fuse_client::fs::{Caller, Entry};
-use fuse_client::write::staging::Staging;
-use fuse_client::{Coherence, Errno, Fs, FsOptions, FsResult};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, LockKind, command::Op};
+use heliofs_vfs::fs::attr::AttrChange;
+use heliofs_vfs::fs::data::WriteHow;
+use heliofs_vfs::fs::file::{FileHandle, OpenHow};
+use heliofs_vfs::fs::lock::LockRange;
+use heliofs_vfs::fs::namespace::{Looked, NewNode};
+use heliofs_vfs::fs::{Caller, Entry};
+use heliofs_vfs::write::staging::Staging;
+use heliofs_vfs::{Coherence, Errno, Fs, FsOptions, FsResult};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use prometheus::Registry;
@@ -133,7 +133,7 @@ impl Mount {
         let exported = (!Variant::Uncounted.is_on()).then_some(&registry);
         let (runtime, metrics) = (
             tokio::runtime::Handle::current(),
-            fuse_client::metrics::Metrics::new(NAME, exported)?,
+            heliofs_vfs::metrics::Metrics::new(NAME, exported)?,
         );
         let (staging, found) = folder.map(Folder::take).transpose()?.unzip();
         let fs = Fs::start(

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::rc::Rc;
 
-use fuse_client::{Errno, FsResult};
 use heliofs_jepsen::counter::Counting;
 use heliofs_jepsen::stream::{self, Growing};
 use heliofs_jepsen::{Event, History, Kind, Op, publish};
+use heliofs_vfs::{Errno, FsResult};
 
 use crate::invariants::{self, blocks, covering, listings, locks, refusals};
 use crate::machine::{elapsed, pause};

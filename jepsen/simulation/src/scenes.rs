@@ -17,8 +17,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuse_client::{Errno, FsResult};
 use heliofs_proto::v1::command::Op;
+use heliofs_vfs::{Errno, FsResult};
 use tokio::time::timeout;
 
 use crate::cluster::Cluster;

@@ -1,6 +1,6 @@
 //! A file that was closed successfully has its content, unless the writer died or was partitioned.
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 
 /// `found` is the result of reading the file `name`, which was closed with the content `closed`.
 pub(crate) fn check(name: &str, closed: &[u8], found: FsResult<Vec<u8>>) {

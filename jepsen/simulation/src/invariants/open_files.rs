@@ -1,6 +1,6 @@
 //! An open file exists until it is closed, as long as its session lives.
 
-use fuse_client::{Errno, FsResult};
+use heliofs_vfs::{Errno, FsResult};
 use meta_client::Session;
 
 /// `read` is of a file that was opened in `session`.

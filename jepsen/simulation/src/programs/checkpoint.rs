@@ -1,7 +1,7 @@
 //! A program writes a file under a temporary path and publishes it without fsync. Others read it.
 
-use fuse_client::{Errno, FsResult};
 use heliofs_jepsen::stream;
+use heliofs_vfs::{Errno, FsResult};
 
 use super::{LENGTHS, Program};
 use crate::invariants::published;

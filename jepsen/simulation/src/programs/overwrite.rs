@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 
 use super::{LENGTHS, Program};
 use crate::invariants::covering::{self, Write};

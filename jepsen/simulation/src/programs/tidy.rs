@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 use rand::seq::IteratorRandom;
 
 use super::Program;

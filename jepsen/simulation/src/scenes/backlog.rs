@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 
 use super::{any_directory, content, save, warm_up};
 use crate::cluster::Cluster;

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use fuse_client::{Errno, FsResult};
+use heliofs_vfs::{Errno, FsResult};
 
 use super::{any_directory, content, save, warm_up};
 use crate::invariants::{broken, closes, losses};

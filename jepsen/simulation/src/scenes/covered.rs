@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuse_client::FsResult;
-use fuse_client::fs::Caller;
-use fuse_client::fs::file::OpenHow;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
+use heliofs_vfs::FsResult;
+use heliofs_vfs::fs::Caller;
+use heliofs_vfs::fs::file::OpenHow;
 use tokio::time::timeout;
 
 use super::{content, elect, save};

@@ -1,6 +1,6 @@
 //! A mount dies after it has published files, or synced their directory.
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 
 use super::{any_directory, content, save, warm_up};
 use crate::invariants::{broken, closes, published};

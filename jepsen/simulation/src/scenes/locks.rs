@@ -1,6 +1,6 @@
 //! No write takes effect under a later lock than its own.
 
-use fuse_client::FsResult;
+use heliofs_vfs::FsResult;
 
 use super::content;
 use crate::invariants::broken;

@@ -4,8 +4,8 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use fuse_client::FsResult;
 use futures::future::try_join_all;
+use heliofs_vfs::FsResult;
 
 use super::{elect, mount, save};
 use crate::cluster::Cluster;

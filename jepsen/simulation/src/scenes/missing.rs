@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fuse_client::{Errno, FsResult};
+use heliofs_vfs::{Errno, FsResult};
 
 use super::elect;
 use crate::cluster::Cluster;

@@ -2,10 +2,10 @@
 
 use std::pin::pin;
 
-use fuse_client::fs::Caller;
-use fuse_client::fs::attr::AttrChange;
-use fuse_client::{Errno, FsResult};
 use futures::FutureExt;
+use heliofs_vfs::fs::Caller;
+use heliofs_vfs::fs::attr::AttrChange;
+use heliofs_vfs::{Errno, FsResult};
 
 use super::{content, save};
 use crate::invariants::broken;

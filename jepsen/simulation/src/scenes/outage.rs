@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use fuse_client::fs::Caller;
-use fuse_client::fs::attr::{AttrChange, SetTime};
-use fuse_client::{Errno, FsResult};
+use heliofs_vfs::fs::Caller;
+use heliofs_vfs::fs::attr::{AttrChange, SetTime};
+use heliofs_vfs::{Errno, FsResult};
 use tokio::time::timeout;
 
 use super::{any_directory, content, elect, save, warm_up};

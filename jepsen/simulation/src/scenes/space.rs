@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use fuse_client::{Errno, FsResult};
 use heliofs_proto::v1::{self, QuotaKind, command::Op};
+use heliofs_vfs::{Errno, FsResult};
 use meta_leader::Node;
 
 use super::{content, elect, save};

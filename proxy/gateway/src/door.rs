@@ -12,12 +12,12 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::serve::{Listener, ListenerExt};
+use heliofs_cache::readiness::{self, Readiness};
 use prometheus::{HistogramOpts, HistogramVec, Registry};
 use s3s::service::S3Service;
 use tokio_util::sync::CancellationToken;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
-use crate::readiness::{self, Readiness};
 use crate::swift::Swift;
 
 /// Which operation a request turned out to be, and whose key it has.

@@ -46,10 +46,11 @@ impl<T> Default for Threads<T> {
 
 /// How long the kernel may cache the two parts of a reply.
 #[derive(Clone, Copy)]
-pub(crate) struct Lifetimes {
-    pub(crate) attr: Duration,
-    /// Never longer than `attr`.
-    pub(crate) name: Duration,
+pub struct Lifetimes {
+    /// For the attributes.
+    pub attr: Duration,
+    /// For the name. Never longer than `attr`.
+    pub name: Duration,
 }
 
 /// See the module.

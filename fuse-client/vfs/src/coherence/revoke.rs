@@ -12,13 +12,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fuser::{INodeNo, Notifier};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
 use super::Coherence;
 use super::dentries::{Dentries, Dentry, Name};
+use crate::invalidation::EntryNotifier;
 
 /// A thread that revalidates an entry sets the new timeout when it runs again, which would undo an
 /// expiry in between. Nothing tells when it has run, so the expiry is repeated after this time.
@@ -95,7 +95,12 @@ impl Coherence {
     }
 
     /// Runs on a notifier thread, and blocks while the kernel has `parent` locked.
-    pub(super) fn tell_names(&self, notifier: &Notifier, parent: u64, names: &HashSet<Bytes>) {
+    pub(super) fn tell_names(
+        &self,
+        notifier: &impl EntryNotifier,
+        parent: u64,
+        names: &HashSet<Bytes>,
+    ) {
         let (mut again, mut settled) = (Vec::new(), Instant::now());
         for name in names {
             let name = (parent, &name[..]);
@@ -124,16 +129,16 @@ impl Coherence {
     }
 
     /// Returns whether the kernel took the notification. Otherwise the entry has to time out.
-    fn tell_entry(&self, notifier: &Notifier, (parent, name): Name<'_>) -> bool {
+    fn tell_entry(&self, notifier: &impl EntryNotifier, (parent, name): Name<'_>) -> bool {
         // Replies that were recorded before this point must reach the kernel first.
         drop(self.gate.write());
         // As late as possible: the name may stand for a new, valid entry by now.
         let valid = self.dentries.lock().begin_notifying((parent, name));
-        let (directory, name) = (INodeNo(parent), OsStr::from_bytes(name));
+        let name = OsStr::from_bytes(name);
         let told = expire_or_drop(
             valid.map(|it| it.is_directory),
-            || notifier.expire_entry(directory, name),
-            || notifier.inval_entry(directory, name),
+            || notifier.expire(parent, name),
+            || notifier.invalidate(parent, name),
         );
         self.dentries.lock().end_notifying(parent);
         told.inspect_err(

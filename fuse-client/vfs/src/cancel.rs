@@ -26,13 +26,13 @@ fn is(state: State) -> bool {
 }
 
 /// Gives `operation` its own cancellation state.
-pub(crate) fn scope<F: Future>(operation: F) -> impl Future<Output = F::Output> {
+pub fn scope<F: Future>(operation: F) -> impl Future<Output = F::Output> {
     STATE.scope(Cell::new(State::Running), operation)
 }
 
 /// Cancels the current operation, unless that is too late. Nothing is woken: the caller runs in the
 /// same task and polls the operation next.
-pub(crate) fn request() {
+pub fn request() {
     if is(State::Running) {
         STATE.with(|state| state.set(State::Cancelled));
     }
@@ -45,7 +45,8 @@ pub(crate) fn too_late() {
     }
 }
 
-pub(crate) fn is_too_late() -> bool {
+/// Whether the current operation has taken effect and can no longer be cancelled.
+pub fn is_too_late() -> bool {
     is(State::TooLate)
 }
 
@@ -58,7 +59,7 @@ pub(crate) fn check() -> FsResult<()> {
 }
 
 /// Ends when the operation is cancelled.
-pub(crate) fn requested() -> impl Future<Output = ()> {
+pub fn requested() -> impl Future<Output = ()> {
     poll_fn(|_| match is(State::Cancelled) {
         true => Poll::Ready(()),
         false => Poll::Pending,
@@ -66,7 +67,7 @@ pub(crate) fn requested() -> impl Future<Output = ()> {
 }
 
 /// Awaits `wait`, or drops it and fails with EINTR. A result that is ready wins over cancellation.
-pub(crate) async fn point<F: Future>(wait: F) -> FsResult<F::Output> {
+pub async fn point<F: Future>(wait: F) -> FsResult<F::Output> {
     check()?;
     let mut wait = pin!(wait);
     poll_fn(|context| match wait.as_mut().poll(context) {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use blockstore::{FrameRange, StoreError};
 use bytes::Bytes;
-use fuse_client::Fs;
-use fuse_client::read::extents::{ExtentMap, Part, Source};
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FsError};
+use heliofs_vfs::Fs;
+use heliofs_vfs::read::extents::{ExtentMap, Part, Source};
 use meta_client::ClientError;
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};

@@ -1,7 +1,7 @@
 //! Why there is no answer, whatever the protocol.
 
-use fuse_client::Errno;
 use heliofs_proto::v1::FsError;
+use heliofs_vfs::Errno;
 use meta_client::ClientError;
 
 /// See the module.

@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuse_client::Fs;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind, FsError, command::Op};
+use heliofs_vfs::Fs;
 use meta_client::{ClientError, Session};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -41,7 +41,7 @@ pub fn listed(files: &[impl std::fmt::Display]) -> String {
 }
 
 /// Says of each inode what is known of it, in the order of their paths.
-pub(super) async fn describe(fs: &Arc<Fs>, inos: &[u64]) -> Vec<Unstored> {
+pub(crate) async fn describe(fs: &Arc<Fs>, inos: &[u64]) -> Vec<Unstored> {
     let mut paths = fs.cx.paths(inos).await;
     let dirty = fs.data.dirty.lock();
     let described = inos.iter().map(|ino| {

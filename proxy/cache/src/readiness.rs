@@ -13,8 +13,8 @@ pub trait Readiness: Send + Sync {
     fn is_superseded(&self) -> bool;
 }
 
-/// The response to a readiness probe.
-pub(crate) fn respond(unready: Option<&str>) -> Response {
+/// The HTTP response to a readiness probe: 200, or 503 with the reason from [`Readiness::unready`].
+pub fn respond(unready: Option<&str>) -> Response {
     match unready {
         None => "ok\n".into_response(),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),

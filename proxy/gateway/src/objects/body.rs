@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fuse_client::Placed;
 use futures::{Stream, StreamExt};
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1;
+use heliofs_vfs::Placed;
 use md5::{Digest, Md5};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -36,7 +36,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fuser::Notifier;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::Position;
 use heliofs_proto::planted::Bug;
@@ -56,6 +55,8 @@ use crate::nameless::Nameless;
 use crate::names::dir::DirHandle;
 use crate::notices::{Notices, Outdated};
 use crate::outbox::ahead::Ahead;
+
+pub use crate::invalidation::EntryNotifier;
 
 /// Threads that tell the kernel of files: each may wait for a page that is being read.
 const FILE_NOTIFIERS: usize = 8;
@@ -408,7 +409,7 @@ impl Coherence {
     /// Starts the threads that tell the kernel; they end after [`Coherence::close`].
     pub fn start_notifiers(
         self: &Arc<Self>,
-        notifier: &Notifier,
+        notifier: &impl EntryNotifier,
         device: BorrowedFd<'_>,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         self.has_kernel.store(true, Ordering::Release);
@@ -447,7 +448,12 @@ impl Coherence {
         }
     }
 
-    fn tell(&self, (notifier, device): (&Notifier, &Device), ino: u64, outdated: &Outdated) {
+    fn tell(
+        &self,
+        (notifier, device): (&impl EntryNotifier, &Device),
+        ino: u64,
+        outdated: &Outdated,
+    ) {
         // Answers that were checked before the cache was corrected are written now; see the module.
         drop(self.gate.write());
         if Bug::DroppedNotices.is_planted() {

@@ -1,0 +1,107 @@
+//! What the FUSE adapter needs beyond [`Fs`]. It is not a stable API.
+
+use crate::errno::{Errno, FsResult};
+use crate::fs::{Caller, Entry, Fs};
+use crate::kernel::file::{OpenHow, Opened};
+use crate::metrics::Op;
+
+pub use crate::invalidation::Device;
+pub use crate::kernel::Lifetimes;
+
+/// Cancels operations whose caller was interrupted.
+pub mod cancel {
+    pub use crate::cancel::{is_too_late, point, request, scope};
+}
+
+/// The operations of a file system that only make sense for requests from a kernel.
+#[derive(Clone, Copy)]
+pub struct KernelSide<'a>(&'a Fs);
+
+impl Fs {
+    #[doc(hidden)]
+    pub fn kernel_side(&self) -> KernelSide<'_> {
+        KernelSide(self)
+    }
+}
+
+impl KernelSide<'_> {
+    /// Pauses `thread` before a request while it would get in the way of a directory move.
+    pub async fn admit(self, thread: u32, op: Op) {
+        self.0.kernel.moves.admit(thread, op).await;
+    }
+
+    /// If the session has ended, waits a limited time for the next one.
+    pub async fn await_session(self) {
+        self.0.cx.renewed(&self.0.session()).await;
+    }
+
+    /// Ends when [`Fs::stop`] is called.
+    pub async fn stopped(self) {
+        self.0.cx.stop.cancelled().await;
+    }
+
+    /// Runs an operation of `thread` on names in `directories`, which another client may remove.
+    pub fn by_path<T>(
+        self,
+        thread: u32,
+        directories: &[u64],
+        operation: impl Future<Output = FsResult<T>>,
+    ) -> impl Future<Output = FsResult<T>> {
+        self.0.kernel.by_path(thread, directories, operation)
+    }
+
+    /// The error for `thread` when one of `directories` on its path has been removed.
+    pub fn vanished(self, thread: u32, directories: &[u64]) -> Errno {
+        self.0.kernel.vanished(thread, directories)
+    }
+
+    /// Records that `thread` gets ESTALE before an open, so the kernel will resolve the path again.
+    pub fn send_back(self, thread: u32) {
+        self.0.kernel.send_back(thread, None);
+    }
+
+    /// Records that the kernel has removed `name` from `parent`.
+    pub fn removed(self, parent: u64, name: &[u8]) {
+        self.0.coherence().dentries.lock().remove((parent, name));
+    }
+
+    /// Like [`Fs::create`]. `read` says whether the file is opened for reading.
+    pub async fn create(
+        self,
+        parent: u64,
+        name: &[u8],
+        modes: (u32, u32),
+        exclusive: bool,
+        (how, read): (OpenHow, bool),
+        caller: Caller,
+    ) -> FsResult<(Entry, Opened)> {
+        self.0
+            .kernel
+            .create(parent, name, modes, exclusive, (how, read), caller)
+            .await
+    }
+
+    /// Creates and opens a file for `O_TMPFILE`.
+    pub async fn create_unnamed(
+        self,
+        parent: u64,
+        modes: (u32, u32),
+        exclusive: bool,
+        caller: Caller,
+    ) -> FsResult<(Entry, Opened)> {
+        self.0
+            .kernel
+            .create_unnamed(parent, modes, exclusive, caller)
+            .await
+    }
+
+    /// Keeps the data of an unnamed file that is about to be linked.
+    pub fn prepare_link(self, ino: u64) -> FsResult<()> {
+        self.0.kernel.prepare_link(ino)
+    }
+
+    /// Records a reply and decides how long the kernel may cache it. Call it under the gate.
+    pub fn lifetimes(self, entry: &Entry, name: Option<(u64, &[u8])>) -> Lifetimes {
+        self.0.kernel.lifetimes(entry, name)
+    }
+}

@@ -1,0 +1,69 @@
+//! Tells the kernel that what it knows of an inode is outdated. fuser's notifier does so, too, but does not say whether the kernel
+//! knows the inode at all. For names fuser's is enough: the kernel waits for a name that it is just learning, and forgets it then.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::BorrowedFd;
+
+/// Source: `FUSE_NOTIFY_INVAL_INODE` in include/uapi/linux/fuse.h.
+const INVAL_INODE: i32 = 2;
+
+/// `fuse_out_header` and `fuse_notify_inval_inode_out`.
+const LENGTH: usize = 40;
+
+/// Invalidates directory entries in the kernel's cache. Both calls may block while the kernel has
+/// the parent directory locked.
+pub trait EntryNotifier: Clone + Send + 'static {
+    /// Makes the kernel revalidate `name` in directory `parent` at its next use.
+    ///
+    /// Errors: the kernel does not support `FUSE_EXPIRE_ONLY`, or the connection has ended.
+    fn expire(&self, parent: u64, name: &OsStr) -> io::Result<()>;
+
+    /// Makes the kernel drop `name` in directory `parent`, with any mounts below it.
+    ///
+    /// Errors: the connection has ended.
+    fn invalidate(&self, parent: u64, name: &OsStr) -> io::Result<()>;
+}
+
+#[cfg(feature = "fuser")]
+impl EntryNotifier for fuser::Notifier {
+    fn expire(&self, parent: u64, name: &OsStr) -> io::Result<()> {
+        self.expire_entry(fuser::INodeNo(parent), name)
+    }
+
+    fn invalidate(&self, parent: u64, name: &OsStr) -> io::Result<()> {
+        self.inval_entry(fuser::INodeNo(parent), name)
+    }
+}
+
+/// The connection's device, to write such notices to.
+pub struct Device(File);
+
+impl Device {
+    /// Errors: no file descriptor is left.
+    pub fn of(device: BorrowedFd<'_>) -> io::Result<Self> {
+        Ok(Self(device.try_clone_to_owned()?.into()))
+    }
+
+    /// The kernel forgets attributes, and pages from `offset` on unless that is negative.
+    ///
+    /// Errors: `NotFound` if it does not know the inode.
+    pub fn outdate(&self, ino: u64, offset: i64) -> io::Result<()> {
+        (&self.0).write_all(&message(ino, offset))
+    }
+}
+
+fn message(ino: u64, offset: i64) -> Vec<u8> {
+    // No request is answered, and the pages up to the end are meant.
+    let (request, length) = (0u64, 0i64);
+    [
+        &(LENGTH as u32).to_ne_bytes()[..],
+        &INVAL_INODE.to_ne_bytes(),
+        &request.to_ne_bytes(),
+        &ino.to_ne_bytes(),
+        &offset.to_ne_bytes(),
+        &length.to_ne_bytes(),
+    ]
+    .concat()
+}

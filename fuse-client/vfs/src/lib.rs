@@ -1,0 +1,48 @@
+//! The heliofs file system client: a file system on a metadata session and a segment store.
+//!
+//! The FUSE mount, the gateway and the path API of `heliofs-sdk` are all built on [`Fs`]. Most
+//! programs should use the path API instead of this crate.
+//!
+//! - [`fs`]: the operations, by inode number and file handle
+//! - [`coherence`]: keeps the caches consistent with other clients
+//! - [`meta_cache`], [`nameless`], [`inode`] and [`handles`]: cached metadata and open files
+//! - [`mod@write`] and [`read`]: the data path
+//! - [`compact`]: rewrites sparse segments
+//! - [`shutdown`]: flushes everything before the client stops, and reports what is lost
+
+#[doc(hidden)]
+pub mod adapter;
+mod cancel;
+pub mod clock;
+pub mod coherence;
+pub mod compact;
+mod context;
+mod data;
+pub mod errno;
+#[cfg(test)]
+mod fixtures;
+pub mod fs;
+pub mod handles;
+pub mod inode;
+mod invalidation;
+mod kernel;
+pub mod meta_cache;
+pub mod metrics;
+pub mod nameless;
+mod names;
+mod notices;
+pub mod options;
+mod outbox;
+pub mod shutdown;
+mod space;
+mod unstored;
+mod upkeep;
+
+pub use coherence::Coherence;
+pub use data::{read, write};
+pub use errno::{Errno, FsResult};
+pub use fs::Fs;
+pub use options::{AtimePolicy, CompactionOptions, FsOptions};
+pub use outbox::ahead;
+pub use write::staging::{StagingError, StagingOptions};
+pub use write::whole::Placed;
