@@ -1,9 +1,10 @@
 //! What the FUSE adapter needs beyond [`Fs`]. It is not a stable API.
 
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry, Fs};
+use crate::fs::Fs;
 use crate::kernel::file::{OpenHow, Opened};
 use crate::metrics::Op;
+use crate::types::{Caller, Entry};
 
 pub use crate::invalidation::Device;
 pub use crate::kernel::Lifetimes;

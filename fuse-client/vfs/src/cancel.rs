@@ -59,7 +59,7 @@ pub(crate) fn check() -> FsResult<()> {
 }
 
 /// Ends when the operation is cancelled.
-pub fn requested() -> impl Future<Output = ()> {
+pub(crate) fn requested() -> impl Future<Output = ()> {
     poll_fn(|_| match is(State::Cancelled) {
         true => Poll::Ready(()),
         false => Poll::Pending,

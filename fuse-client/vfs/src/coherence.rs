@@ -25,6 +25,7 @@
 
 mod dentries;
 mod revoke;
+mod shared;
 
 use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
@@ -45,16 +46,16 @@ use meta_client::{HolderNotice, Recalled, Watcher};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, watch};
 
-use self::revoke::SharedDentries;
-use crate::data::write::budget::Budget;
-use crate::fs::KERNEL_LIFETIME_MAX;
+use self::shared::SharedDentries;
+use crate::buffer::budget::Budget;
+use crate::deferred::ahead::Ahead;
+use crate::dir_handle::DirHandle;
 use crate::inode::{InodeTable, Privileges};
 use crate::invalidation::Device;
 use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
-use crate::names::dir::DirHandle;
 use crate::notices::{Notices, Outdated};
-use crate::outbox::ahead::Ahead;
+use crate::types::KERNEL_LIFETIME_MAX;
 
 pub use crate::invalidation::EntryNotifier;
 

@@ -19,7 +19,7 @@ use heliofs_proto::v1::{self, command::Op, maintain::Ask, maintained::Answer};
 use meta_client::{ClientError, Session};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::data::write::pieces::FILE_PAGE_BYTES;
+use crate::buffer::pieces::FILE_PAGE_BYTES;
 use crate::data::write::segment_ids::SegmentIds;
 
 /// Moves in one command: what the cluster takes.
@@ -528,7 +528,7 @@ fn union(placed: &[Placed]) -> Vec<(u64, u64)> {
 /// Where a copy of a frame's bytes `from..to` begins: where it had better be read from one page ([`Frame::lead`] saw to that), it
 /// stays where it is within that.
 ///
-/// [`Frame::lead`]: crate::data::write::pieces::Frame::lead
+/// [`Frame::lead`]: crate::buffer::pieces::Frame::lead
 fn aligned(from: u64, to: u64) -> u64 {
     match to - from > PAGE_BYTES as u64 {
         true => from - from % FILE_PAGE_BYTES,

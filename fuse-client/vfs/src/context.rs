@@ -16,11 +16,11 @@ use tokio_util::sync::CancellationToken;
 use crate::clock::Clock;
 use crate::coherence::Coherence;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Entry;
 use crate::meta_cache::Generation;
 use crate::metrics::Metrics;
 use crate::options::FsOptions;
 use crate::space::Space;
+use crate::types::Entry;
 
 /// A question that the end of a session left without an answer waits this long for the next one: less than programs wait for a
 /// leader.

@@ -6,8 +6,7 @@ pub(crate) mod handle;
 pub mod read;
 pub mod write;
 
-use std::collections::{BTreeMap, HashMap, VecDeque, btree_map};
-use std::ops::Range;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::time::Instant;
@@ -21,10 +20,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use self::write::backlog::Backlog;
 use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
-use self::write::staging::Staging;
 use crate::context::Context;
 use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
+use crate::staging::Staging;
 
 /// Full segments built and uploaded at once; more wait with their bytes where they are.
 const UPLOADS_MAX: usize = 16;
@@ -172,10 +171,4 @@ impl Data {
         });
         held.map(|inode| inode.ino).collect()
     }
-}
-
-/// Of disjoint runs by their first offset, those that may reach into `range`: the first one may end before it.
-fn reaching<V>(runs: &BTreeMap<u64, V>, range: Range<u64>) -> btree_map::Range<'_, u64, V> {
-    let first = runs.range(..=range.start).next_back();
-    runs.range(first.map_or(range.start, |(&start, _)| start)..range.end)
 }

@@ -2,6 +2,8 @@
 //!
 //! | part | what it has |
 //! |---|---|
+//! | `types`, `meta_cache`, `staging`, `buffer`, `inode`, `deferred` | state, without network I/O |
+//! | `coherence` | all cached state, and its invalidation |
 //! | `context` | session, caches, options |
 //! | `outbox` | held directories, and the changes on their way to the cluster |
 //! | `data` | buffers, staging, the bucket |
@@ -17,7 +19,6 @@ use std::time::Duration;
 
 use blockstore::SegmentStore;
 use bytes::Bytes;
-use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
@@ -25,7 +26,6 @@ use crate::coherence::Coherence;
 use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
-use crate::data::write::staging::Staging;
 use crate::data::write::whole::Placed;
 use crate::errno::FsResult;
 use crate::inode::Inode;
@@ -33,55 +33,21 @@ use crate::kernel::Kernel;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
 use crate::kernel::file::{OpenHow, Opened};
 use crate::kernel::lock::LockRange;
-use crate::meta_cache::Generation;
 use crate::metrics::Metrics;
 use crate::names::Names;
-use crate::names::attr::AttrChange;
 use crate::names::dir::Listed;
-use crate::names::namespace::{Looked, NewNode};
+use crate::names::namespace::Looked;
 use crate::names::xattr::SetXattrHow;
 use crate::options::FsOptions;
 use crate::outbox::Outbox;
+use crate::staging::Staging;
+use crate::types::AttrChange;
+use crate::types::NewNode;
 use crate::upkeep::Upkeep;
 
 pub use crate::kernel::{content as data, file, lock};
 pub use crate::names::{attr, dir, namespace, xattr};
-
-/// How long the kernel may keep attributes and names at most: the lease.
-pub const KERNEL_LIFETIME_MAX: Duration = Duration::from_secs(1);
-
-/// Who asks.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Caller {
-    /// Effective user.
-    pub uid: u32,
-    /// Effective group.
-    pub gid: u32,
-    /// Thread, in the mount's process name space; 0 if it lies outside.
-    pub pid: u32,
-}
-
-impl From<Caller> for v1::Caller {
-    fn from(caller: Caller) -> Self {
-        Self {
-            uid: caller.uid,
-            gid: caller.gid,
-            pid: caller.pid,
-            snapshot: false,
-        }
-    }
-}
-
-/// Attributes as an operation answers them.
-#[derive(Clone, Copy, Debug)]
-pub struct Entry {
-    /// With uncommitted data shown.
-    pub attr: v1::Attr,
-    /// The volume's position that they reflect.
-    pub at: Position,
-    /// The cache's generation when they were asked for.
-    pub generation: Generation,
-}
+pub use crate::types::{Caller, Entry, KERNEL_LIFETIME_MAX};
 
 /// See the module. Shared by `Arc`.
 pub struct Fs {

@@ -6,21 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use blockstore::FrameNumber;
-use heliofs_proto::ids::Position;
+use heliofs_proto::ids::{Position, SessionId};
 use heliofs_proto::v1;
 use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::data::read::extents::ExtentMap;
-use crate::data::write::batches::Batches;
-use crate::data::write::budget::{Budget, Share};
-use crate::data::write::conflict::Base;
-use crate::data::write::pieces::Pieces;
-use crate::data::write::reserve::Promise;
-use crate::data::write::staging::StagedRecord;
-use crate::data::write::stored::Stored;
+use crate::base::Base;
+use crate::buffer::batches::Batches;
+use crate::buffer::budget::{Budget, Share};
+use crate::buffer::extents::ExtentMap;
+use crate::buffer::pieces::Pieces;
 use crate::errno::Errno;
+use crate::staging::StagedRecord;
+
+pub use crate::buffer::stored::Uploaded;
 
 /// See the module.
 #[derive(Debug)]
@@ -39,6 +38,18 @@ pub struct Inode {
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
     budget: Arc<Budget>,
+}
+
+/// What has been promised about a file's dirty data. It changes under the inode's lock.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Promise {
+    /// The session and the scope whose reservation covers all of the data.
+    pub(crate) reservation: Option<(SessionId, u64)>,
+    /// No `close` or `fsync` has acknowledged any of it. This is false for staged data that an
+    /// earlier mount has left.
+    pub(crate) is_unacknowledged: bool,
+    /// Nothing has been written since a `close` returned early.
+    pub(crate) is_closed: bool,
 }
 
 /// What the file's content is, as far as the server told.
@@ -95,11 +106,6 @@ impl Trouble {
         }
     }
 }
-
-/// An upload's result: the segment and its frames, in the order of the batch, each with its [`Frame::lead`].
-///
-/// [`Frame::lead`]: crate::data::write::pieces::Frame::lead
-pub type Uploaded = Result<(Arc<Stored>, Vec<(FrameNumber, u32)>), Errno>;
 
 /// The mutable part.
 #[derive(Debug, Default)]

@@ -27,10 +27,10 @@ use self::vanished::LookingAgain;
 use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
-use crate::fs::{Entry, KERNEL_LIFETIME_MAX};
 use crate::handles::Handles;
 use crate::names::Names;
 use crate::outbox::Outbox;
+use crate::types::{Entry, KERNEL_LIFETIME_MAX};
 
 /// Threads that are remembered.
 const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");

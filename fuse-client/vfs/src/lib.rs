@@ -12,12 +12,17 @@
 
 #[doc(hidden)]
 pub mod adapter;
+mod base;
+mod buffer;
 mod cancel;
+mod cause;
 pub mod clock;
 pub mod coherence;
 pub mod compact;
 mod context;
 mod data;
+mod deferred;
+mod dir_handle;
 pub mod errno;
 #[cfg(test)]
 mod fixtures;
@@ -35,14 +40,16 @@ pub mod options;
 mod outbox;
 pub mod shutdown;
 mod space;
+mod staging;
+mod types;
 mod unstored;
 mod upkeep;
 
 pub use coherence::Coherence;
 pub use data::{read, write};
+pub use deferred::ahead;
 pub use errno::{Errno, FsResult};
 pub use fs::Fs;
 pub use options::{AtimePolicy, CompactionOptions, FsOptions};
-pub use outbox::ahead;
 pub use write::staging::{StagingError, StagingOptions};
 pub use write::whole::Placed;

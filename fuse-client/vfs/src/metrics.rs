@@ -7,7 +7,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
 };
 
-use crate::data::write::loss::Cause;
+use crate::cause::Cause;
 
 macro_rules! ops {
     ($($op:ident = $name:literal,)*) => {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::context::Context;
 use crate::data::Data;
+use crate::dir_handle::DirHandle;
 use crate::handles::Handles;
 use crate::outbox::Outbox;
 
@@ -24,7 +25,7 @@ pub(crate) struct Names {
     pub(crate) cx: Arc<Context>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) data: Arc<Data>,
-    dirs: Handles<dir::DirHandle>,
+    dirs: Handles<DirHandle>,
 }
 
 impl Names {

@@ -1,8 +1,7 @@
 //! Settings of the file system client: values only.
 
+use std::path::PathBuf;
 use std::time::Duration;
-
-use crate::data::write::staging::StagingOptions;
 
 /// When reading a file updates its access time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -44,6 +43,22 @@ pub struct FsOptions {
     pub staging: Option<StagingOptions>,
     /// How this mount takes its turn at compacting sparse segments; `None`: it does not.
     pub compaction: Option<CompactionOptions>,
+}
+
+/// How a staging folder is used.
+#[derive(Clone, Debug)]
+pub struct StagingOptions {
+    /// Created if missing.
+    pub directory: PathBuf,
+    /// Stage what is written. Otherwise only what an earlier mount has left is stored.
+    pub active: bool,
+    /// Staging stops when less than this part of the file system is free, 0.0..=1.0.
+    pub free_ratio: f64,
+    /// Staged data is uploaded after this time at the latest, if nobody asks for it earlier.
+    pub upload_delay: Duration,
+    /// Longest that another mount waits for a file with staged data while the bucket takes nothing of this mount. Who waits gets an
+    /// error before, and may try again. `Duration::MAX` never gives up.
+    pub recall_wait: Duration,
 }
 
 /// Compaction in the background.

@@ -1,16 +1,10 @@
 //! The way of every change to the cluster. Changes in held directories are answered first and sent later, in order; all others wait
 //! until those have taken effect.
 //!
-//! - [`ahead`]: what is known of held directories, and what may be answered
-//! - `queue`: orders namespace operations and data commits; `turn`: waits for a place in it
-//! - `rejection`: what a rejected operation cancels; `losses`: what programs have yet to be told
+//! - `turn`: waits for a place in the queue of [`crate::deferred`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
 
-pub mod ahead;
 mod holding;
-pub(crate) mod losses;
-pub(crate) mod queue;
-mod rejection;
 mod send;
 mod turn;
 
@@ -26,16 +20,16 @@ use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 use scopeguard::guard;
 
-use self::ahead::{Plan, State};
-use self::losses::Lost;
-use self::queue::Request;
 pub(crate) use self::send::Fate;
 use crate::cancel;
 use crate::context::{Changed, Context};
+use crate::deferred::ahead::{Plan, State};
+use crate::deferred::losses::Lost;
+use crate::deferred::queue::Request;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
 use crate::meta_cache::pinned::Pins;
 use crate::meta_cache::{Found, Generation, position_of};
+use crate::types::Caller;
 
 /// Changes that travel together.
 const BATCH: usize = 64;

@@ -26,9 +26,9 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::data::Data;
-use crate::fs::KERNEL_LIFETIME_MAX;
 use crate::kernel::Kernel;
 use crate::outbox::{Fate, Outbox};
+use crate::types::KERNEL_LIFETIME_MAX;
 
 /// How often open files and unused delegations are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(1);

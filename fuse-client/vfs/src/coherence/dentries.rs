@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1::{self, FileKind};
 
-use crate::fs::KERNEL_LIFETIME_MAX;
+use crate::types::KERNEL_LIFETIME_MAX;
 
 /// The kernel starts a timeout only when the thread that asked runs again, and rounds it up.
 const TIMEOUT_SLACK: Duration = Duration::from_millis(250);

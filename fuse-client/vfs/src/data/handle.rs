@@ -19,7 +19,8 @@ pub struct FileHandle {
     /// It was opened for writing.
     pub(crate) is_writable: bool,
     /// A write through it has asked for O_SYNC or O_DSYNC.
-    pub(crate) syncs_writes: AtomicBool,
+    #[doc(hidden)]
+    pub syncs_writes: AtomicBool,
     /// The access time was looked at.
     pub(crate) atime_done: AtomicBool,
     /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.

@@ -14,23 +14,25 @@
 //! - [`flusher`]: what flushes by age and under pressure
 
 pub(crate) mod backlog;
-pub mod batches;
-pub mod budget;
-
 pub mod conflict;
 pub mod flush;
 pub mod flusher;
 pub mod inline;
 pub(crate) mod loss;
 pub mod pack;
-pub mod pieces;
 mod rate;
 mod rejected;
 pub(crate) mod reserve;
 pub mod resume;
 pub mod segment_ids;
 pub mod stage;
-pub mod staging;
-pub mod stored;
 pub mod upload;
 pub mod whole;
+
+pub use crate::buffer::{batches, budget, pieces, stored};
+
+/// The staging folder of a client with writeback: data that `fsync` has acknowledged and that is
+/// not in the bucket yet.
+pub mod staging {
+    pub use crate::staging::*;
+}

@@ -7,8 +7,8 @@ use heliofs_proto::v1;
 
 use super::Kernel;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
 use crate::names::xattr::{ACL_ACCESS, groups_of};
+use crate::types::Caller;
 
 /// Tags of ACL entries. Source: linux/posix_acl.h.
 const USER: u16 = 0x02;

@@ -16,8 +16,8 @@ use crate::context::Changed;
 use crate::data::handle::FileHandle;
 use crate::data::write::stage::Stage;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
 use crate::inode::{Inode, Privileges};
+use crate::types::Caller;
 
 /// Extents per request when a seek walks through them.
 const SEEK_EXTENTS: u32 = 512;

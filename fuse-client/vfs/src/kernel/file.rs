@@ -13,10 +13,10 @@ use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry};
 use crate::inode::{Content, Inode, Trouble};
-use crate::names::attr::{AttrChange, SetTime};
-use crate::names::namespace::NewNode;
+use crate::types::NewNode;
+use crate::types::{AttrChange, SetTime};
+use crate::types::{Caller, Entry};
 
 pub use crate::data::handle::FileHandle;
 

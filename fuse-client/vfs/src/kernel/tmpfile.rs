@@ -11,8 +11,8 @@ use super::Kernel;
 use super::file::{OpenHow, Opened};
 use super::reopen::Again;
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry};
-use crate::names::namespace::NewNode;
+use crate::types::NewNode;
+use crate::types::{Caller, Entry};
 
 impl Kernel {
     /// Creates and opens an unnamed file that inherits from `parent`. With `exclusive` it can never

@@ -13,71 +13,16 @@ use super::Names;
 use super::xattr::CAPABILITY;
 use crate::cancel;
 use crate::context::Changed;
+use crate::deferred::ahead::Plan;
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry};
 use crate::inode::{Inode, Privileges};
 use crate::options::AtimePolicy;
-use crate::outbox::ahead::Plan;
+use crate::types::{Caller, Entry};
+
+pub use crate::types::{AttrChange, SetTime};
 
 /// Relative access times are updated when they are older than this, nanoseconds. Source: relatime in mount(8).
 const RELATIME_NANOS: i64 = 24 * 3600 * 1_000_000_000;
-
-/// A time to set.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum SetTime {
-    /// The server's time when it makes the change.
-    Now,
-    /// Nanoseconds since 1970.
-    At(i64),
-}
-
-impl SetTime {
-    fn to_wire(self) -> v1::SetTime {
-        let to = match self {
-            Self::Now => v1::set_time::To::Now(true),
-            Self::At(nanos) => v1::set_time::To::Nanos(nanos),
-        };
-        v1::SetTime { to: Some(to) }
-    }
-}
-
-/// What setattr changes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct AttrChange {
-    /// Permission bits.
-    pub mode: Option<u32>,
-    /// Owner.
-    pub uid: Option<u32>,
-    /// Group.
-    pub gid: Option<u32>,
-    /// Truncates or extends.
-    pub size: Option<u64>,
-    /// Access time.
-    pub atime: Option<SetTime>,
-    /// Modification time.
-    pub mtime: Option<SetTime>,
-    /// Clear setuid and setgid, since the caller is not privileged.
-    pub kill_suidgid: bool,
-    /// Somebody has only read: ctime stays.
-    pub keep_ctime: bool,
-}
-
-impl AttrChange {
-    /// As it is proposed.
-    pub(crate) fn to_wire(self, ino: u64) -> v1::SetAttr {
-        v1::SetAttr {
-            ino,
-            mode: self.mode,
-            uid: self.uid,
-            gid: self.gid,
-            size: self.size,
-            atime: self.atime.map(SetTime::to_wire),
-            mtime: self.mtime.map(SetTime::to_wire),
-            kill_suidgid: self.kill_suidgid,
-            keep_ctime: self.keep_ctime,
-        }
-    }
-}
 
 impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {

@@ -4,7 +4,7 @@
 //! its page was read, and the rest of the page is fetched anew if it did. Otherwise an entry that was removed meanwhile would
 //! come back to life in the kernel's cache.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -17,10 +17,12 @@ use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 
 use super::Names;
+use crate::deferred::ahead;
+use crate::dir_handle::Listing;
 use crate::errno::FsResult;
-use crate::fs::Entry;
-use crate::meta_cache::Generation;
-use crate::outbox::ahead;
+use crate::types::Entry;
+
+pub use crate::dir_handle::DirHandle;
 
 /// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
 const PAGE_MIN: u32 = 128;
@@ -32,51 +34,8 @@ const FETCHES_MAX: usize = 8;
 /// Files whose attributes are asked for one by one, at the same time.
 const ASKED_AT_ONCE: usize = 64;
 
-/// Names that are remembered as changed since a page was read.
-const CHANGES_MAX: usize = 1000;
-
 /// Names of a listing that are not listed again.
 const TAKEN_MAX: usize = 10_000;
-
-/// An open directory.
-#[derive(Debug)]
-pub struct DirHandle {
-    /// The directory.
-    pub ino: u64,
-    listing: tokio::sync::Mutex<Listing>,
-    changes: Mutex<Changes>,
-    /// The access time was looked at.
-    atime_done: AtomicBool,
-}
-
-#[derive(Debug)]
-struct Listing {
-    buffer: VecDeque<v1::DirEntry>,
-    /// Position and cache generation of `buffer`.
-    at: Position,
-    generation: Generation,
-    /// With attributes.
-    plus: bool,
-    /// Cookie of the entry before the buffer's first.
-    before: u64,
-    /// Nothing follows the buffer.
-    end: bool,
-    page_entries: u32,
-    /// A listing from the start without gaps: what [`crate::meta_cache::MetaCache::listing`] gave.
-    whole: Option<(Generation, u64)>,
-    /// What the last answer held; the kernel may not have taken all of it.
-    answered: Vec<(u64, Bytes)>,
-    /// Names that were listed: whoever is moved away and back meanwhile comes again behind all others.
-    taken: HashSet<Bytes>,
-}
-
-/// What changed since the buffer was filled.
-#[derive(Debug, Default)]
-struct Changes {
-    names: HashMap<Bytes, Position>,
-    all: Position,
-    forgotten: bool,
-}
 
 /// An entry of a listing.
 #[derive(Clone, Debug)]
@@ -101,37 +60,6 @@ enum Current {
     Gone,
     /// The page must be read anew.
     Outdated,
-}
-
-impl DirHandle {
-    /// A name of the directory changed at `at`; `None`: any.
-    pub fn changed(&self, name: Option<&Bytes>, at: Position) {
-        let mut changes = self.changes.lock();
-        match name {
-            Some(name) => {
-                if changes.names.len() >= CHANGES_MAX {
-                    // Nobody lists it: the next page is read anew.
-                    let all = changes.names.drain().map(|(_, at)| at).max();
-                    changes.all = changes.all.max(all.unwrap_or_default());
-                }
-                let newest = changes.names.entry(name.clone()).or_insert(at);
-                *newest = at.max(*newest);
-            }
-            None => changes.all = changes.all.max(at),
-        }
-    }
-
-    /// Everything may have changed.
-    pub fn forget(&self) {
-        self.changes.lock().forgotten = true;
-    }
-
-    fn is_stale(&self, name: &Bytes, at: Position) -> bool {
-        let changes = self.changes.lock();
-        changes.forgotten
-            || changes.all > at
-            || changes.names.get(name).is_some_and(|changed| *changed > at)
-    }
 }
 
 impl Names {

@@ -15,10 +15,12 @@ use meta_client::ClientError;
 use super::Names;
 use crate::cancel;
 use crate::context::{Changed, next_cookie};
+use crate::deferred::ahead::{Plan, State};
 use crate::errno::{Errno, FsResult};
-use crate::fs::{Caller, Entry};
 use crate::meta_cache::{Found, PREFETCH_ENTRIES};
-use crate::outbox::ahead::{Plan, State};
+use crate::types::{Caller, Entry};
+
+pub use crate::types::NewNode;
 
 /// What a lookup found.
 #[derive(Clone, Copy, Debug)]
@@ -27,48 +29,6 @@ pub enum Looked {
     Found(Entry),
     /// It does not.
     Absent,
-}
-
-/// What to make.
-#[derive(Clone, Debug)]
-pub struct NewNode {
-    /// Kind of the inode.
-    pub kind: FileKind,
-    /// Permission bits.
-    pub mode: u32,
-    /// The caller's umask; the server applies it unless a default ACL takes its place.
-    pub umask: u32,
-    /// Devices.
-    pub rdev: u32,
-    /// Symlinks.
-    pub target: Bytes,
-}
-
-impl NewNode {
-    /// Without a device number or a target.
-    pub(crate) fn new(kind: FileKind, mode: u32, umask: u32) -> Self {
-        Self {
-            kind,
-            mode,
-            umask,
-            rdev: 0,
-            target: Bytes::new(),
-        }
-    }
-
-    /// As it is proposed.
-    pub(crate) fn to_wire(&self, parent: u64, name: &Bytes) -> v1::Create {
-        v1::Create {
-            parent,
-            name: name.clone(),
-            kind: self.kind as i32,
-            mode: self.mode,
-            umask: self.umask,
-            rdev: self.rdev,
-            symlink_target: self.target.clone(),
-            ..v1::Create::default()
-        }
-    }
 }
 
 fn check_name(name: &[u8]) -> FsResult<&[u8]> {

@@ -10,8 +10,8 @@ use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
 use crate::cancel;
+use crate::deferred::losses::Observer;
 use crate::errno::{Errno, FsResult};
-use crate::outbox::losses::Observer;
 
 impl Names {
     /// Runs a flush in its own task, so that an interrupt cancels only the rename or link. That

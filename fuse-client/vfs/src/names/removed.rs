@@ -8,11 +8,11 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::FileKind;
 
 use super::Names;
-use super::attr::{AttrChange, SetTime};
 use super::xattr::SetXattrHow;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Entry;
 use crate::nameless::Removed;
+use crate::types::Entry;
+use crate::types::{AttrChange, SetTime};
 
 /// Bounds the memory that the extended attributes of one removed inode take.
 const XATTR_BYTES_MAX: usize = 128 << 10;

@@ -8,9 +8,9 @@ use heliofs_proto::ids::Ino;
 
 use super::Names;
 use crate::data::write::stage::Stage;
+use crate::deferred::losses::{Lost, Observer};
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
-use crate::outbox::losses::{Lost, Observer};
 
 /// Files that are staged at once, and groups of files that are flushed at once.
 const PARALLEL: usize = 8;

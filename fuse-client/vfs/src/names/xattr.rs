@@ -11,9 +11,9 @@ use heliofs_proto::v1::{self, AttrFlag};
 use meta_client::ClientError;
 
 use super::Names;
-use super::attr::AttrChange;
 use crate::errno::{Errno, FsResult};
-use crate::fs::Caller;
+use crate::types::AttrChange;
+use crate::types::Caller;
 
 pub(crate) const ACL_ACCESS: &[u8] = b"system.posix_acl_access";
 const ACL_DEFAULT: &[u8] = b"system.posix_acl_default";

@@ -1,4 +1,4 @@
-//! How directories come to be held: this mount has made them, or is busy in them ([`crate::outbox::ahead::holding`]).
+//! How directories come to be held: this mount has made them, or is busy in them ([`crate::deferred::ahead::holding`]).
 //!
 //! A mount that defers no names holds directories, too, but only while it looks for missing names there. The kernel looks for each name
 //! before it is made, and only a holder knows without asking that nobody else has just made it.
@@ -11,8 +11,8 @@ use heliofs_proto::v1;
 use meta_client::Session;
 
 use super::Outbox;
-use super::ahead::holding::ENTRIES_MAX;
 use crate::context::next_cookie;
+use crate::deferred::ahead::holding::ENTRIES_MAX;
 use crate::errno::FsResult;
 use crate::meta_cache::Found;
 

@@ -12,11 +12,11 @@ use heliofs_proto::v1::{self, change};
 use meta_client::{ClientError, Session, Watcher};
 use tokio::time::sleep_until;
 
-use super::ahead::Queued;
-use super::rejection::Rejected;
 use super::{BATCH, Outbox};
+use crate::base::Base;
 use crate::context::paths;
-use crate::data::write::conflict::Base;
+use crate::deferred::queue::Queued;
+use crate::deferred::rejection::Rejected;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Privileges;
 use crate::meta_cache::position_of;

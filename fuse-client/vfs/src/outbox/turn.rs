@@ -1,11 +1,11 @@
-//! Lets callers wait for their turn in the [queue](super::queue).
+//! Lets callers wait for their turn in the [queue](crate::deferred::queue).
 //!
 //! A caller whose turn has come submits its request to the session itself. Handing it to the task
 //! that sends batches would add two thread switches to every synchronous operation.
 
-use super::ahead::Ahead;
-use super::queue::{Request, Status};
 use super::{Outbox, WAIT_MAX};
+use crate::deferred::ahead::Ahead;
+use crate::deferred::queue::{Request, Status};
 use crate::errno::{Errno, FsResult};
 
 /// A request's place in the queue. Entries that depend on it wait until this is dropped.

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use meta_client::{ClientError, Session};
 
 use super::{RENEW_PAUSE, Upkeep};
-use crate::data::write::conflict::Overtaken;
-use crate::data::write::loss::Cause;
+use crate::cause::Cause;
+use crate::cause::Overtaken;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
 use crate::inode::{InodeState, Trouble};

@@ -8,10 +8,10 @@ use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use heliofs_proto::ids::Ino;
 
-use super::extents::{Part, Source};
+use crate::buffer::extents::{Part, Source};
+use crate::buffer::pieces::{Lent, Seen};
 use crate::data::Data;
 use crate::data::handle::FileHandle;
-use crate::data::write::pieces::{Lent, Seen};
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 

@@ -2,59 +2,24 @@
 
 use std::sync::atomic::Ordering;
 
-use heliofs_proto::ids::{Ino, MountId, Position};
-use heliofs_proto::v1;
+use heliofs_proto::ids::Ino;
 
-use super::flush::Refused;
-use super::loss::Cause;
-
+use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
 use crate::errno::Errno;
 use crate::inode::{Inode, Trouble};
 
-/// A file's content, as a mount knew it when it wrote over it. The later one is the greater.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Base {
-    /// What other mounts did to it up to here came before the write.
-    pub known_seq: u64,
-    /// What identified it; 0: not known. Below core level 11 the cluster goes by this alone.
-    pub data_seq: u64,
-}
+pub use crate::base::Base;
 
-impl Base {
-    /// That of `attr`, as of `at`.
-    pub(crate) fn of(attr: &v1::Attr, at: Position) -> Self {
-        Self {
-            data_seq: attr.data_seq,
-            known_seq: at.seq,
-        }
-    }
-
-    /// Whether the cluster would take a commit of `mount` over it, when the file is as it was `opened`.
-    pub(crate) fn stands(self, opened: &v1::Opened, mount: MountId) -> bool {
-        let is_own = |version: v1::Version| version.last_by_others(mount) <= self.known_seq;
-        let is_known = |it: v1::Attr| it.data_seq == self.data_seq || it.data_seq <= self.known_seq;
-        opened.attr.is_some_and(is_known) || opened.version.is_some_and(is_own)
-    }
-}
-
-/// Why a file's uncommitted data can't be stored.
+/// Why a commit has no success.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Overtaken {
-    /// Another mount has changed the file since its [`Base`].
-    Changed,
-    /// The volume went on without what it was written over, or may have: it was promoted by force in another region.
-    Superseded,
-    /// The volume, or a quota, has no room for it, and what is kept until there is has grown too large.
-    Refused(Errno),
-    /// The file was locked, and the lock is lost: who has it now must find what is stored.
-    Unlocked,
-    /// The file was removed while no session of this mount had it open.
-    Removed,
-    /// The cluster rejected the deferred create of the file.
-    NotCreated,
-    /// The file has no name any more, and nobody has it open.
-    Gone,
+pub(crate) enum Refused {
+    /// The segment ids were closed or the segments freed: upload again under new ids.
+    Fenced,
+    /// The content was changed, and what is left to commit does not depend on it any more.
+    Again,
+    /// For this reason.
+    Failed(Errno),
 }
 
 impl Data {

@@ -13,33 +13,23 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
 use heliofs_proto::v1;
 use meta_client::ClientError;
 
-use super::batches::Upload;
-use super::conflict::Overtaken;
-use super::pieces::{Frame, SentPiece};
-use super::staging::StagedRecord;
-use super::stored::Stored;
+use super::conflict::Refused;
 use super::upload::uploaded;
+use crate::buffer::batches::Upload;
+use crate::buffer::pieces::{Frame, SentPiece};
+use crate::buffer::stored::Stored;
+use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::meta_cache::Generation;
+use crate::staging::StagedRecord;
 
 /// Times that a flush uploads again because its segment ids were closed.
 const FENCED_MAX: usize = 3;
 
 /// Inline data in one commit, bytes: as much as others gladly wait behind.
 const COMMIT_INLINE_BYTES_MAX: usize = 256 << 10;
-
-/// Why a commit has no success.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refused {
-    /// The segment ids were closed or the segments freed: upload again under new ids.
-    Fenced,
-    /// The content was changed, and what is left to commit does not depend on it any more.
-    Again,
-    /// For this reason.
-    Failed(Errno),
-}
 
 /// One file's share of a commit.
 struct FilePart<'a> {

@@ -374,8 +374,8 @@ fn groups(
 
 #[cfg(test)]
 mod tests {
-    use super::super::budget::Budget;
     use super::*;
+    use crate::buffer::budget::Budget;
 
     #[test]
     fn what_lies_in_the_metadata_waits_for_no_file_that_needs_the_bucket() {

@@ -9,67 +9,15 @@ use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 
-use super::conflict::Overtaken;
-use super::pieces::Seen;
 use super::stage::frames;
-use super::staging::record::Header;
-use super::staging::{RECORD_BYTES_MAX, StagingOptions, conflicts};
+use crate::buffer::pieces::Seen;
+use crate::cause::{Cause, Overtaken};
 use crate::context::{Context, paths};
 use crate::data::Data;
 use crate::inode::{Inode, InodeState};
-
-/// Why acknowledged data is lost.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Cause {
-    Conflict,
-    Removed,
-    CreateRejected,
-    LockLost,
-    NoSpace,
-    ForcedPromotion,
-    ForcedUnmount,
-    Damaged,
-}
-
-impl Cause {
-    pub(crate) const ALL: [Self; 8] = [
-        Self::Conflict,
-        Self::Removed,
-        Self::CreateRejected,
-        Self::LockLost,
-        Self::NoSpace,
-        Self::ForcedPromotion,
-        Self::ForcedUnmount,
-        Self::Damaged,
-    ];
-
-    /// The value of the metric's label `reason`.
-    pub(crate) fn label(self) -> &'static str {
-        match self {
-            Self::Conflict => "conflict",
-            Self::Removed => "removed",
-            Self::CreateRejected => "create_rejected",
-            Self::LockLost => "lock_lost",
-            Self::NoSpace => "no_space",
-            Self::ForcedPromotion => "forced_promotion",
-            Self::ForcedUnmount => "forced_unmount",
-            Self::Damaged => "damaged",
-        }
-    }
-
-    pub(crate) fn explanation(self) -> &'static str {
-        match self {
-            Self::Conflict => "it was changed by others since",
-            Self::Removed => "the file is gone",
-            Self::CreateRejected => "the cluster rejected the file's creation",
-            Self::LockLost => "its lock was lost",
-            Self::NoSpace => "there is no room for it",
-            Self::ForcedPromotion => "the volume is in a later epoch",
-            Self::ForcedUnmount => "the mount was forced to end",
-            Self::Damaged => "its staged record is damaged",
-        }
-    }
-}
+use crate::options::StagingOptions;
+use crate::staging::record::Header;
+use crate::staging::{RECORD_BYTES_MAX, conflicts};
 
 /// One file's loss.
 struct Loss {

@@ -11,11 +11,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::batches::Awaited;
-use super::budget::Uploading;
-use super::pieces::Frame;
+use crate::buffer::batches::Awaited;
+use crate::buffer::budget::Uploading;
+use crate::buffer::pieces::Frame;
+use crate::buffer::stored::Uploaded;
 use crate::data::Data;
-use crate::inode::Uploaded;
 
 /// Longest wait for a segment that is on its way.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -160,8 +160,8 @@ impl Data {
 
 #[cfg(test)]
 mod tests {
-    use super::super::budget::Budget;
     use super::*;
+    use crate::buffer::budget::Budget;
 
     /// A packer for segments of 100 bytes, whose parts somebody waits for.
     #[derive(Default)]

@@ -2,7 +2,7 @@
 //!
 //! The mount keeps it in case space is freed, but nobody has to wait for it.
 
-use super::conflict::Overtaken;
+use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::inode::{Inode, InodeState};
 

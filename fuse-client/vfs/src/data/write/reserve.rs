@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use heliofs_proto::ids::{Ino, SessionId};
+use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, SpaceLimits, command::Op};
 use meta_client::Session;
@@ -25,18 +25,6 @@ const ATTEMPTS_MAX: usize = 4;
 /// How long rejected data waits for idle reservations, which live mounts return sooner than this.
 const CONTENDED_WAIT: Duration = Duration::from_secs(3);
 const CONTENDED_PAUSE: Duration = Duration::from_millis(200);
-
-/// What has been promised about a file's dirty data. It changes under the inode's lock.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Promise {
-    /// The session and the scope whose reservation covers all of the data.
-    reservation: Option<(SessionId, u64)>,
-    /// No `close` or `fsync` has acknowledged any of it. This is false for staged data that an
-    /// earlier mount has left.
-    pub(crate) is_unacknowledged: bool,
-    /// Nothing has been written since a `close` returned early.
-    pub(crate) is_closed: bool,
-}
 
 /// The outcome of an attempt to reserve space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

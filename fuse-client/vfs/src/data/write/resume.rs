@@ -10,13 +10,14 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
-use super::conflict::{Base, Overtaken};
-use super::loss::Cause;
-use super::pieces::StagedAt;
-use super::staging::record::Header;
-use super::staging::{StagedRecord, Staging};
+use crate::base::Base;
+use crate::buffer::pieces::StagedAt;
+use crate::cause::Cause;
+use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::inode::Inode;
+use crate::staging::record::Header;
+use crate::staging::{StagedRecord, Staging};
 
 /// Extents asked for at once.
 const EXTENTS: u32 = 512;

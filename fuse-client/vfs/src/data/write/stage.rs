@@ -8,13 +8,13 @@ use bytes::Bytes;
 use futures::StreamExt;
 use heliofs_proto::ids::SegmentId;
 
-use super::conflict::Base;
-use super::pieces::{Lent, Pieces};
-use super::staging::record::Header;
-use super::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
+use crate::base::Base;
+use crate::buffer::pieces::{Lent, Pieces};
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
+use crate::staging::record::Header;
+use crate::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
 
 /// Attempts to stage a file while it is written to.
 const PASSES_MAX: usize = 4;

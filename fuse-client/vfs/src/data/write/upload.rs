@@ -7,12 +7,13 @@ use bytes::Bytes;
 use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
 use tokio::sync::watch;
 
-use super::batches::{Awaited, Upload};
-use super::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
-use super::stored::Stored;
+use crate::buffer::batches::{Awaited, Upload};
+use crate::buffer::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
+use crate::buffer::stored::Stored;
+use crate::buffer::stored::Uploaded;
 use crate::data::Data;
 use crate::errno::Errno;
-use crate::inode::{Inode, InodeState, Uploaded};
+use crate::inode::{Inode, InodeState};
 
 /// Uploaded batches that wait for a commit before one is made without anybody asking: their bytes stay in memory until then.
 const COMMIT_BATCHES: usize = 8;

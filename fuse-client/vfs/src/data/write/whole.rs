@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use super::pieces::Frame;
-use super::stored::Stored;
 use super::upload::uploaded;
+use crate::buffer::pieces::Frame;
+use crate::buffer::stored::Stored;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 

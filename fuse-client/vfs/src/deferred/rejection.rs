@@ -13,9 +13,9 @@ use std::time::Instant;
 
 use heliofs_proto::v1::{self, AttrFlag, FileKind, change::Op};
 
-use super::ahead::Queued;
 use super::losses::{Losses, Lost};
 use super::queue::Queue;
+use super::queue::Queued;
 use crate::errno::Errno;
 
 /// What the cluster has rejected.

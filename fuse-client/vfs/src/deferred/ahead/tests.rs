@@ -1,6 +1,6 @@
 use super::*;
 use crate::fixtures::{at, name};
-use crate::names::attr::{AttrChange, SetTime};
+use crate::types::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
 
 const SESSION: SessionId = SessionId(7);

@@ -7,7 +7,7 @@ use blockstore::FrameRange;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use crate::data::reaching;
+use super::runs::reaching;
 
 /// Extents kept per file; beyond that all are forgotten, since they can be fetched again.
 const EXTENTS_MAX: usize = 1 << 16;

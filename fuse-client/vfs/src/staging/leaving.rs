@@ -4,21 +4,10 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
-use super::{ASIDE, StagedRecord, Staging, number_of};
-
-/// See the module.
-#[derive(Debug)]
-pub(super) struct Leaving {
-    ino: u64,
-    path: PathBuf,
-    /// Why it is to be kept aside; `None`: it is to be removed.
-    aside: Option<String>,
-    /// Until the folder is synced, a power failure may still bring it back.
-    is_gone: bool,
-}
+use super::{ASIDE, Leaving, StagedRecord, Staging, number_of};
 
 impl Staging {
     /// The records' bytes are safe elsewhere. In their order; on disk when it returns, as far as this process is concerned.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::record::{Frames, StagedRecord};
-use crate::data::write::batches::Upload;
-use crate::data::write::budget::Budget;
-use crate::data::write::pieces::SentPiece;
+use crate::buffer::batches::Upload;
+use crate::buffer::budget::Budget;
+use crate::buffer::pieces::SentPiece;
 use crate::inode::Inode;
 
 const FILE_BYTES: usize = 60;

@@ -5,7 +5,7 @@ use super::{
     Bytes, Caller, Directory, Entries, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan,
     QUEUE_MAX, State, v1,
 };
-use crate::names::attr::{AttrChange, SetTime};
+use crate::types::{AttrChange, SetTime};
 use heliofs_proto::error::FsError;
 use heliofs_proto::limits::SYMLINK_BYTES_MAX;
 

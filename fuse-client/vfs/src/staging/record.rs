@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 use blockstore::segment::object::FrameEntry;
 use bytes::{Buf, BufMut};
 
-use crate::data::write::conflict::Base;
+use crate::base::Base;
 
 const MAGIC: &[u8; 8] = b"HELIOWBK";
 const VERSION: u16 = 1;

@@ -3,7 +3,7 @@
 //! Non-overlapping pieces by file offset. A piece is *open* (grows, may be overwritten in place), *frozen* (its bytes are
 //! shared with an upload), and gone once a commit names it. Writing over a frozen piece cuts it; its upload goes on, and what it
 //! brings is committed all the same ([`super::batches`]). The newest bytes stay in memory, or in a record of the staging folder
-//! ([`super::staging`]), until they are committed, so that reads never depend on an upload and an upload can be repeated under
+//! ([`crate::staging`]), until they are committed, so that reads never depend on an upload and an upload can be repeated under
 //! another segment id.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ use blockstore::segment::layout::PAGE_BYTES;
 use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
-use super::staging::{RecordFile, StagedRecord};
-use crate::data::reaching;
+use super::runs::reaching;
+use crate::staging::{RecordFile, StagedRecord};
 
 /// What the kernel reads at least, and from multiples of it.
 pub const FILE_PAGE_BYTES: u64 = 4096;
@@ -273,7 +273,7 @@ impl SentPiece {
     }
 
     /// Its bytes, of the `frames` of its batch, which are in memory.
-    pub(super) fn bytes(&self, frames: &[Frame]) -> Bytes {
+    pub(crate) fn bytes(&self, frames: &[Frame]) -> Bytes {
         let from = self.sent.frame_offset as usize;
         let frame = Bytes::from(concat(&frames[self.sent.frame].pieces));
         frame.slice(from..from + self.length as usize)

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::pieces::{Frame, Pieces, Sent, SentPiece};
-use crate::data::reaching;
-use crate::inode::Uploaded;
+use super::runs::reaching;
+use super::stored::Uploaded;
 
 /// An upload's result; `None` while it is on its way.
-pub(super) type Awaited = watch::Receiver<Option<Arc<Uploaded>>>;
+pub(crate) type Awaited = watch::Receiver<Option<Arc<Uploaded>>>;
 
 /// Where a batch's bytes go.
 #[derive(Debug, Clone)]

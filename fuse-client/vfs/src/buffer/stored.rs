@@ -1,11 +1,20 @@
 //! A segment that this mount has stored and not named yet. If all of it is overwritten, cut off or removed before a commit names
 //! it, nobody else will ever know of it: the mount deletes it, instead of leaving it to gc.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use blockstore::FrameNumber;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1;
 use tokio::sync::mpsc::UnboundedSender;
+
+use crate::errno::Errno;
+
+/// An upload's result: the segment and its frames, in the order of the batch, each with its [`Frame::lead`].
+///
+/// [`Frame::lead`]: crate::buffer::pieces::Frame::lead
+pub type Uploaded = Result<(Arc<Stored>, Vec<(FrameNumber, u32)>), Errno>;
 
 /// Shared by the batches that lie in the segment.
 #[derive(Debug)]

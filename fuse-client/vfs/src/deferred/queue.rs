@@ -18,10 +18,19 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use super::ahead::Queued;
-
 #[cfg(test)]
 mod tests;
+
+/// A change that was answered.
+#[derive(Clone, Debug)]
+pub struct Queued {
+    /// From 1, in the order of the answers.
+    pub number: u64,
+    /// What is sent.
+    pub change: v1::Change,
+    /// The inodes that it is about, beside the directories that it names.
+    pub inos: Vec<u64>,
+}
 
 /// A request whose caller waits for its turn.
 #[derive(Debug)]

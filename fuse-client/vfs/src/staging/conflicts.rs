@@ -14,7 +14,8 @@ use std::time::SystemTime;
 use blockstore::EncodedSegment;
 
 use super::record::Header;
-use super::{ASIDE, EXTENSION, StagingOptions, has_room, look, names, number_of, unless_missing};
+use super::{ASIDE, EXTENSION, has_room, look, names, number_of, unless_missing};
+use crate::options::StagingOptions;
 
 const PATHS: &str = "conflict-paths";
 

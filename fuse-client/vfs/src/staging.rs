@@ -35,9 +35,10 @@ use heliofs_proto::ids::{MountId, SegmentId};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
-use leaving::Leaving;
 use notes::Notes;
 use record::{Frames, Header};
+
+pub use crate::options::StagingOptions;
 pub use record::{RecordFile, StagedRecord};
 
 /// Data per frame of a record: what a small read of staged bytes loads.
@@ -58,22 +59,6 @@ const ASIDE: &str = "conflicts";
 /// How a record's file is named.
 const EXTENSION: &str = "staged";
 
-/// How a staging folder is used.
-#[derive(Clone, Debug)]
-pub struct StagingOptions {
-    /// Created if missing.
-    pub directory: PathBuf,
-    /// Stage what is written. Otherwise only what an earlier mount has left is stored.
-    pub active: bool,
-    /// Staging stops when less than this part of the file system is free, 0.0..=1.0.
-    pub free_ratio: f64,
-    /// Staged data is uploaded after this time at the latest, if nobody asks for it earlier.
-    pub upload_delay: Duration,
-    /// Longest that another mount waits for a file with staged data while the bucket takes nothing of this mount. Who waits gets an
-    /// error before, and may try again. `Duration::MAX` never gives up.
-    pub recall_wait: Duration,
-}
-
 /// Why a staging folder can't be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StagingError {
@@ -88,6 +73,17 @@ pub enum StagingError {
         /// What it said.
         error: io::Error,
     },
+}
+
+/// A record that is being removed; see [`leaving`].
+#[derive(Debug)]
+struct Leaving {
+    ino: u64,
+    path: PathBuf,
+    /// Why it is to be kept aside; `None`: it is to be removed.
+    aside: Option<String>,
+    /// Until the folder is synced, a power failure may still bring it back.
+    is_gone: bool,
 }
 
 /// A record in the folder.

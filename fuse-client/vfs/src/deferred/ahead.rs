@@ -24,9 +24,11 @@ use super::losses::{Losses, Lost, Observer};
 use super::queue::Queue;
 use super::rejection::{Rejected, reject};
 use crate::errno::Errno;
-use crate::fs::Caller;
 use crate::meta_cache::pinned::{Entries, Entry, Pins};
-use crate::names::namespace::NewNode;
+use crate::types::Caller;
+use crate::types::NewNode;
+
+pub use super::queue::Queued;
 
 mod changes;
 pub(crate) mod holding;
@@ -50,17 +52,6 @@ pub enum Plan<T> {
     Wait,
     /// It goes the usual way.
     Usual,
-}
-
-/// A change that was answered.
-#[derive(Clone, Debug)]
-pub struct Queued {
-    /// From 1, in the order of the answers.
-    pub number: u64,
-    /// What is sent.
-    pub change: v1::Change,
-    /// The inodes that it is about, beside the directories that it names.
-    pub inos: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +78,7 @@ pub struct State {
     directories: HashMap<u64, Directory>,
     nodes: HashMap<u64, Node>,
     /// The names in these directories.
-    pub(super) pins: Pins,
+    pub(crate) pins: Pins,
     uses: u64,
     pub(crate) queue: Queue,
     /// Directories that are being given back, each with the recall to be answered (grant 0: none). Meanwhile nothing is answered here.

@@ -1,0 +1,14 @@
+//! The in-memory state of a file's content. Nothing here does network I/O.
+//!
+//! - [`extents`]: where the committed bytes are stored
+//! - [`pieces`]: the uncommitted bytes of one file
+//! - [`batches`]: the pieces that are being uploaded or wait for their commit
+//! - [`stored`]: uploaded segments that no commit refers to yet
+//! - [`budget`]: the memory limit for the uncommitted bytes of all files
+
+pub mod batches;
+pub mod budget;
+pub mod extents;
+pub mod pieces;
+mod runs;
+pub mod stored;
