@@ -407,6 +407,19 @@ impl Fs {
         self.kernel.unlock_process(file, process).await
     }
 
+    /// Releases all of `owner`'s locks on `ino`: its flock lock if `flock` is set, otherwise its fcntl
+    /// locks. Nothing is flushed, so call [`Fs::sync`] first if the next holder must see the data.
+    ///
+    /// Errors: the cluster cannot be reached. It is no error if the owner has no locks, or if the
+    /// session has ended and its locks with it.
+    #[deprecated(
+        since = "0.2.0",
+        note = "use `Fs::unlock_process` for fcntl locks; `Fs::release` drops flock locks"
+    )]
+    pub async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
+        self.kernel.unlock_owner(ino, owner, flock).await
+    }
+
     /// As [`Fs::lookup`], by a thread of this machine.
     pub async fn lookup_by(&self, thread: u32, parent: u64, name: &[u8]) -> FsResult<Looked> {
         self.kernel.lookup_by(thread, parent, name).await

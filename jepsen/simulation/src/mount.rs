@@ -59,7 +59,7 @@ pub(crate) struct Mount {
 pub(crate) struct File {
     fs: Arc<Fs>,
     pub(crate) ino: u64,
-    handle: u64,
+    pub(crate) handle: u64,
 }
 
 impl Mount {

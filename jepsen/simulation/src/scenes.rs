@@ -79,6 +79,8 @@ pub(crate) enum Scene {
     LostLock,
     /// A lock is given up while the bucket refuses what was written under it. Another mount takes the lock.
     UnstoredUnlock,
+    /// A program drops its locks with the deprecated `Fs::release_locks`.
+    ReleasedByOwner,
     /// A mount with `--writeback` has staged a file, and dies, or loses its session. Another mount may write to the file meanwhile.
     /// The volume may have been promoted just before.
     Staged,
@@ -136,6 +138,7 @@ impl Scene {
             Self::RefusedSave => order::refused_save(&a, &b).await,
             Self::LostLock => locks::lost_lock(&a, &b).await,
             Self::UnstoredUnlock => locks::unstored_unlock(&a, &b).await,
+            Self::ReleasedByOwner => locks::released_by_owner(&a, &b).await,
             Self::Staged => staged::staged(&cluster, &b).await,
             Self::OutageNextJob => outage::next_job(&cluster, &a, &b).await,
             Self::OutageListing => outage::listing(&cluster, &a, &b).await,

@@ -212,6 +212,11 @@ fn what_could_not_be_stored_under_a_lock_covers_nothing_of_the_next() {
 }
 
 #[test]
+fn release_locks_drops_only_the_locks_of_its_owner_and_kind() {
+    holds("released-by-owner", 20);
+}
+
+#[test]
 fn staged_data_is_stored_or_kept_aside_alike_after_a_crash_and_after_a_lost_session() {
     holds("staged", 100);
 }

@@ -90,6 +90,18 @@ impl FileLocks {
         }
     }
 
+    /// Like [`FileLocks::unlocked`], for every handle of `ino`.
+    fn released(&self, ino: u64, owner: u64, flock: bool) {
+        self.held.lock().retain(|_, held| {
+            if held.ino == ino {
+                held.owners.remove(&(owner, flock));
+            }
+            !held.owners.is_empty()
+        });
+        // A caller of `have_ended` may be waiting for a handle that was just removed.
+        self.ended.send_modify(|ended| *ended += 1);
+    }
+
     /// A process closes a descriptor; its own locks end with that.
     fn closed(&self, handle: u64, process: u64) {
         let mut all = self.held.lock();
@@ -308,6 +320,16 @@ impl Kernel {
         }
         self.locks.end(handle);
         released
+    }
+
+    /// Drops the locks that `owner` has on `ino` through any handle, without flushing.
+    pub(crate) async fn unlock_owner(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
+        if self.locks.are_held(ino, owner, flock) {
+            self.data.lock_ends();
+        }
+        self.release_locks(ino, owner, flock).await?;
+        self.locks.released(ino, owner, flock);
+        Ok(())
     }
 
     async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {

@@ -1,6 +1,9 @@
 //! No write takes effect under a later lock than its own.
 
-use heliofs_vfs::FsResult;
+use heliofs_proto::v1::LockKind;
+use heliofs_vfs::fs::Caller;
+use heliofs_vfs::fs::lock::LockRange;
+use heliofs_vfs::{Errno, FsResult};
 
 use super::content;
 use crate::invariants::broken;
@@ -80,4 +83,55 @@ pub(super) async fn unstored_unlock(a: &Mount, b: &Mount) -> FsResult<()> {
     }
     a.bucket.deny_puts(0);
     check(a, b, place, last).await
+}
+
+#[expect(deprecated, reason = "the scene tests the deprecated method")]
+pub(super) async fn released_by_owner(a: &Mount, b: &Mount) -> FsResult<()> {
+    const OWNER: u64 = 7;
+    let (place, at_a, at_b) = both(a, b).await?;
+    let (ino, flock) = (at_a.ino, rand::random());
+    let lock = LockRange {
+        owner: OWNER,
+        kind: LockKind::Write,
+        start: 0,
+        end: u64::MAX,
+        flock,
+        pid: 0,
+    };
+    let try_lock = async |mount: &Mount, file: &File, lock: LockRange| {
+        mount
+            .fs
+            .lock((file.handle, ino), lock, false, Caller::default())
+            .await
+    };
+    let expect_locked = async |why: &str| {
+        if try_lock(b, &at_b, lock).await.map_err(Errno::number) != Err(libc::EAGAIN) {
+            broken("locks", why);
+        }
+    };
+
+    try_lock(a, &at_a, lock).await?;
+    a.fs.release_locks(ino, OWNER + 1, flock).await?;
+    expect_locked("another owner's lock was released").await;
+    a.fs.release_locks(ino, OWNER, !flock).await?;
+    expect_locked("a lock of the other kind was released").await;
+
+    a.fs.release_locks(ino, OWNER, flock).await?;
+    try_lock(b, &at_b, lock).await?;
+    try_lock(
+        b,
+        &at_b,
+        LockRange {
+            kind: LockKind::Unlock,
+            ..lock
+        },
+    )
+    .await?;
+
+    // The kernel reuses owner numbers, so the old handle must not take a later lock with it.
+    let again = a.open(place, "file", true).await?;
+    try_lock(a, &again, lock).await?;
+    a.fs.release(at_a.handle).await?;
+    expect_locked("closing an unlocked file released a later lock").await;
+    Ok(())
 }
