@@ -13,17 +13,18 @@ pub(super) struct MountInfo {
     pub(super) source: String,
 }
 
-/// Source: proc_pid_mountinfo(5).
+/// `procfs_core` parses only text and leaves escapes in place, while paths are arbitrary bytes. The
+/// line is therefore read as Latin-1, which maps each byte to one character and back.
 fn parse_mountinfo(line: &[u8]) -> Option<MountInfo> {
-    let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
-    let text = |at: usize| Some(String::from_utf8_lossy(fields.get(at)?).into_owned());
-    // Optional fields end with a dash.
-    let dash = fields.iter().position(|field| *field == b"-")?;
+    let bytes = |text: &str| -> Vec<u8> { text.chars().map(|latin1| latin1 as u8).collect() };
+    let lossy = |text: &str| String::from_utf8_lossy(&bytes(text)).into_owned();
+    let line: String = line.iter().copied().map(char::from).collect();
+    let info = procfs_core::process::MountInfo::from_line(&line).ok()?;
     Some(MountInfo {
-        device: text(2)?,
-        mount_point: unescape(fields.get(4)?),
-        kind: text(dash + 1)?,
-        source: text(dash + 2)?,
+        mount_point: unescape(&bytes(info.mount_point.to_str()?)),
+        kind: lossy(&info.fs_type),
+        source: lossy(info.mount_source.as_deref().unwrap_or_default()),
+        device: info.majmin,
     })
 }
 
@@ -45,30 +46,57 @@ fn unescape(bytes: &[u8]) -> PathBuf {
 
 /// What is mounted there; the last one if several lie above each other.
 pub(super) fn mounted_at(mount_point: &Path) -> Option<MountInfo> {
-    let text = std::fs::read("/proc/self/mountinfo").ok()?;
-    text.split(|byte| *byte == b'\n')
+    find(&std::fs::read("/proc/self/mountinfo").ok()?, mount_point)
+}
+
+/// Parses each line alone, so that an odd line of an unrelated mount hides no other.
+fn find(table: &[u8], mount_point: &Path) -> Option<MountInfo> {
+    table
+        .split(|byte| *byte == b'\n')
         .filter_map(parse_mountinfo)
         .rfind(|info| info.mount_point == mount_point)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ffi::OsStr;
+
     use super::*;
 
+    const TABLE: &[u8] = b"nonsense\n\
+        1 2 0:1 /\xfe /mnt/\xff rw - ext4 /dev/\xfd rw,label=\xfc\n\
+        2 2 0:2 / /mnt/two\\012lines\\011and\\134040 rw - tmpfs  rw\n\
+        3 2 0:3 / /mnt/\xc3\xa0\xc2\x85\r rw - tmpfs none rw\n\
+        4 2 0:4 / /mnt/a\\040b rw - tmpfs below rw\n\
+        5 4 0:53 / /mnt/a\\040b rw,noatime shared:1 master:2 - fuse.heliofs heliofs:v rw,user_id=0\n";
+
     #[test]
-    fn mountinfo_is_read_with_its_escapes() {
-        let line = b"36 35 0:53 / /mnt/a\\040b rw,noatime shared:1 master:2 - fuse.heliofs heliofs:v rw,user_id=0";
-        let info = parse_mountinfo(line).unwrap();
-        assert_eq!(info.device, "0:53");
-        assert_eq!(info.mount_point, Path::new("/mnt/a b"));
+    fn the_topmost_mount_is_found_behind_odd_lines_of_other_mounts() {
+        let expected = MountInfo {
+            device: "0:53".to_owned(),
+            mount_point: "/mnt/a b".into(),
+            kind: "fuse.heliofs".to_owned(),
+            source: "heliofs:v".to_owned(),
+        };
+        assert_eq!(find(TABLE, Path::new("/mnt/a b")), Some(expected));
+        assert_eq!(find(TABLE, Path::new("/mnt/a")), None);
+    }
+
+    #[test]
+    fn a_mount_point_may_contain_any_byte() {
+        let device =
+            |path: &[u8]| find(TABLE, OsStr::from_bytes(path).as_ref()).map(|info| info.device);
+        assert_eq!(device(b"/mnt/\xff").as_deref(), Some("0:1"));
+        assert_eq!(device(b"/mnt/\xfe"), None);
+        assert_eq!(device(b"/mnt/two\nlines\tand\\040").as_deref(), Some("0:2"));
         assert_eq!(
-            (info.kind.as_str(), info.source.as_str()),
-            ("fuse.heliofs", "heliofs:v")
+            device("/mnt/\u{e0}\u{85}\r".as_bytes()).as_deref(),
+            Some("0:3")
         );
-        assert_eq!(parse_mountinfo(b"nonsense"), None);
-        let other = b"1 2 0:5 / /mnt/\xff rw - ext4 /dev/x rw";
-        let other = parse_mountinfo(other).unwrap().mount_point;
-        assert_eq!(other.as_os_str().as_bytes(), b"/mnt/\xff");
-        assert!(mounted_at(Path::new("/proc")).is_some());
+    }
+
+    #[test]
+    fn the_table_of_the_running_kernel_is_understood() {
+        assert_eq!(mounted_at(Path::new("/proc")).unwrap().kind, "proc");
     }
 }

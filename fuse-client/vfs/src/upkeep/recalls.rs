@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::future::{join, join_all};
 use heliofs_proto::ids::Ino;
 use meta_client::{Recalled, Session};
@@ -175,7 +176,11 @@ impl Upkeep {
         give_back: &(impl Fn(u64) + Sync),
     ) {
         let mut flushes: BTreeMap<u64, usize> = BTreeMap::new();
-        let mut pause = RETRY_MIN / 8;
+        let mut pauses = ExponentialBuilder::new()
+            .with_min_delay(RETRY_MIN / 8)
+            .with_max_delay(RETRY_MAX)
+            .without_max_times()
+            .build();
         while !inodes.is_empty() && session.gone().is_none() {
             // Retries do not queue behind each other, or the writer's fsync would wait for all.
             let mut due = inodes.clone();
@@ -201,8 +206,7 @@ impl Upkeep {
                 !is_done
             });
             if !inodes.is_empty() && !outcomes.iter().any(Result::is_ok) {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                tokio::time::sleep(pauses.next().unwrap_or(RETRY_MAX)).await;
             }
         }
     }

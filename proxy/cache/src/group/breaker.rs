@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+
 /// Failures in a row that put a member out.
 const FAILURES_MAX: u32 = 3;
 
@@ -30,6 +32,8 @@ pub struct Breaker {
     /// When it may be tried again; `None`: it is in.
     out_until: Option<Instant>,
     pause: Duration,
+    /// The pauses that follow `pause`.
+    backoff: Option<ExponentialBackoff>,
     went_out: Option<Instant>,
 }
 
@@ -78,10 +82,18 @@ impl Breaker {
 
     fn put_out(&mut self, now: Instant) {
         let calm = |since: Instant| now.duration_since(since) > self.pause + FORGOTTEN_AFTER;
-        self.pause = match self.went_out.is_none_or(calm) {
-            true => PAUSE_MIN,
-            false => (self.pause * 2).min(PAUSE_MAX),
-        };
+        if self.went_out.is_none_or(calm) {
+            let backoff = ExponentialBuilder::new()
+                .with_min_delay(PAUSE_MIN)
+                .with_max_delay(PAUSE_MAX)
+                .without_max_times();
+            self.backoff = Some(backoff.build());
+        }
+        self.pause = self
+            .backoff
+            .as_mut()
+            .and_then(Iterator::next)
+            .unwrap_or(PAUSE_MAX);
         self.went_out = Some(now);
         self.out_until = Some(now + self.pause);
     }

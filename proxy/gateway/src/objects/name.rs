@@ -63,10 +63,7 @@ impl Key {
 
 /// Sums, as ETags and keys have them.
 pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    hex::encode(bytes)
 }
 
 /// For URLs and listings: all but letters, digits, `-_.~/`.

@@ -1,8 +1,12 @@
 //! Lists as clients ask for them: names as text, or more as JSON or XML.
 
+use std::io;
+
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use chrono::DateTime;
+use quick_xml::Writer;
+use quick_xml::events::{BytesDecl, BytesText, Event};
 use serde_json::{Map, Value};
 
 use super::{Asking, Refusal, put};
@@ -52,44 +56,15 @@ impl Format {
 
     /// A list of `entries`, each with what is known of it. `of`: the tag and the name of what is listed.
     pub(super) fn write(self, of: (&str, &str), entries: Vec<Map<String, Value>>) -> Response {
-        let name = |entry: &Map<String, Value>| {
-            let name = entry.get("name").or(entry.get("subdir"));
-            name.and_then(Value::as_str).unwrap_or_default().to_owned()
-        };
         let text = match self {
-            Self::Text => entries.iter().map(|entry| name(entry) + "\n").collect(),
+            Self::Text => entries
+                .iter()
+                .map(|entry| format!("{}\n", name(entry)))
+                .collect(),
             Self::Json => {
                 Value::from(entries.into_iter().map(Value::from).collect::<Vec<_>>()).to_string()
             }
-            Self::Xml => {
-                let tag = if of.0 == "account" {
-                    "container"
-                } else {
-                    "object"
-                };
-                let entries = entries
-                    .iter()
-                    .map(|entry| match entry.contains_key("subdir") {
-                        true => {
-                            let name = escape(&name(entry));
-                            format!("<subdir name=\"{name}\"><name>{name}</name></subdir>")
-                        }
-                        false => {
-                            let fields = entry.iter().map(|(field, value)| {
-                                let value =
-                                    value.as_str().map_or_else(|| value.to_string(), escape);
-                                format!("<{field}>{value}</{field}>")
-                            });
-                            format!("<{tag}>{}</{tag}>", fields.collect::<String>())
-                        }
-                    });
-                format!(
-                    "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{0} name=\"{1}\">{2}</{0}>",
-                    of.0,
-                    escape(of.1),
-                    entries.collect::<String>()
-                )
-            }
+            Self::Xml => xml(of, &entries),
         };
         let mut response = match text.is_empty() {
             true => StatusCode::NO_CONTENT.into_response(),
@@ -100,15 +75,61 @@ impl Format {
     }
 }
 
-fn escape(text: &str) -> String {
-    let escaped = text.chars().map(|character| match character {
-        '&' => "&amp;".to_owned(),
-        '<' => "&lt;".to_owned(),
-        '>' => "&gt;".to_owned(),
-        '"' => "&quot;".to_owned(),
-        other => other.to_string(),
-    });
-    escaped.collect()
+fn name(entry: &Map<String, Value>) -> &str {
+    let name = entry.get("name").or(entry.get("subdir"));
+    name.and_then(Value::as_str).unwrap_or_default()
+}
+
+fn xml((root, root_name): (&str, &str), entries: &[Map<String, Value>]) -> String {
+    let tag = if root == "account" {
+        "container"
+    } else {
+        "object"
+    };
+    let mut writer = Writer::new(Vec::new());
+    let mut write = || {
+        writer.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
+        writer.write_event(Event::Text(BytesText::new("\n")))?;
+        let root = writer
+            .create_element(root)
+            .with_attribute(("name", root_name));
+        root.write_inner_content(|writer| {
+            entries
+                .iter()
+                .try_for_each(|entry| write_entry(writer, tag, entry))
+        })
+        .map(drop)
+    };
+    write().expect("writing to a vector cannot fail");
+    String::from_utf8(writer.into_inner()).expect("only strings were written")
+}
+
+fn write_entry(
+    writer: &mut Writer<Vec<u8>>,
+    tag: &str,
+    entry: &Map<String, Value>,
+) -> io::Result<()> {
+    if entry.contains_key("subdir") {
+        let subdir = writer
+            .create_element("subdir")
+            .with_attribute(("name", name(entry)));
+        subdir.write_inner_content(|writer| write_field(writer, "name", name(entry)))?;
+        return Ok(());
+    }
+    writer.create_element(tag).write_inner_content(|writer| {
+        entry.iter().try_for_each(|(field, value)| match value {
+            Value::String(text) => write_field(writer, field, text),
+            other => write_field(writer, field, &other.to_string()),
+        })
+    })?;
+    Ok(())
+}
+
+fn write_field(writer: &mut Writer<Vec<u8>>, field: &str, text: &str) -> io::Result<()> {
+    writer
+        .create_element(field)
+        .write_text_content(BytesText::new(text))?;
+    Ok(())
 }
 
 /// As lists have times: `2026-12-23T07:48:10.000000`.
@@ -160,17 +181,41 @@ mod tests {
         assert_eq!(parse_http_time(&http_time(time)), Some(1_795_330_801));
     }
 
+    const DECLARATION: &str = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n";
+
+    fn entry<const N: usize>(fields: [(&str, Value); N]) -> Map<String, Value> {
+        Map::from_iter(fields.map(|(field, value)| (field.to_owned(), value)))
+    }
+
     #[test]
     fn names_are_escaped_in_xml() {
-        let entry = Map::from_iter([
-            ("name".to_owned(), Value::from("a<b&c")),
-            ("bytes".to_owned(), Value::from(7)),
-        ]);
-        let xml = Format::Xml.write(("container", "x\"y"), vec![entry]);
+        let entries = vec![
+            entry([("bytes", 7.into()), ("name", "a<b&c".into())]),
+            entry([("subdir", "d>/".into())]),
+        ];
+        let expected = "<container name=\"x&quot;y\">\
+                        <object><bytes>7</bytes><name>a&lt;b&amp;c</name></object>\
+                        <subdir name=\"d&gt;/\"><name>d&gt;/</name></subdir></container>";
+        let of = ("container", "x\"y");
+        assert_eq!(xml(of, &entries), [DECLARATION, expected].concat());
+        let response = Format::Xml.write(of, entries);
         assert_eq!(
-            xml.headers()["content-type"],
+            response.headers()["content-type"],
             "application/xml; charset=utf-8"
         );
-        assert_eq!(escape("a<b&c"), "a&lt;b&amp;c");
+    }
+
+    #[test]
+    fn an_account_lists_containers_and_may_be_empty() {
+        let of = ("account", "a");
+        let expected = "<account name=\"a\"><container><name>c</name></container></account>";
+        assert_eq!(
+            xml(of, &[entry([("name", "c".into())])]),
+            [DECLARATION, expected].concat()
+        );
+        assert_eq!(
+            xml(of, &[]),
+            [DECLARATION, "<account name=\"a\"></account>"].concat()
+        );
     }
 }
