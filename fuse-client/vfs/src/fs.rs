@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::SegmentStore;
+use blockstore::{SegmentStore, StoreError};
 use bytes::Bytes;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
@@ -442,6 +442,13 @@ impl Fs {
         let read = self.data.read(file, offset, length).await?;
         self.names.touch_atime(file.inode.ino, &file.atime_done);
         Ok(read)
+    }
+
+    /// Takes the store error behind the last [`Fs::read`] of `file` that failed with `IO`, which tells
+    /// corrupt data from an unreachable bucket. Returns `None` if no read has failed in the store since
+    /// the last call. Concurrent reads of one handle share this slot.
+    pub fn read_failure(&self, file: &FileHandle) -> Option<StoreError> {
+        file.read_failure.lock().take()
     }
 
     /// Stores and commits everything that was written to `inode` before the call.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use blockstore::ReadAhead;
+use blockstore::{ReadAhead, StoreError};
 use parking_lot::Mutex;
 
 use crate::errno::Errno;
@@ -25,6 +25,8 @@ pub struct FileHandle {
     pub(crate) atime_done: AtomicBool,
     /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.
     pub(crate) lost_lock: AtomicBool,
+    /// Why the last read that failed in the segment store did so.
+    pub(crate) read_failure: Mutex<Option<StoreError>>,
 }
 
 impl FileHandle {

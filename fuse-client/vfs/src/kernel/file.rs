@@ -64,6 +64,7 @@ impl Kernel {
             syncs_writes: AtomicBool::default(),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(false),
+            read_failure: Mutex::default(),
         }))
     }
 

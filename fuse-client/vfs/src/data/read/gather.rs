@@ -114,6 +114,7 @@ impl Data {
                     self.cx.log_of(ino, move |path| {
                         tracing::error!(ino, path, offset, error = %why, "read failed");
                     });
+                    *file.read_failure.lock() = Some(error.clone());
                     return Err(error.into());
                 }
                 Ok(bytes) => {
