@@ -36,7 +36,7 @@ impl Kind {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
     /// See [`Kind::Retry`].
-    #[error("{operation} `{key}` failed, may be tried again: {detail}")]
+    #[error("{operation} `{key}` failed and can be retried: {detail}")]
     Retry {
         /// `put`, `get`, …
         operation: &'static str,
@@ -52,7 +52,7 @@ pub enum StoreError {
         key: String,
     },
     /// See [`Kind::AlreadyExists`].
-    #[error("object `{key}` exists already: {detail}")]
+    #[error("object `{key}` already exists: {detail}")]
     AlreadyExists {
         /// Object key.
         key: String,
@@ -60,7 +60,7 @@ pub enum StoreError {
         detail: String,
     },
     /// See [`Kind::Denied`].
-    #[error("{operation} `{key}` was refused: {detail}")]
+    #[error("{operation} `{key}` was rejected: {detail}")]
     Denied {
         /// `put`, `get`, …
         operation: &'static str,

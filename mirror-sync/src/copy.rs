@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use blockstore::{Bucket, CopyNews, Kind, StoreError};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -120,7 +121,16 @@ pub struct Copier {
     /// Segments that are queued or under way here.
     under_way: BTreeSet<u64>,
     /// Before more is asked for after something failed; longer each time.
-    pause: Duration,
+    pauses: ExponentialBackoff,
+}
+
+/// The pauses after consecutive failures.
+fn pauses() -> ExponentialBackoff {
+    ExponentialBuilder::new()
+        .with_min_delay(2 * IDLE)
+        .with_max_delay(PAUSE_MAX)
+        .without_max_times()
+        .build()
 }
 
 /// Where a stored object came from.
@@ -160,7 +170,7 @@ impl Copier {
                 bucket,
                 ..v1::CopyReport::default()
             },
-            pause: IDLE,
+            pauses: pauses(),
             under_way: BTreeSet::new(),
             report_since: None,
             wanted: Vec::new(),
@@ -216,7 +226,7 @@ impl Copier {
                     }
                     Ok(_) => {}
                     Err(error) => {
-                        tracing::debug!(%error, "no copy tasks to be had");
+                        tracing::debug!(%error, "cannot get copy tasks");
                         ask_at = Instant::now() + FAILED;
                         self.report_since = self.report_since.map(|_| ask_at);
                     }
@@ -250,15 +260,15 @@ impl Copier {
                         self.under_way.remove(&done.task.segment);
                         self.pulled.remove(&SegmentId(done.task.segment));
                         if self.take(done) {
-                            self.pause = IDLE;
+                            self.pauses = pauses();
                         } else {
                             // The store is away, or refuses: not one task after the other.
-                            self.pause = (self.pause * 2).min(PAUSE_MAX);
-                            ask_at = ask_at.max(Instant::now() + self.pause);
+                            let pause = self.pauses.next().unwrap_or(PAUSE_MAX);
+                            ask_at = ask_at.max(Instant::now() + pause);
                         }
                     }
                     Err(error) => {
-                        tracing::error!(%error, "a copy failed; it is left to others");
+                        tracing::error!(%error, "a copy task failed; it is left to other workers");
                         self.under_way.clear();
                     }
                 },
@@ -270,7 +280,7 @@ impl Copier {
         self.count_reads();
         if let Err(error) = self.ask(0).await {
             // Others find these objects in the bucket.
-            tracing::debug!(%error, "the last copies could not be reported");
+            tracing::debug!(%error, "cannot report the last copied segments");
         }
     }
 
@@ -407,7 +417,7 @@ impl Copier {
                 self.report.lost.retain(before);
             }
             Ended::Bad(reason) => {
-                tracing::error!(segment = task.segment, reason, "a segment can't be copied");
+                tracing::error!(segment = task.segment, reason, "a segment cannot be copied");
                 self.progress.bad_segments += 1;
                 self.report.bad.push(v1::BadCopy {
                     segment: task.segment,
@@ -415,7 +425,7 @@ impl Copier {
                 });
             }
             Ended::Later(error) => {
-                tracing::warn!(segment = task.segment, %error, "a segment could not be copied now");
+                tracing::warn!(segment = task.segment, %error, "copying a segment failed; it will be retried");
                 is_now = false;
             }
         }
@@ -520,7 +530,8 @@ async fn pull(
                     return Ok(Ok(object));
                 }
                 let damage = format!(
-                    "the source's object is {} bytes with checksum {:08x}, and not {} with {:08x}",
+                    "the source's object has {} bytes with checksum {:08x}, expected {} with \
+                     {:08x}",
                     object.len(),
                     crc32fast::hash(&object),
                     task.length,
@@ -530,11 +541,11 @@ async fn pull(
                 reason = damage;
             }
             Err(error) if error.kind() == Kind::NotFound => {
-                "the source's bucket does not have it".clone_into(&mut reason);
+                "it is missing from the source bucket".clone_into(&mut reason);
             }
             // This object alone (archived, forbidden), if the marker can be read.
             Err(error) if error.kind() == Kind::Denied => {
-                reason = format!("the source's bucket does not give it: {error}");
+                reason = format!("cannot read it from the source bucket: {error}");
             }
             Err(error) => return Err(error),
         }
@@ -572,7 +583,9 @@ pub async fn report_reads(bucket: String, host: Arc<dyn Host>, stop: Cancellatio
         };
         match host.session().take_copies(report, 0, &[], Vec::new()).await {
             Ok(_) => reported = read,
-            Err(error) => tracing::debug!(%error, "what reads have pulled is not reported yet"),
+            Err(error) => {
+                tracing::debug!(%error, "cannot report the segments that reads have copied yet")
+            }
         }
     }
 }
@@ -593,7 +606,7 @@ pub async fn delete_dead(own: Bucket, host: Arc<dyn Host>, stop: CancellationTok
             Ok((taken, epoch)) => {
                 done.clear();
                 if let Err(error) = own.check_epoch(epoch).await {
-                    tracing::warn!(%error, "dead segments are left alone");
+                    tracing::warn!(%error, "dead segments are not being deleted");
                     tokio::select! {
                         () = stop.cancelled() => return,
                         () = tokio::time::sleep(DELETION_PAUSE) => continue,
@@ -604,14 +617,14 @@ pub async fn delete_dead(own: Bucket, host: Arc<dyn Host>, stop: CancellationTok
                         Ok(()) => done.push(*segment),
                         // It is leased again later.
                         Err(error) => {
-                            tracing::warn!(segment = segment.0, %error, "a dead segment could not be deleted");
+                            tracing::warn!(segment = segment.0, %error, "cannot delete a dead segment");
                         }
                     }
                 }
                 Duration::ZERO
             }
             Err(error) => {
-                tracing::debug!(%error, "no dead segments to be had");
+                tracing::debug!(%error, "cannot get dead segments to delete");
                 DELETION_PAUSE
             }
         };

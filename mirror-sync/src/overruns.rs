@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use heliofs_proto::ids::Position;
 
 /// Copies in a row that may come too late before there is a rest.
@@ -54,8 +55,12 @@ impl Overruns {
         if self.loaded.take().is_some() {
             self.count += 1;
             if let Some(more) = self.count.checked_sub(IN_A_ROW) {
-                let rest = REST.saturating_mul(1 << more.min(16));
-                self.rest = Some(now + rest.min(REST_MAX));
+                let mut rests = ExponentialBuilder::new()
+                    .with_min_delay(REST)
+                    .with_max_delay(REST_MAX)
+                    .without_max_times()
+                    .build();
+                self.rest = Some(now + rests.nth(more as usize).unwrap_or(REST_MAX));
             }
         }
         let rest = self.rest?.saturating_duration_since(now);

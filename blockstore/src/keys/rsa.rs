@@ -39,7 +39,9 @@ impl RsaKey {
     ///
     /// Errors: `Denied` when the passphrase is wrong; `Invalid` for everything else.
     pub fn from_pem(pem: &str, passphrase: Option<&Passphrase>) -> Result<Self, StoreError> {
-        let begin = pem.find("-----BEGIN ").ok_or_else(|| invalid("no PEM"))?;
+        let begin = pem
+            .find("-----BEGIN ")
+            .ok_or_else(|| invalid("it is not in PEM format"))?;
         let pem = &pem[begin..];
         if pem.starts_with("-----BEGIN PUBLIC KEY") {
             let (_, document) = Document::from_pem(pem).map_err(invalid)?;
@@ -64,8 +66,8 @@ impl RsaKey {
                 Self::from_pkcs8(opened.as_bytes())
             }
             other => Err(invalid(format!(
-                "`{other}` is none of PUBLIC KEY, PRIVATE KEY, ENCRYPTED PRIVATE KEY; \
-                 `openssl pkcs8 -topk8 -in OLD -out NEW` makes one of others"
+                "`{other}` is not PUBLIC KEY, PRIVATE KEY or ENCRYPTED PRIVATE KEY; convert it \
+                 with `openssl pkcs8 -topk8 -in OLD -out NEW`"
             ))),
         }
     }
@@ -95,10 +97,7 @@ impl RsaKey {
     /// SHA-256 of the public key (SubjectPublicKeyInfo), in hex: what is kept beside a wrapped key, so that the wrong key is told
     /// from a damaged one.
     pub fn fingerprint(&self) -> String {
-        self.fingerprint
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect()
+        hex::encode(self.fingerprint)
     }
 
     pub(super) fn fingerprint_bytes(&self) -> &[u8; 32] {

@@ -33,8 +33,8 @@ const PASSING: [&str; 6] = [
 ];
 
 /// Says that the bucket's name must be in front of the host, and how.
-const HOST_STYLE: &str =
-    "the server wants the host style of addressing: write ?style=host behind the bucket's address";
+const HOST_STYLE: &str = "the server requires virtual-hosted-style addressing: append ?style=host to the bucket's \
+     address";
 
 /// The reason for something that a full disk refused.
 const DISK_FULL: &str = "the disk is full";
@@ -69,39 +69,31 @@ pub(super) fn refusal(code: &str, message: &str) -> String {
         "NoSuchBucket" => "create the bucket with `heliofs format`",
         "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" => HOST_STYLE,
         "RequestTimeTooSkewed" | "RequestExpired" => {
-            "this machine's clock is wrong, or the server's: compare them with `date -u`"
+            "the clock of this machine or of the server is wrong: compare them with `date -u`"
         }
         "AuthorizationHeaderMalformed"
         | "PermanentRedirect"
         | "IllegalLocationConstraintException" => "check the bucket's region",
         "ExpiredToken" | "TokenRefreshRequired" => {
-            "temporary keys expire: use permanent ones, or a role"
+            "the temporary credentials have expired: use permanent ones, or a role"
         }
-        _ => "check access key, secret key and the bucket's policy",
+        _ => "check the access key, the secret key and the bucket policy",
     };
     format!("{said}; {advice}")
 }
 
 /// What the server said in XML: its code and its message.
 fn answered(text: &str) -> Option<(String, String)> {
-    let between = |name: &str| {
+    // `object_store` gives the body only as part of its own message, so each element is found
+    // first and then parsed.
+    let element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         let (inside, _) = rest.split_once(&format!("</{name}>"))?;
-        let plain = [
-            ("&lt;", "<"),
-            ("&gt;", ">"),
-            ("&quot;", "\""),
-            ("&apos;", "'"),
-            ("&amp;", "&"),
-        ];
-        let inside = plain
-            .iter()
-            .fold(inside.to_owned(), |text, (entity, plain)| {
-                text.replace(entity, plain)
-            });
-        Some(inside)
+        let parsed = quick_xml::de::from_str(&format!("<{name}>{inside}</{name}>"));
+        // The text of a server that does not escape it is still worth showing.
+        Some(parsed.unwrap_or_else(|_| inside.to_owned()))
     };
-    Some((between("Code")?, between("Message").unwrap_or_default()))
+    Some((element("Code")?, element("Message").unwrap_or_default()))
 }
 
 /// The cause that has no other: what a person can do something about.
@@ -112,7 +104,7 @@ pub(super) fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
         // A page for browsers may follow.
         Some((_, answer)) => {
             let end = answer.find([':', '<']).unwrap_or(answer.len());
-            format!("the server answered {}", &answer[..end])
+            format!("the server responded with {}", &answer[..end])
         }
         None => text,
     }
@@ -181,7 +173,7 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
             StoreError::AlreadyExists { key, detail: said }
         }
         Error::PermissionDenied { .. } => {
-            denied("check access key, secret key and the bucket's policy")
+            denied("check the access key, the secret key and the bucket policy")
         }
         Error::Unauthenticated { .. } => denied(""),
         Error::NotImplemented { .. } if operation == "put" => return Fault::NoConditions,
@@ -195,7 +187,7 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
             Some(501) if operation == "put" => return Fault::NoConditions,
             // The request itself is wrong, and will be the next time; except for those that mean "later".
             Some(status @ 400..=499) if !matches!(status, 408 | 409 | 425 | 429) => {
-                denied("check bucket URL, region and keys")
+                denied("check the bucket URL, region and credentials")
             }
             // How object_store's file and memory backends say 416.
             None if text.contains("Wanted range starting at")
@@ -232,10 +224,10 @@ pub(crate) fn as_error(operation: &'static str, key: &str, error: Error) -> Stor
         Fault::Error(error) => error,
         Fault::OutOfRange => StoreError::Invalid(format!("{operation} `{key}`: range is invalid")),
         Fault::NoConditions => StoreError::Invalid(format!(
-            "{operation} `{key}`: the store does not implement it"
+            "{operation} `{key}`: the object store does not implement this operation"
         )),
         Fault::NoChecksum => StoreError::Invalid(format!(
-            "{operation} `{key}`: the bucket's Object Lock wants a checksum with each put"
+            "{operation} `{key}`: the bucket's Object Lock requires a checksum with each put"
         )),
     }
 }
@@ -341,16 +333,30 @@ mod tests {
         };
         assert_eq!(
             shown("AccessDenied", "Access Denied."),
-            "get `k` was refused: Access Denied (AccessDenied); check access key, secret key and the bucket's policy"
+            "get `k` was rejected: Access Denied (AccessDenied); check the access key, the secret key and the bucket policy"
         );
         assert!(shown("RequestTimeTooSkewed", "The difference is too large.").contains("clock"));
         assert!(shown("PathStyleDomainForbidden", "").contains("?style=host"));
         let page = "Server returned non-2xx status code: 502 Bad Gateway: <html><body>nginx";
         let said = as_error("get", "k", generic(page)).to_string();
         assert!(
-            said.ends_with("the server answered 502 Bad Gateway"),
+            said.ends_with("the server responded with 502 Bad Gateway"),
             "{said}"
         );
+    }
+
+    #[test]
+    fn the_message_of_a_server_is_unescaped_if_it_is_valid_xml() {
+        for (sent, shown) in [
+            ("&lt;a&gt; &amp;amp; &quot;b&apos;", "<a> &amp; \"b'"),
+            ("&#34;key&#x22;", "\"key\""),
+            ("<![CDATA[a < b]]>", "a < b"),
+            ("a & b < c", "a & b < c"),
+            ("", ""),
+        ] {
+            let text = format!("at a<b: <Error><Code>C</Code><Message>{sent}</Message></Error>: x");
+            assert_eq!(answered(&text), Some(("C".to_owned(), shown.to_owned())));
+        }
     }
 
     #[derive(Debug, thiserror::Error)]

@@ -1,10 +1,13 @@
 //! Decoding of whatever bytes: no panic, and nothing but an error or data of the right length. `make fuzz` runs a million
-//! rounds; `FUZZ_ITERATIONS` says how many otherwise. Seeds are round numbers, so that a failure names its round.
+//! rounds; `FUZZ_ITERATIONS` says how many otherwise.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
 
 use super::codec::{FrameEncoder, FrameHead};
 use super::layout::{PAGE_BYTES, PAGE_HEADER_BYTES, TRAILER_BYTES};
@@ -16,52 +19,60 @@ use crate::{Passphrase, VolumeKey};
 const VOLUME: VolumeId = VolumeId(3);
 const SEGMENT: SegmentId = SegmentId(0x42);
 
-/// splitmix64
-struct Random(u64);
+/// A kind of damage that tends to find bugs in decoders.
+#[derive(Clone, Debug)]
+enum Damage {
+    FlipBit(u8),
+    SetByte(u8),
+    SetNumber(u32),
+    Truncate,
+    Copy { length: usize, to: Index },
+    Insert(u8),
+}
 
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
+fn damages() -> impl Strategy<Value = Vec<(Index, Damage)>> {
+    let damage = prop_oneof![
+        (0..8_u8).prop_map(Damage::FlipBit),
+        select(&[0, 1, 0x7f, 0x80, 0xff][..]).prop_map(Damage::SetByte),
+        select(&[0, 1, 65_536, 1 << 31, u32::MAX][..]).prop_map(Damage::SetNumber),
+        Just(Damage::Truncate),
+        (0..64_usize, any::<Index>()).prop_map(|(length, to)| Damage::Copy { length, to }),
+        any::<u8>().prop_map(Damage::Insert),
+    ];
+    vec((any::<Index>(), damage), 1..=4)
+}
 
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound.max(1) as u64) as usize
-    }
-
-    /// A change or several, of the kinds that find bugs: flips, extreme numbers, cuts, copies of one place to another.
-    fn mutate(&mut self, bytes: &mut Vec<u8>) {
-        for _ in 0..=self.below(4) {
-            if bytes.is_empty() {
-                return;
+fn inflict(damages: Vec<(Index, Damage)>, bytes: &mut Vec<u8>) {
+    for (at, damage) in damages {
+        if bytes.is_empty() {
+            return;
+        }
+        let at = at.index(bytes.len());
+        match damage {
+            Damage::FlipBit(bit) => bytes[at] ^= 1 << bit,
+            Damage::SetByte(byte) => bytes[at] = byte,
+            Damage::SetNumber(number) => {
+                let end = (at + 4).min(bytes.len());
+                bytes[at..end].copy_from_slice(&number.to_le_bytes()[..end - at]);
             }
-            let at = self.below(bytes.len());
-            match self.below(6) {
-                0 => bytes[at] ^= 1 << self.below(8),
-                1 => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][self.below(5)],
-                2 => {
-                    let number = [0u32, 1, 65_536, 1 << 31, u32::MAX][self.below(5)];
-                    let end = (at + 4).min(bytes.len());
-                    bytes[at..end].copy_from_slice(&number.to_le_bytes()[..end - at]);
-                }
-                3 => bytes.truncate(at),
-                4 => {
-                    let length = self.below(64).min(bytes.len() - at);
-                    let to = self.below(bytes.len() - length + 1);
-                    bytes.copy_within(at..at + length, to);
-                }
-                _ => bytes.insert(at, self.next() as u8),
+            Damage::Truncate => bytes.truncate(at),
+            Damage::Copy { length, to } => {
+                let length = length.min(bytes.len() - at);
+                let to = to.index(bytes.len() - length + 1);
+                bytes.copy_within(at..at + length, to);
             }
+            Damage::Insert(byte) => bytes.insert(at, byte),
         }
     }
 }
 
-fn rounds() -> u64 {
-    let rounds = std::env::var("FUZZ_ITERATIONS");
-    rounds.map_or(20_000, |rounds| rounds.parse().expect("a number"))
+fn config() -> ProptestConfig {
+    let cases = std::env::var("FUZZ_ITERATIONS");
+    ProptestConfig {
+        cases: cases.map_or(20_000, |cases| cases.parse().expect("a number")),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
 }
 
 fn encoders() -> Vec<FrameEncoder> {
@@ -104,23 +115,18 @@ fn objects_of_any_bytes_are_refused_or_read() {
         .map(|it| it.to_bytes().to_vec())
         .collect();
     // Those that are short for most rounds: a long one takes its time to sum.
-    let short: Vec<&Vec<u8>> = corpus.iter().filter(|object| object.len() < 4096).collect();
+    let mut short = corpus.clone();
+    short.retain(|object| object.len() < 4096);
     assert!(short.len() >= 2);
-    for round in 0..rounds() {
-        let random = &mut Random(round);
-        let from = match round % 64 {
-            0 => &corpus[random.below(corpus.len())],
-            _ => short[random.below(short.len())],
-        };
-        let mut bytes = match round % 8 {
-            0 => (0..random.below(300))
-                .map(|_| random.next() as u8)
-                .collect(),
-            _ => from.clone(),
-        };
-        random.mutate(&mut bytes);
+    let original = prop_oneof![
+        8 => vec(any::<u8>(), 0..300),
+        55 => select(short),
+        1 => select(corpus),
+    ];
+    proptest!(config(), |(mut bytes in original, damages in damages(), resum in any::<bool>())| {
+        inflict(damages, &mut bytes);
         // Half of the footers get a checksum that is right, so that what lies behind it is reached.
-        if round % 2 == 0 && bytes.len() > TRAILER_BYTES {
+        if resum && bytes.len() > TRAILER_BYTES {
             let end = bytes.len() - 12;
             if let Ok(trailer) = decode_trailer(&bytes)
                 && let Some(from) = (bytes.len() as u64).checked_sub(trailer.footer_bytes)
@@ -141,7 +147,7 @@ fn objects_of_any_bytes_are_refused_or_read() {
                     .all(|entry| entry.frame.start() < object.len() as u64)
             );
         }
-    }
+    });
 }
 
 #[test]
@@ -149,19 +155,25 @@ fn pages_and_frames_of_any_bytes_are_refused_or_read() {
     let encoders = encoders();
     let corpus = corpus(&encoders);
     let objects: Vec<Bytes> = corpus.iter().map(EncodedSegment::to_bytes).collect();
-    for round in 0..rounds() {
-        let random = &mut Random(round);
-        let which = random.below(corpus.len());
+    // The long frame is rare because it is slow to decode.
+    let frame = prop_oneof![31 => 0..2_usize, 1 => Just(2)];
+    proptest!(config(), |(
+        which in 0..corpus.len(),
+        frame in frame,
+        damages in damages(),
+        resum in any::<bool>(),
+        pages in 1..=5_u32,
+        filler in any::<u8>(),
+    )| {
         let (segment, encoder) = (&corpus[which], &encoders[which]);
-        // The long frame seldom: it is long.
-        let entry = segment.frames[if round % 32 == 0 { 2 } else { random.below(2) }];
+        let entry = segment.frames[frame];
         let identity: PageIdentity = entry.identity(VOLUME);
         let from = entry.frame.start() as usize;
         let until =
             from + PAGE_HEADER_BYTES + (entry.stored_bytes as usize).min(entry.codec.page_bytes());
         let mut page = objects[which][from..until].to_vec();
-        random.mutate(&mut page);
-        if round % 2 == 0 && page.len() > PAGE_HEADER_BYTES {
+        inflict(damages, &mut page);
+        if resum && page.len() > PAGE_HEADER_BYTES {
             let mut sum = crc32fast::Hasher::new();
             sum.update(&page[PAGE_HEADER_BYTES..]);
             sum.update(&page[..28]);
@@ -170,23 +182,23 @@ fn pages_and_frames_of_any_bytes_are_refused_or_read() {
         let mut rest = Bytes::from(page.clone());
         let taken = take_page(&mut rest, &identity, 0);
         let mut rest = Bytes::from(page);
-        let _several = take_pages(&mut rest, &identity, 0, 1 + random.below(5) as u32);
-        let Ok(page) = taken else { continue };
+        let _several = take_pages(&mut rest, &identity, 0, pages);
+        let Ok(page) = taken else { return Ok(()) };
         if page.codec.is_plain() {
-            continue;
+            return Ok(());
         }
         let key = encoder.key.as_deref();
         let parsed = FrameHead::parse(&page.data, identity, page.codec, page.frame_bytes, key);
-        let Ok(head) = parsed else { continue };
+        let Ok(head) = parsed else { return Ok(()) };
         let blocks = 0..head.blocks();
         let range = head.stored_range(blocks.clone());
         assert_eq!(range.end, page.frame_bytes);
         // What the page does not have is whatever bytes, too.
         let mut stored = page.data.to_vec();
         if range.end as usize > stored.len() + (1 << 20) {
-            continue;
+            return Ok(());
         }
-        stored.resize(range.end as usize, round as u8);
+        stored.resize(range.end as usize, filler);
         for data in head
             .decode(blocks, &stored[range.start as usize..])
             .into_iter()
@@ -194,5 +206,5 @@ fn pages_and_frames_of_any_bytes_are_refused_or_read() {
         {
             assert!((1..=PAGE_BYTES).contains(&data.len()));
         }
-    }
+    });
 }

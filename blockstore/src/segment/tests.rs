@@ -204,7 +204,7 @@ fn the_format_is_what_it_was() {
     let mut builder = SegmentBuilder::new(VolumeId(0x01020304), SegmentId(0x1112131415161718));
     builder.add_frame(vec![Bytes::from_static(b"abc")]).unwrap();
     let object = builder.finish().to_bytes();
-    let hex: String = object.iter().map(|byte| format!("{byte:02x}")).collect();
+    let hex = hex::encode(&object);
     assert_eq!(hex, include_str!("golden.hex").trim());
 }
 

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{Error, ErrorKind, Read, Result};
 use std::path::Path;
 
+use bytesize::ByteSize;
+
 /// The limit for a settings file. It is far above real ones, and ends a read of `/dev/zero` at once.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -14,7 +16,7 @@ pub fn read(path: &Path) -> Result<String> {
     read_from(File::open(path)?, FILE_BYTES_MAX)
 }
 
-/// Like [`read`], from any source and with a limit in bytes that is a multiple of 1 KiB.
+/// Like [`read`], from any source and with a limit in bytes.
 pub fn read_from(source: impl Read, limit: u64) -> Result<String> {
     let mut bytes = Vec::new();
     // Pipes and devices report no size, so only reading finds it.
@@ -22,10 +24,7 @@ pub fn read_from(source: impl Read, limit: u64) -> Result<String> {
         .take(limit.saturating_add(1))
         .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > limit {
-        let why = match limit % (1 << 20) {
-            0 => format!("it exceeds the limit of {} MiB", limit >> 20),
-            _ => format!("it exceeds the limit of {} KiB", limit >> 10),
-        };
+        let why = format!("it exceeds the limit of {}", ByteSize(limit));
         return Err(Error::new(ErrorKind::FileTooLarge, why));
     }
     decode(&bytes)
@@ -45,7 +44,7 @@ fn decode(bytes: &[u8]) -> Result<String> {
         bytes => str::from_utf8(bytes).ok().map(str::to_owned),
     };
     text.ok_or_else(|| {
-        let why = "it is not text in UTF-8: save it again as UTF-8";
+        let why = "it is not UTF-8 text: save it again as UTF-8";
         Error::new(ErrorKind::InvalidData, why)
     })
 }

@@ -1,5 +1,5 @@
 //! Decoding of whatever bytes as records: no panic, and what is taken for a record reads back as itself. `make fuzz` runs a
-//! million rounds; `FUZZ_ITERATIONS` says how many otherwise. Seeds are round numbers, so that a failure names its round.
+//! million rounds; `FUZZ_ITERATIONS` says how many otherwise.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -13,37 +13,45 @@ use meta_core::records::{
     ReservationsRecord, Scope, SegmentBlockRecord, SegmentRecord, SessionRecord, SettingsRecord,
     Version,
 };
+use proptest::collection::vec;
+use proptest::option::weighted;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
 
-/// splitmix64
-struct Random(u64);
+/// A kind of damage that tends to find bugs in decoders.
+#[derive(Clone, Debug)]
+enum Damage {
+    FlipBit(u8),
+    SetByte(u8),
+    Truncate,
+    Insert(u8),
+    /// Makes a varint too long, or as large as it can be.
+    LongNumber,
+}
 
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
-    }
+fn damages() -> impl Strategy<Value = Vec<(Index, Damage)>> {
+    let damage = prop_oneof![
+        (0..8_u8).prop_map(Damage::FlipBit),
+        select(&[0, 1, 0x7f, 0x80, 0xff][..]).prop_map(Damage::SetByte),
+        Just(Damage::Truncate),
+        any::<u8>().prop_map(Damage::Insert),
+        Just(Damage::LongNumber),
+    ];
+    vec((any::<Index>(), damage), 1..=4)
+}
 
-    fn below(&mut self, bound: usize) -> usize {
-        (self.next() % bound.max(1) as u64) as usize
-    }
-
-    fn mutate(&mut self, bytes: &mut Vec<u8>) {
-        for _ in 0..=self.below(4) {
-            if bytes.is_empty() {
-                return;
-            }
-            let at = self.below(bytes.len());
-            match self.below(5) {
-                0 => bytes[at] ^= 1 << self.below(8),
-                1 => bytes[at] = [0, 1, 0x7f, 0x80, 0xff][self.below(5)],
-                2 => bytes.truncate(at),
-                3 => bytes.insert(at, self.next() as u8),
-                // A number that is too long, or as large as can be.
-                _ => drop(bytes.splice(at..at, [0xff; 9])),
-            }
+fn inflict(damages: Vec<(Index, Damage)>, bytes: &mut Vec<u8>) {
+    for (at, damage) in damages {
+        if bytes.is_empty() {
+            return;
+        }
+        let at = at.index(bytes.len());
+        match damage {
+            Damage::FlipBit(bit) => bytes[at] ^= 1 << bit,
+            Damage::SetByte(byte) => bytes[at] = byte,
+            Damage::Truncate => bytes.truncate(at),
+            Damage::Insert(byte) => bytes.insert(at, byte),
+            Damage::LongNumber => drop(bytes.splice(at..at, [0xff; 9])),
         }
     }
 }
@@ -52,9 +60,13 @@ impl Random {
     clippy::disallowed_methods,
     reason = "a setting of the test, not of the core"
 )]
-fn rounds() -> u64 {
-    let rounds = std::env::var("FUZZ_ITERATIONS");
-    rounds.map_or(20_000, |rounds| rounds.parse().expect("a number"))
+fn config() -> ProptestConfig {
+    let cases = std::env::var("FUZZ_ITERATIONS");
+    ProptestConfig {
+        cases: cases.map_or(20_000, |cases| cases.parse().expect("a number")),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
 }
 
 /// Decodes; a record that was taken must be one: encoded anew it is read as the same.
@@ -233,18 +245,16 @@ fn corpus() -> Vec<Bytes> {
 
 #[test]
 fn records_of_any_bytes_are_refused_or_read_back() {
-    let corpus = corpus();
-    for round in 0..rounds() {
-        let random = &mut Random(round);
-        let mut bytes = match round % 8 {
-            0 => (0..random.below(80)).map(|_| random.next() as u8).collect(),
-            _ => corpus[random.below(corpus.len())].to_vec(),
-        };
-        random.mutate(&mut bytes);
-        if round % 2 == 0
-            && let Some(version) = bytes.first_mut()
-        {
-            *version = 1 + (round % 4 / 2) as u8;
+    let original = prop_oneof![
+        1 => vec(any::<u8>(), 0..80),
+        7 => select(corpus()).prop_map(|record| record.to_vec()),
+    ];
+    // Half of the records get a known version, so that decoding goes past the first byte.
+    let version = weighted(0.5, 1..=2_u8);
+    proptest!(config(), |(mut bytes in original, damages in damages(), version in version)| {
+        inflict(damages, &mut bytes);
+        if let (Some(first), Some(version)) = (bytes.first_mut(), version) {
+            *first = version;
         }
         let bytes = Bytes::from(bytes);
         reads_back::<InodeRecord>(&bytes);
@@ -264,5 +274,5 @@ fn records_of_any_bytes_are_refused_or_read_back() {
         reads_back::<SettingsRecord>(&bytes);
         reads_back::<QuotaRecord>(&bytes);
         reads_back::<QuotaWalkRecord>(&bytes);
-    }
+    });
 }

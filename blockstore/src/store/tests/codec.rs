@@ -7,6 +7,8 @@ use heliofs_proto::v1;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 use proptest::prelude::*;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng};
 
 use super::*;
 use crate::segment::codec::FrameEncoder;
@@ -116,13 +118,8 @@ async fn every_codec_reads_back_random_ranges_with_and_without_caches() {
                 bare(),
             ),
         ];
-        let mut state = 99u64;
-        let mut next = |below: usize| {
-            state = state
-                .wrapping_mul(6364136223846793005)
-                .wrapping_add(1442695040888963407);
-            (state >> 33) as usize % below
-        };
+        let mut random = StdRng::seed_from_u64(99);
+        let mut next = |below: usize| random.random_range(0..below);
         for round in 0..300 {
             let n = next(frames.len());
             let data = &frames[n];

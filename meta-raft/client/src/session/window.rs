@@ -60,6 +60,10 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
+
     use super::*;
     use std::collections::BTreeSet;
 
@@ -104,34 +108,36 @@ mod tests {
         assert_eq!(window.acknowledged_below(), 2);
     }
 
-    /// Against a plain model, over random schedules; the seed is printed when it fails.
-    #[test]
-    fn it_agrees_with_a_set_of_unanswered_sequences() {
-        use rand::rngs::StdRng;
-        use rand::{Rng, SeedableRng};
-        for seed in 0..200 {
-            let mut rng = StdRng::seed_from_u64(seed);
-            let width = rng.random_range(1..20);
+    proptest! {
+        /// A step of `None` assigns a sequence, and any other resolves one of the open ones.
+        #[test]
+        fn it_agrees_with_a_set_of_unanswered_sequences(
+            width in 1..20_usize,
+            steps in vec(any::<Option<Index>>(), 0..400),
+        ) {
             let mut window = Window::new(width);
             let mut open = BTreeSet::new();
             let mut next = 1u64;
-            for _ in 0..400 {
-                if rng.random_bool(0.5) {
-                    let low = open.first().copied().unwrap_or(next);
-                    let expected = (next - low < width as u64).then_some(next);
-                    assert_eq!(window.assign(), expected, "seed {seed}");
-                    if expected.is_some() {
-                        open.insert(next);
-                        next += 1;
+            for step in steps {
+                match step {
+                    None => {
+                        let low = open.first().copied().unwrap_or(next);
+                        let expected = (next - low < width as u64).then_some(next);
+                        prop_assert_eq!(window.assign(), expected);
+                        if expected.is_some() {
+                            open.insert(next);
+                            next += 1;
+                        }
                     }
-                } else if !open.is_empty() {
-                    let nth = rng.random_range(0..open.len());
-                    let sequence = *open.iter().nth(nth).unwrap();
-                    open.remove(&sequence);
-                    window.resolve(sequence);
+                    Some(_) if open.is_empty() => {}
+                    Some(which) => {
+                        let sequence = *open.iter().nth(which.index(open.len())).unwrap();
+                        open.remove(&sequence);
+                        window.resolve(sequence);
+                    }
                 }
                 let low = open.first().copied().unwrap_or(next);
-                assert_eq!(window.acknowledged_below(), low, "seed {seed}");
+                prop_assert_eq!(window.acknowledged_below(), low);
             }
         }
     }

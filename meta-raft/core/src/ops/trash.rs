@@ -137,20 +137,9 @@ fn directory<V: View>(txn: &mut Txn<V>, parent: Ino, name: &Bytes) -> OpResult<(
 
 /// `2026-11-22-07`, UTC.
 pub fn hour_name(time: UnixNanos) -> String {
-    let hours = time.0.div_euclid(3_600_000_000_000);
-    let (days, hour) = (hours.div_euclid(24), hours.rem_euclid(24));
-    // Howard Hinnant's civil_from_days: years begin in March, eras are 400 years.
-    let shifted = days + 719_468;
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = year_of_era + era * 400 + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02}-{hour:02}")
+    chrono::DateTime::from_timestamp_nanos(time.0)
+        .format("%Y-%m-%d-%H")
+        .to_string()
 }
 
 #[cfg(test)]
@@ -170,5 +159,8 @@ mod tests {
         ] {
             assert_eq!(hour_name(UnixNanos(seconds * 1_000_000_000)), name);
         }
+        assert_eq!(hour_name(UnixNanos(-1)), "1969-12-31-23");
+        assert_eq!(hour_name(UnixNanos(i64::MIN)), "1677-09-21-00");
+        assert_eq!(hour_name(UnixNanos(i64::MAX)), "2262-04-11-23");
     }
 }

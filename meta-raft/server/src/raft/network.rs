@@ -65,7 +65,7 @@ pub mod header {
 
 /// 16 bytes as 32 hex digits.
 pub fn hex(bytes: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*bytes))
+    hex::encode(bytes)
 }
 
 /// Adds the token and who talks to whom.
@@ -216,7 +216,7 @@ impl Peers {
             .await
             .map_err(|_| ReadError::NoQuorum)?
             .map_err(|status| {
-                tracing::debug!(%status, leader, "the leader did not answer a read");
+                tracing::debug!(%status, leader, "the leader did not respond to a read-index request");
                 none()
             })?;
         let log_id = response.into_inner().read_log_id.ok_or_else(none)?;
@@ -269,8 +269,9 @@ impl Acknowledged {
                     node = target,
                     lacks = at.index,
                     acknowledged_below = had,
-                    "the node lost entries of the log that it had acknowledged: its disk confirmed a sync that was none. It can't \
-                     take part any more: `heliofs raft remove` it, and add it under a new id, with an empty folder"
+                    "the node lost log entries that it had acknowledged: its disk confirmed a \
+                     sync without persisting the data. It can no longer participate: `heliofs \
+                     raft remove` it, and add it under a new id with an empty data directory"
                 );
             }
             Ok(None) | Err(_) => {}
@@ -337,7 +338,7 @@ impl PeerNetwork {
             Ok(Err(status)) => failed.rejected(self.target, address, status),
             Err(_) => failed.timed_out(self.target, address, option.soft_ttl()),
         }
-        let response = in_time(response, "no answer to a vote in time")?;
+        let response = in_time(response, "a vote request timed out")?;
         wire::vote_response_from_wire(response.into_inner()).map_err(bad)
     }
 
@@ -349,7 +350,7 @@ impl PeerNetwork {
         }
         let open = AppendLink::open(self.client()?);
         let opened = timeout(self.dialer.idle_max, open).await;
-        let link = in_time(opened, "no append stream in time")?;
+        let link = in_time(opened, "opening the append stream timed out")?;
         Ok(self.link.insert(link))
     }
 }
@@ -366,7 +367,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let mut answers = self.stream_append(input, option).await?;
         match answers.next().await {
             Some(answer) => answer.map(AppendEntriesResponse::from),
-            None => Err(bad("the append stream ended without an answer")),
+            None => Err(bad("the append stream ended without a response")),
         }
     }
 
@@ -441,7 +442,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         };
         match reader.await {
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => tracing::error!(%error, target, "a snapshot can't be read"),
+            Ok(Err(error)) => tracing::error!(%error, target, "cannot read a snapshot"),
             Err(error) => tracing::error!(%error, target, "reading a snapshot panicked"),
         }
         let response = in_time(response, "the snapshot was not installed in time")?;
@@ -465,7 +466,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             last_log_id: req.last_log_id().copied().map(wire::log_id_to_wire),
         };
         let response = timeout(option.soft_ttl(), client.transfer_leader(request)).await;
-        in_time(response, "no answer to a transfer in time")?;
+        in_time(response, "a leadership transfer request timed out")?;
         Ok(Ok(()))
     }
 }

@@ -7,7 +7,7 @@ use heliofs_proto::ids::{SegmentId, UnixNanos};
 use heliofs_proto::v1::command::Op;
 use meta_core::query;
 use meta_server::store::group::pinned;
-use rand::{Rng, SeedableRng};
+use proptest::prelude::*;
 
 use super::*;
 
@@ -441,103 +441,150 @@ fn what_was_shown_counts_no_more_when_a_source_that_was_set_back_is_loaded() {
     assert_eq!(world.shown(), Some(world.mirror.head()));
 }
 
+#[derive(Clone, Debug)]
+enum Step {
+    Write(usize),
+    Truncate(usize),
+    Replay {
+        entries: (usize, usize),
+        pins: (bool, bool),
+    },
+    Copy,
+    Walk,
+    DeleteTheirs,
+    DeleteOurs,
+    PassTime,
+    GiveBucket,
+    ReportBad,
+    Lose,
+}
+
+/// The second node catches up in groups of this size, is compared with the first, and may restart.
+#[derive(Clone, Debug)]
+struct Comparison {
+    group: usize,
+    restart: bool,
+}
+
+fn step() -> impl Strategy<Value = (Step, Option<Comparison>)> {
+    // A few files are written much more than others.
+    let file = || (0..10_usize, 0..10_usize).prop_map(|(one, two)| one * two / 10);
+    let replay = ((0..6_usize, 0..6_usize), any::<(bool, bool)>());
+    let step = prop_oneof![
+        12 => file().prop_map(Step::Write),
+        1 => file().prop_map(Step::Truncate),
+        7 => replay.prop_map(|(entries, pins)| Step::Replay { entries, pins }),
+        10 => Just(Step::Copy),
+        2 => Just(Step::Walk),
+        3 => Just(Step::DeleteTheirs),
+        1 => Just(Step::DeleteOurs),
+        1 => Just(Step::PassTime),
+        1 => Just(Step::GiveBucket),
+        1 => Just(Step::ReportBad),
+        1 => Just(Step::Lose),
+    ];
+    let comparison =
+        (1..20_usize, any::<bool>()).prop_map(|(group, restart)| Comparison { group, restart });
+    (step, proptest::option::weighted(1.0 / 30.0, comparison))
+}
+
 #[test]
 fn what_is_called_complete_lacks_nothing_whatever_happens() {
-    let seed =
-        std::env::var("HELIOFS_SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());
-    println!("HELIOFS_SEED={seed}");
-    let mut random = rand::rngs::StdRng::seed_from_u64(seed);
-    for _ in 0..10 {
-        let mut world = World::new(10);
-        // Another node, which applies the same in other groups, and is started again now and then.
-        let mut other = mirror_of(&world.source);
-        let mut applied = 0;
-        world.give_bucket(false);
-        let mut shown = None;
-        for _ in 0..600 {
-            // A few files are written much more than others.
-            let file = random.random_range(0..10) * random.random_range(0..10) / 10;
-            match random.random_range(0..40) {
-                0..12 => world.write(file),
-                12 => world.truncate(file),
-                13..20 => {
-                    let (one, two) = (random.random_range(0..6), random.random_range(0..6));
-                    let pins = (random.random(), random.random());
-                    let items = vec![world.replay(0, one, pins.0), world.replay(one, two, pins.1)];
-                    world.log(items);
-                }
-                20..30 => {
-                    world.copy();
-                }
-                30..32 => {
-                    world.walk();
-                }
-                32..35 => world.delete_theirs(),
-                35 => world.delete_ours(),
-                36 => world.time += HOUR / 3,
-                37 => world.give_bucket(true),
-                38 => {
-                    let pending = world.mirror.state.pending(VOLUME, 10).unwrap();
-                    if let Some((_, segment)) = pending.last().copied() {
-                        let missing = world.mirror.state.missing(VOLUME, segment);
-                        // What is kept for a target is given up with it, and no position is complete without it.
-                        if missing.unwrap().unwrap().freed.is_none() {
-                            world.excepted.insert(segment.0);
-                        }
-                        world.report_bad(segment.0);
+    let config = ProptestConfig {
+        cases: 10,
+        failure_persistence: None,
+        // Each attempt opens several databases, so shrinking is cut short.
+        max_shrink_time: 60_000,
+        ..ProptestConfig::default()
+    };
+    proptest!(config, |(steps in proptest::collection::vec(step(), 600))| play(steps));
+}
+
+fn play(steps: Vec<(Step, Option<Comparison>)>) {
+    let mut world = World::new(10);
+    // Another node, which applies the same in other groups, and is started again now and then.
+    let mut other = mirror_of(&world.source);
+    let mut applied = 0;
+    world.give_bucket(false);
+    let mut shown = None;
+    for (step, comparison) in steps {
+        match step {
+            Step::Write(file) => world.write(file),
+            Step::Truncate(file) => world.truncate(file),
+            Step::Replay {
+                entries: (one, two),
+                pins,
+            } => {
+                let items = vec![world.replay(0, one, pins.0), world.replay(one, two, pins.1)];
+                world.log(items);
+            }
+            Step::Copy => {
+                world.copy();
+            }
+            Step::Walk => {
+                world.walk();
+            }
+            Step::DeleteTheirs => world.delete_theirs(),
+            Step::DeleteOurs => world.delete_ours(),
+            Step::PassTime => world.time += HOUR / 3,
+            Step::GiveBucket => world.give_bucket(true),
+            Step::ReportBad => {
+                let pending = world.mirror.state.pending(VOLUME, 10).unwrap();
+                if let Some((_, segment)) = pending.last().copied() {
+                    let missing = world.mirror.state.missing(VOLUME, segment);
+                    // What is kept for a target is given up with it, and no position is complete without it.
+                    if missing.unwrap().unwrap().freed.is_none() {
+                        world.excepted.insert(segment.0);
                     }
-                }
-                _ => {
-                    let known = |id: &u64| {
-                        let missing = world.mirror.state.missing(VOLUME, SegmentId(*id));
-                        missing.unwrap().is_none()
-                    };
-                    let live = &world.live[&world.mirror.head()];
-                    let lost = live.intersection(&world.ours).copied().find(known);
-                    if let Some(segment) = lost {
-                        world.ours.remove(&segment);
-                        world.excepted.insert(segment);
-                        world.report(v1::CopyReport {
-                            lost: vec![v1::LostCopy {
-                                segment,
-                                replace: false,
-                            }],
-                            ..v1::CopyReport::default()
-                        });
-                    }
+                    world.report_bad(segment.0);
                 }
             }
-            world.check();
-            let now = world.shown();
-            assert!(now >= shown, "{now:?} after {shown:?}");
-            shown = now;
-            if random.random_range(0..30) == 0 {
-                apply_entries(
-                    &mut other,
-                    &world.log[applied..],
-                    random.random_range(1..20),
-                );
-                applied = world.log.len();
-                assert_eq!(records(&other), records(&world.mirror));
-                if random.random() {
-                    other = other.restarted();
+            Step::Lose => {
+                let known = |id: &u64| {
+                    let missing = world.mirror.state.missing(VOLUME, SegmentId(*id));
+                    missing.unwrap().is_none()
+                };
+                let live = &world.live[&world.mirror.head()];
+                let lost = live.intersection(&world.ours).copied().find(known);
+                if let Some(segment) = lost {
+                    world.ours.remove(&segment);
+                    world.excepted.insert(segment);
+                    world.report(v1::CopyReport {
+                        lost: vec![v1::LostCopy {
+                            segment,
+                            replace: false,
+                        }],
+                        ..v1::CopyReport::default()
+                    });
                 }
             }
         }
-        // In the end everything is there, and nothing else.
-        while world.walk() {}
-        world.give_bucket(true);
-        while world.walk() {}
-        world.catch_up();
-        while world.copy() {}
-        world.catch_up();
         world.check();
-        let head = world.mirror.head();
-        assert_eq!(world.mirror.state.complete(VOLUME).unwrap(), head);
-        assert_eq!(world.shown(), Some(head));
-        world.delete_ours();
-        assert_eq!(world.ours, world.live[&head]);
+        let now = world.shown();
+        assert!(now >= shown, "{now:?} after {shown:?}");
+        shown = now;
+        if let Some(Comparison { group, restart }) = comparison {
+            apply_entries(&mut other, &world.log[applied..], group);
+            applied = world.log.len();
+            assert_eq!(records(&other), records(&world.mirror));
+            if restart {
+                other = other.restarted();
+            }
+        }
     }
+    // In the end everything is there, and nothing else.
+    while world.walk() {}
+    world.give_bucket(true);
+    while world.walk() {}
+    world.catch_up();
+    while world.copy() {}
+    world.catch_up();
+    world.check();
+    let head = world.mirror.head();
+    assert_eq!(world.mirror.state.complete(VOLUME).unwrap(), head);
+    assert_eq!(world.shown(), Some(head));
+    world.delete_ours();
+    assert_eq!(world.ours, world.live[&head]);
 }
 
 #[test]
