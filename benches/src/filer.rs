@@ -35,13 +35,13 @@ pub(crate) struct FilerLag {
     /// http://host:port of the other region's filer.
     #[arg(long)]
     to: String,
-    /// Directories a second; what was reached is printed.
+    /// The target rate in directories per second. The achieved rate is printed.
     #[arg(long, default_value_t = 1000)]
     rate: u64,
-    /// How long.
+    /// The duration of the measurement.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// What the result is filed under.
+    /// The label of the result.
     #[arg(long)]
     label: String,
 }

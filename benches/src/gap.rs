@@ -11,16 +11,16 @@ use anyhow::Context;
 /// What `gap` does.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// A directory of the mount; a new directory is made in it and removed again.
+    /// A directory of the mount. A temporary directory is created in it.
     #[arg(long)]
     directory: PathBuf,
-    /// Threads that create at once.
+    /// The number of threads that create files.
     #[arg(long, default_value_t = 4)]
     threads: usize,
-    /// Ends when this file appears.
+    /// Stop when this file appears.
     #[arg(long)]
     until: PathBuf,
-    /// What the result is filed under.
+    /// The label of the result.
     #[arg(long)]
     label: String,
 }

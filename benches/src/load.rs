@@ -14,19 +14,19 @@ use serde::{Deserialize, Serialize};
 /// What to run.
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// A directory of the file system to measure; a new directory is made in it and removed again.
+    /// A directory of the file system to measure. A temporary directory is created in it.
     #[arg(long)]
     directory: PathBuf,
-    /// Threads that work at once.
+    /// The number of threads.
     #[arg(long, default_value_t = 4)]
     threads: usize,
-    /// Files of each thread.
+    /// The number of files per thread.
     #[arg(long, default_value_t = 250)]
     files: usize,
-    /// Bytes of each file.
+    /// The size of each file in bytes.
     #[arg(long, default_value_t = 0)]
     size: usize,
-    /// What the results are filed under.
+    /// The label of the results.
     #[arg(long)]
     label: String,
     /// Only these phases, in their usual order. Phases that read or rename need `create` before them.

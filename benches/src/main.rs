@@ -33,30 +33,30 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Runs every phase in a fresh directory and prints one JSON line a phase.
+    /// Run every phase in a new directory and print one JSON line per phase.
     Run(load::Options),
-    /// Prints the cost of a 4 KiB append with fdatasync in a directory.
+    /// Print the latency of a 4 KiB append with fdatasync in a directory.
     Fsync {
-        /// Where to append.
+        /// The directory to measure.
         directory: PathBuf,
     },
-    /// Fills a volume with empty files through sessions.
+    /// Fill a volume with empty files through metadata sessions.
     Inodes(scale::Inodes),
-    /// Makes one file of very many extents through a session.
+    /// Create one file with very many extents through a metadata session.
     Extents(scale::Extents),
-    /// Works on files of its own through a mount until told to stop, and prints how long each operation took.
+    /// Operate on private files through a mount until stopped, and print each operation's latency.
     Others(scale::Others),
-    /// Creates files through a mount until told to stop, and prints the longest time between two that succeeded.
+    /// Create files through a mount until stopped, and print the longest gap between two successes.
     Gap(gap::Options),
-    /// Passes connections on, with a round trip of its own.
+    /// Relay connections and add a round-trip delay.
     Relay(mirror::Relay),
-    /// Commits at a rate and prints how old entries are when a mirror has applied them.
+    /// Commit at a fixed rate and print a mirror's replication lag.
     MirrorLag(mirror::Lag),
-    /// Makes directories in one SeaweedFS filer at a rate and prints how long they take to another.
+    /// Create directories in a SeaweedFS filer at a fixed rate and print the lag of another filer.
     FilerLag(filer::FilerLag),
-    /// Lets a mirror fall behind and prints how quickly it applies what it missed.
+    /// Let a mirror fall behind and print how fast it catches up.
     MirrorCatchUp(mirror::CatchUp),
-    /// Prints the table of two files of JSON lines, ratio = first / second.
+    /// Compare two files of JSON lines in a table. The ratio is first / second.
     Table(table::Options),
 }
 

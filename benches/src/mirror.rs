@@ -33,7 +33,7 @@ pub(crate) struct Relay {
     /// Where to listen.
     #[arg(long)]
     listen: String,
-    /// Milliseconds of a round trip over it.
+    /// The round-trip time to add, in milliseconds.
     #[arg(long)]
     rtt_ms: u64,
 }
@@ -46,10 +46,10 @@ pub(crate) struct Pair {
     /// META-URL of the mirror.
     #[arg(long)]
     mirror: String,
-    /// Commits a second; what was reached is printed.
+    /// The target rate in commits per second. The achieved rate is printed.
     #[arg(long, default_value_t = 1000)]
     rate: u64,
-    /// What the result is filed under.
+    /// The label of the result.
     #[arg(long)]
     label: String,
 }
@@ -59,7 +59,7 @@ pub(crate) struct Pair {
 pub(crate) struct Lag {
     #[command(flatten)]
     pair: Pair,
-    /// How long.
+    /// The duration of the measurement.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
 }
@@ -69,7 +69,7 @@ pub(crate) struct Lag {
 pub(crate) struct CatchUp {
     #[command(flatten)]
     pair: Pair,
-    /// Entries that the mirror is to be behind.
+    /// The number of entries that the mirror falls behind.
     #[arg(long, default_value_t = 100_000)]
     entries: u64,
     /// The mirror's slot.

@@ -41,16 +41,16 @@ pub(crate) struct Inodes {
     /// Name of the tree's root, a new entry of the volume's root.
     #[arg(long)]
     root: String,
-    /// Files to create; directories come on top.
+    /// The number of files to create, not counting directories.
     #[arg(long)]
     inodes: u64,
-    /// Files of each directory.
+    /// The number of files per directory.
     #[arg(long, default_value_t = 1000)]
     per_directory: u64,
-    /// Sessions that create at once.
+    /// The number of concurrent sessions.
     #[arg(long, default_value_t = 4)]
     sessions: u64,
-    /// Creates under way in each session; a session has at most 256.
+    /// Creates in flight per session, at most 256.
     #[arg(long, default_value_t = 200)]
     pipeline: usize,
 }
@@ -63,10 +63,10 @@ pub(crate) struct Extents {
     /// The file, a new entry of the volume's root.
     #[arg(long)]
     name: String,
-    /// Its extents, none adjacent to another.
+    /// The number of extents. No two are adjacent.
     #[arg(long)]
     extents: u64,
-    /// Commits under way.
+    /// The number of commits in flight.
     #[arg(long, default_value_t = 32)]
     pipeline: usize,
 }
@@ -74,16 +74,16 @@ pub(crate) struct Extents {
 /// What `others` does.
 #[derive(clap::Args)]
 pub(crate) struct Others {
-    /// A directory of the mount; a new directory is made in it and removed again.
+    /// A directory of the mount. A temporary directory is created in it.
     #[arg(long)]
     directory: PathBuf,
-    /// Threads that work at once.
+    /// The number of threads.
     #[arg(long, default_value_t = 4)]
     threads: usize,
-    /// Ends when this file appears.
+    /// Stop when this file appears.
     #[arg(long)]
     until: PathBuf,
-    /// What the result is filed under.
+    /// The label of the result.
     #[arg(long)]
     label: String,
 }

@@ -16,7 +16,7 @@ pub(crate) struct Options {
     ours: PathBuf,
     /// JSON lines of the peer.
     peer: PathBuf,
-    /// JSON instead of a table.
+    /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
 }

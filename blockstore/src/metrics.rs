@@ -67,40 +67,58 @@ impl Metrics {
             gauge
         };
         Self {
-            puts: counter("puts_total", "objects stored"),
-            put_bytes: counter("put_bytes_total", "bytes of objects stored"),
-            gets: counter("gets_total", "ranges read from the bucket"),
-            hedged_gets: counter("hedged_gets_total", "slow reads asked for twice"),
-            get_bytes: counter("get_bytes_total", "bytes read from the bucket"),
-            deletes: counter("deletes_total", "objects deleted"),
-            retries: counter("retries_total", "attempts that failed and were tried again"),
-            failures: counter("failures_total", "operations that failed for good"),
-            memory_hits: counter("memory_hit_pages_total", "pages found in memory"),
-            disk_hits: counter("disk_hit_pages_total", "pages found on disk"),
+            puts: counter("puts_total", "Objects uploaded to the bucket"),
+            put_bytes: counter("put_bytes_total", "Bytes uploaded to the bucket"),
+            gets: counter("gets_total", "Ranged reads from the bucket"),
+            hedged_gets: counter(
+                "hedged_gets_total",
+                "Slow reads for which a second, hedged request was sent",
+            ),
+            get_bytes: counter("get_bytes_total", "Bytes read from the bucket"),
+            deletes: counter("deletes_total", "Objects deleted from the bucket"),
+            retries: counter(
+                "retries_total",
+                "Bucket requests that failed and were retried",
+            ),
+            failures: counter(
+                "failures_total",
+                "Bucket operations that failed permanently",
+            ),
+            memory_hits: counter(
+                "memory_hit_pages_total",
+                "Pages served from the memory cache",
+            ),
+            disk_hits: counter("disk_hit_pages_total", "Pages served from the disk cache"),
             shared_fetches: counter(
                 "shared_fetch_pages_total",
-                "pages that another reader was fetching already",
+                "Pages that another reader was already fetching",
             ),
-            misses: counter("miss_pages_total", "pages that had to come from the bucket"),
-            corrupt_pages: counter("corrupt_pages_total", "pages that failed verification"),
+            misses: counter(
+                "miss_pages_total",
+                "Pages that missed the caches and had to be fetched from the bucket",
+            ),
+            corrupt_pages: counter(
+                "corrupt_pages_total",
+                "Pages that failed checksum verification",
+            ),
             corrupt_cache_files: counter(
                 "corrupt_cache_files_total",
-                "cache files that failed verification and were removed",
+                "Cache files that failed verification and were removed",
             ),
-            prefetched_bytes: counter("prefetched_bytes_total", "bytes asked for ahead"),
+            prefetched_bytes: counter("prefetched_bytes_total", "Bytes requested by read-ahead"),
             prefetch_skipped_bytes: counter(
                 "prefetch_skipped_bytes_total",
-                "bytes not fetched ahead for lack of budget",
+                "Bytes that read-ahead skipped because its budget was used up",
             ),
-            memory_bytes: gauge("memory_cache_bytes", "bytes in the memory tier"),
-            disk_bytes: gauge("disk_cache_bytes", "bytes in the disk tier"),
+            memory_bytes: gauge("memory_cache_bytes", "Bytes in the memory cache"),
+            disk_bytes: gauge("disk_cache_bytes", "Bytes in the disk cache"),
             disk_writes_skipped: counter(
                 "disk_cache_writes_skipped_total",
-                "cache entries not written because the writer was behind, or the disk too full",
+                "Disk cache writes skipped because the writer was behind or the disk was too full",
             ),
             disk_caches_full: gauge(
                 "disk_caches_full",
-                "cache directories whose disks have less free space than must stay free",
+                "Cache directories whose disk is below the minimum free space",
             ),
         }
     }
@@ -119,6 +137,6 @@ where
         other => other,
     };
     if let Err(error) = registered {
-        tracing::warn!(name, %error, "metric is not registered");
+        tracing::warn!(name, %error, "cannot register a metric");
     }
 }

@@ -233,7 +233,7 @@ impl SegmentStore {
         self.runtime
             .spawn_blocking(build)
             .await
-            .map_err(|error| StoreError::Invalid(format!("encoding was broken off: {error}")))?
+            .map_err(|error| StoreError::Invalid(format!("encoding was aborted: {error}")))?
     }
 
     /// The bucket below.
@@ -253,7 +253,7 @@ impl SegmentStore {
     pub async fn put(&self, segment: EncodedSegment) -> Result<(), StoreError> {
         if segment.volume != self.shared.volume {
             return Err(StoreError::Invalid(format!(
-                "a segment of volume {} cannot be put into volume {}",
+                "a segment of volume {} cannot be stored in volume {}",
                 segment.volume, self.shared.volume
             )));
         }
@@ -267,7 +267,7 @@ impl SegmentStore {
                 if matches!(error, StoreError::AlreadyExists { .. }) {
                     tracing::error!(
                         segment = segment.id.0,
-                        "an object with other bytes lies there already"
+                        "the existing object has different contents"
                     );
                 }
             })?;
@@ -339,7 +339,7 @@ impl SegmentStore {
             self.shared.corrupt(
                 &at,
                 page,
-                "the extent reaches beyond the end of its frame".to_owned(),
+                "the extent extends past the end of its frame".to_owned(),
             )
         };
         let end = at.offset as usize + at.length as usize;
@@ -392,7 +392,7 @@ impl SegmentStore {
         self.runtime
             .spawn_blocking(move || shared.frame_data(segment, &entry, &encoded))
             .await
-            .map_err(|error| StoreError::Invalid(format!("decoding was broken off: {error}")))?
+            .map_err(|error| StoreError::Invalid(format!("decoding was aborted: {error}")))?
     }
 
     /// How far ahead of a sequential reader to fetch: twice what the link to the bucket holds, so that it is never idle, but whole
@@ -420,7 +420,7 @@ impl SegmentStore {
             let warming = Shared::warm(&self.shared, range.segment, range.frame, pages);
             self.runtime.spawn(async move {
                 if let Err(error) = warming.await {
-                    tracing::debug!(?range, %error, "read-ahead failed; the read itself will try again");
+                    tracing::debug!(?range, %error, "read-ahead failed; the read itself will retry");
                 }
                 drop(permit);
             });
@@ -455,7 +455,8 @@ impl SegmentStore {
 fn encoder(config: &StorageConfig, options: &StoreOptions) -> Result<FrameEncoder, StoreError> {
     let compression = Compression::parse(&config.compress).ok_or_else(|| {
         StoreError::Invalid(format!(
-            "the volume is compressed with `{}`, which this release does not know; upgrade",
+            "the volume is compressed with `{}`, which this release does not support; upgrade \
+             heliofs",
             config.compress
         ))
     })?;

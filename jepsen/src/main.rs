@@ -28,19 +28,20 @@ mod process_tests {
 /// Found in PATH: [`launch`] puts the program there.
 pub const HELIOFS: &str = "heliofs";
 
-/// Breaks heliofs clusters on purpose and checks what programs saw.
+/// Inject faults into heliofs clusters and check the results that programs observed.
 #[derive(Parser)]
 #[command(name = "jepsen")]
 struct Cli {
     #[command(subcommand)]
     command: Task,
-    /// Where histories, logs and reports go.
+    /// The directory for histories, logs and reports.
     #[arg(long, global = true, default_value = "chaos-runs")]
     dir: PathBuf,
-    /// The program to test; otherwise the one beside this command.
+    /// The heliofs binary to test [default: the one next to this command].
     #[arg(long, global = true, env = "HELIOFS")]
     heliofs: Option<PathBuf>,
-    /// Another build, an earlier release say: nodes change between both under the nemesis `upgrade`.
+    /// A second build, such as an earlier release. The `upgrade` nemesis switches nodes between the
+    /// two.
     #[arg(long, global = true, value_name = "PROGRAM")]
     other: Option<PathBuf>,
     /// Which features of heliofs are enabled [default: basic].
@@ -50,24 +51,24 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Shows workloads, nemeses and the features of profiles.
+    /// List the workloads, the nemeses and the features of each profile.
     List,
-    /// One run.
+    /// Run one test.
     Run(Choice),
-    /// Each class of nemeses with each seed; goes on where it stopped.
+    /// Run every class of nemeses with every seed. An interrupted matrix resumes where it stopped.
     Matrix {
         #[command(flatten)]
         choice: Choice,
-        /// How many seeds, from `--seed` on.
+        /// The number of seeds, starting at `--seed`.
         #[arg(long, default_value_t = 1)]
         seeds: u64,
-        /// How many runs at once; each takes about one processor.
+        /// The number of concurrent runs. Each uses about one CPU.
         #[arg(long, default_value = "1")]
         jobs: NonZeroUsize,
     },
-    /// The same plan as in an earlier run's folder, with the same seed.
+    /// Repeat an earlier run with the same plan and seed.
     Replay {
-        /// A folder with a `plan.json`.
+        /// A directory that contains a `plan.json`.
         folder: PathBuf,
     },
     /// What `launch` starts in a run's namespaces.
@@ -77,26 +78,27 @@ enum Task {
 
 #[derive(Args)]
 struct Choice {
-    /// What programs do; all by default.
+    /// The workloads to run [default: all].
     #[arg(long, value_delimiter = ',', default_values_t = workload::ALL.iter().map(|it| it.name.to_owned()))]
     workload: Vec<String>,
-    /// What breaks. In one run the nemeses take turns; `combined` has two at once. The default for the basic profile is every fault
-    /// except `upgrade` (disk faults only for root). For other profiles it is the operator actions and `combined`.
+    /// The faults to inject. In one run the nemeses take turns; `combined` has two at once. The
+    /// default for the basic profile is every fault except `upgrade` (disk faults only for root).
+    /// For other profiles it is the operator actions and `combined`.
     #[arg(long, value_delimiter = ',')]
     nemesis: Vec<String>,
-    /// Which faults, when, and what programs do.
+    /// The seed that determines the faults, their timing and the operations.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Seconds of work under faults.
+    /// How long the workloads run under faults, in seconds.
     #[arg(long, default_value_t = 30)]
     time: u64,
-    /// Milliseconds that each program rests between two pieces of work.
+    /// The pause between two operations of a program, in milliseconds.
     #[arg(long, default_value_t = 20)]
     pause: u64,
-    /// Goes on beyond `--time` until as many faults have struck.
+    /// Continue past `--time` until this many faults have been injected.
     #[arg(long, default_value_t = 0)]
     faults: usize,
-    /// Metadata nodes.
+    /// The number of metadata nodes.
     #[arg(long, default_value = "3", value_parser = clap::builder::PossibleValuesParser::new(["3", "5"]).try_map(|it| it.parse::<usize>()))]
     nodes: usize,
 }

@@ -31,7 +31,8 @@ fn known(settings: Option<&v1::VolumeSettings>) -> Result<(), Failed> {
     match level > core_level_known() {
         false => Ok(()),
         true => Err(Failed::Upgrade(format!(
-            "upgrade me: the source works with core level {level}, this build knows {}",
+            "upgrade this mirror: the source uses feature version {level}, but this build \
+             supports up to {}",
             core_level_known()
         ))),
     }
@@ -78,7 +79,11 @@ impl Follower {
         let mut copy = self.source.copy_volume(&self.names.source).await?;
         let begin = match copy.next().await?.and_then(|frame| frame.begin) {
             Some(begin) => begin,
-            None => return Err(Failed::retry("the copy does not begin with what it is of")),
+            None => {
+                return Err(Failed::retry(
+                    "the copy does not begin with a description of the volume",
+                ));
+            }
         };
         let mut record = begin.volume.unwrap_or_default();
         record.restrict_to_reading();
@@ -91,8 +96,8 @@ impl Follower {
             let (ours, _) = self.head(volume)?;
             if position < ours {
                 return Err(Failed::Refused(format!(
-                    "the source's copy is of position {position}, and {ours} is here already: was it set back? `heliofs mirror \
-                     reload` takes it all the same"
+                    "the source's copy is at position {position}, but this mirror is already at \
+                     {ours}: was the source rolled back? `heliofs mirror reload` loads it anyway"
                 )));
             }
         }
@@ -177,7 +182,7 @@ impl Follower {
                 other => Err(unexpected(&other)),
             };
         }
-        Err(Failed::retry("the copy broke off"))
+        Err(Failed::retry("the copy was interrupted"))
     }
 
     /// A load replaces the mirror that has the same id, and two meta stores may use the same ids.
@@ -215,7 +220,8 @@ impl Follower {
         for (peer, status) in own.status_all_within(MEMBERS_WITHIN).await {
             if status.is_ok_and(|status| !status.seals) {
                 return Err(Failed::Upgrade(format!(
-                    "upgrade node {peer} of this mirror: it is of an earlier release, which does not load a copy beside what it serves"
+                    "upgrade node {peer} of this mirror: it runs an earlier release, which cannot \
+                     load a copy while it serves the volume"
                 )));
             }
         }
@@ -244,5 +250,5 @@ impl Follower {
 }
 
 pub(crate) fn unexpected(answer: &Answered) -> Failed {
-    Failed::retry(format!("unexpected answer {answer:?}"))
+    Failed::retry(format!("unexpected response {answer:?}"))
 }

@@ -45,11 +45,11 @@ const RENEW_EVERY: Duration = Duration::from_secs(20);
 enum Stopped {
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("this region's bucket: {0}")]
+    #[error("the replica bucket: {0}")]
     Own(#[from] StoreError),
-    #[error("another one checks")]
+    #[error("another client is running the check")]
     Lease,
-    #[error("the cluster gave another answer than was asked for")]
+    #[error("the cluster sent an unexpected response")]
     Answer,
 }
 
@@ -105,7 +105,7 @@ impl Checker {
             loop {
                 tokio::time::sleep(pause).await;
                 if let Err(error) = self.turn().await {
-                    tracing::debug!(%error, "the check of the buckets waits");
+                    tracing::debug!(%error, "the bucket check is delayed");
                 }
             }
         };
@@ -161,7 +161,7 @@ impl Checker {
                 check.report(group + 1, last).await?;
             }
         }
-        tracing::info!(number = check.number, counts = ?check.counts, "both buckets are checked");
+        tracing::info!(number = check.number, counts = ?check.counts, "finished checking both buckets");
         Ok(())
     }
 
@@ -245,7 +245,8 @@ impl Check<'_> {
     async fn look_at_source(&mut self, following: bool) {
         let why = match following {
             false => {
-                "the mirror does not follow its source now: what is missing there may not be needed"
+                "the mirror is not following its source, so objects that are missing there may no \
+                 longer be needed"
                     .to_owned()
             }
             true => match self.marked().await {
@@ -271,33 +272,34 @@ impl Check<'_> {
         let missing = match second.check_marker(second_uuid).await {
             Ok(()) => return Ok(()),
             Err(error) if error.kind() == Kind::NotFound => error,
-            Err(error) => return Err(format!("the source's bucket: {error}")),
+            Err(error) => return Err(format!("the source bucket: {error}")),
         };
         if !second_recorded {
             return Err(format!(
-                "the bucket that --bucket2 names has lost the marker of the source's, or is another one ({missing}): nothing is put \
-                 into it; `heliofs fsck --repair` at the source makes a lost marker anew"
+                "the bucket given by --bucket2 has lost the source's marker, or is a different \
+                 bucket ({missing}): nothing is written to it; `heliofs fsck --repair` at the \
+                 source recreates a lost marker"
             ));
         }
         // A volume that is destroyed goes from the metadata first.
         let lease = self.checker.ask(None, Vec::new()).await;
         if !lease.is_ok_and(|lease| lease.leased && lease.following) {
-            return Err("the mirror does not follow its source any more".to_owned());
+            return Err("the mirror no longer follows its source".to_owned());
         }
         match second.claim_marker(second_uuid).await {
             Ok(()) => {
-                tracing::warn!("the source's bucket had lost its marker: it was made anew");
+                tracing::warn!("the source bucket had lost its marker, which was recreated");
                 Ok(())
             }
             Err(error) => Err(format!(
-                "the source's bucket has lost its marker, which can't be put back: {error}"
+                "the source bucket has lost its marker, which cannot be restored: {error}"
             )),
         }
     }
 
     /// The source's bucket is left as it is from here on.
     fn without_source(&mut self, why: String) {
-        tracing::warn!(why, "the source's bucket is not checked");
+        tracing::warn!(why, "the source bucket was not checked");
         self.counts.reason = why;
         self.source = false;
     }
@@ -322,7 +324,7 @@ impl Check<'_> {
         let second = match listed(&buckets.second, group).await {
             Ok(second) => second,
             Err(error) => {
-                self.without_source(format!("the source's bucket: {error}"));
+                self.without_source(format!("the source bucket: {error}"));
                 return Ok(());
             }
         };
@@ -333,7 +335,7 @@ impl Check<'_> {
                 Ok(None) => continue,
                 Ok(Some(replace)) => replace,
                 Err(error) => {
-                    self.without_source(format!("the source's bucket: {error}"));
+                    self.without_source(format!("the source bucket: {error}"));
                     return Ok(());
                 }
             };
@@ -374,7 +376,7 @@ impl Check<'_> {
             object.len() as u64 == segment.length && crc32fast::hash(&object) == segment.checksum;
         if !whole {
             return Ok(Healed::No(format!(
-                "{name} is missing at the source, and bad here"
+                "{name} is missing at the source and corrupt here"
             )));
         }
         let second = &checker.buckets.second;
@@ -386,28 +388,28 @@ impl Check<'_> {
             Ok(()) => {}
             Err(error) if error.kind() == Kind::Denied => {
                 return Ok(Healed::Never(format!(
-                    "objects can't be put back into the source's bucket with these keys: {error}"
+                    "these credentials cannot restore objects to the source bucket: {error}"
                 )));
             }
-            Err(error) => return Ok(Healed::No(format!("the source's bucket: {error}"))),
+            Err(error) => return Ok(Healed::No(format!("the source bucket: {error}"))),
         }
         // Only a mirror that follows knows what lives there. What is not known to be dead stays: at worst gc finds it.
         if !checker.ask(None, Vec::new()).await?.following {
             return Ok(Healed::No(format!(
-                "{name} was put back while the mirror did not follow its source"
+                "{name} was restored while the mirror was not following its source"
             )));
         }
         if checker.is_live(segment.id).await? {
             tracing::warn!(
                 segment = segment.id,
-                "an object was put back into the source's bucket"
+                "restored an object to the source bucket"
             );
             return Ok(Healed::Yes);
         }
         // Whoever deletes there may have been before us.
         match second.delete(&name).await {
             Ok(()) => Ok(Healed::Freed),
-            Err(error) => Ok(Healed::No(format!("the source's bucket: {error}"))),
+            Err(error) => Ok(Healed::No(format!("the source bucket: {error}"))),
         }
     }
 

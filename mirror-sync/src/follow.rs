@@ -71,7 +71,8 @@ impl From<ClusterError> for Failed {
             ClusterError::Trimmed(why) => Self::Load(why),
             // Not loaded by itself: perhaps it is the source that lost something, and what is here is the last copy of it.
             ClusterError::OtherHistory(why) => Self::Refused(format!(
-                "source: {why}; if its history is the right one, `heliofs mirror reload` takes it"
+                "source: {why}; if its history is the right one, load it with `heliofs mirror \
+                 reload`"
             )),
             error @ (ClusterError::NotFound(_)
             | ClusterError::TokenRefused { .. }
@@ -235,7 +236,7 @@ impl Follower {
         }
         tracing::info!(
             volume = self.names.local,
-            "it was destroyed here: not mirrored until `heliofs mirror reload` asks for it"
+            "it was destroyed here and is not mirrored until you run `heliofs mirror reload`"
         );
         Err(Failed::Deposed)
     }
@@ -251,7 +252,7 @@ impl Follower {
         if self.target.owns(&self.names.local) {
             tracing::info!(
                 volume = self.names.local,
-                "it is written here: not mirrored"
+                "it is written here, so it is not mirrored"
             );
             return Err(Failed::Deposed);
         }
@@ -302,7 +303,9 @@ impl Follower {
         if must_load.is_some() || following.is_none() || lost || broken_off {
             let mut why = match mirror {
                 None => "for the first time".to_owned(),
-                Some(mirror) if mirror.reason.is_empty() => "the one before broke off".to_owned(),
+                Some(mirror) if mirror.reason.is_empty() => {
+                    "the previous load was interrupted".to_owned()
+                }
                 Some(mirror) => mirror.reason.clone(),
             };
             if lost || must_load.is_some() {
@@ -331,7 +334,7 @@ impl Follower {
     ) -> Result<(), Failed> {
         let theirs = self.source.get_volume(&self.names.source).await?;
         let why = if theirs.id != local.id {
-            format!("has id {} and not {}", theirs.id, local.id)
+            format!("has id {} instead of {}", theirs.id, local.id)
         } else {
             let (ours, _) = self.head(VolumeId(local.id))?;
             let begun = theirs.epochs.iter().copied().map(Position::from);
@@ -350,8 +353,9 @@ impl Follower {
             {
                 // Before anything is asked of it: with a slot that is lost later this one would be loaded anew.
                 return Err(Failed::Refused(format!(
-                    "source: the volume `{}` of {} has gone on from {other} without what is here up to {ours}; \
-                     `heliofs mirror rejoin` exports those changes and follows it, and `heliofs mirror reload` drops them",
+                    "source: the volume `{}` of {} has continued from {other} without this \
+                     cluster's changes up to {ours}; `heliofs mirror rejoin` exports those \
+                     changes and follows it, and `heliofs mirror reload` drops them",
                     self.names.source, self.names.url
                 )));
             }
@@ -376,13 +380,13 @@ impl Follower {
                 return self.switch(local, theirs, cluster).await;
             }
             format!(
-                "is of cluster {cluster:08x} and not of {:08x}, and was not promoted there",
+                "belongs to cluster {cluster:08x} instead of {:08x}, and was not promoted there",
                 mirror.source_cluster
             )
         };
         Err(Failed::Refused(format!(
-            "source: the volume `{}` of {} {why}: it is not what was mirrored; if it is the right one, `heliofs mirror reload` \
-             takes it",
+            "source: the volume `{}` of {} {why}: it is not the volume that was mirrored; if it \
+             is the right one, load it with `heliofs mirror reload`",
             self.names.source, self.names.url
         )))
     }
@@ -422,7 +426,7 @@ impl Follower {
         let reports = report::run(source, target.as_ref(), volume, slot, cluster_id, news);
         tokio::select! {
             failed = self.replay(volume, heard) => failed,
-            () = reports => Err(Failed::retry("reports ended")),
+            () = reports => Err(Failed::retry("progress reporting stopped")),
         }
     }
 
@@ -545,7 +549,7 @@ impl Follower {
                 }
                 _ = ticks.tick() => self.look(volume, load, paused)?,
                 changed = news.changed() => if changed.is_err() {
-                    return Err(Failed::retry("reports ended"));
+                    return Err(Failed::retry("progress reporting stopped"));
                 },
             }
         }
@@ -561,7 +565,7 @@ impl Follower {
         }
         tracing::info!(
             volume = self.names.local,
-            "the source has another fence store"
+            "the source's fence store has changed"
         );
         let changed = Op::VolumeFence(v1::VolumeFence {
             volume: volume.0,
@@ -586,7 +590,7 @@ impl Follower {
 
     pub(crate) fn head(&self, volume: VolumeId) -> Result<(Position, UnixNanos), Failed> {
         let head = self.target.head(volume);
-        head.ok_or_else(|| Failed::retry("the volume is gone from the mirror"))
+        head.ok_or_else(|| Failed::retry("the volume no longer exists in the mirror"))
     }
 
     fn settle(&mut self, volume: VolumeId, proposed: Proposed) -> Result<(), Failed> {
@@ -607,7 +611,7 @@ impl Follower {
     fn look(&mut self, volume: VolumeId, load: u64, paused: bool) -> Result<(), Failed> {
         let mirror = self.found().and_then(|found| found.mirror);
         if mirror.is_none_or(|m| m.load != load || m.state() != MirrorState::Following) {
-            return Err(Failed::retry("the volume is loaded anew"));
+            return Err(Failed::retry("the volume is being reloaded"));
         }
         let regions = self.target.regions(volume);
         if regions.source != self.resolved.source || regions.token != self.resolved.token {
@@ -615,8 +619,9 @@ impl Follower {
         }
         if let Some(position) = self.target.diverged(volume) {
             return Err(Failed::Diverges(format!(
-                "the digest at position {position} is not the source's: the records of this mirror's leader differ; see \
-                 `heliofs mirror verify`, and load anew with `heliofs mirror reload`"
+                "the digest at position {position} is not the source's: the records of this \
+                 mirror's leader have diverged; see `heliofs mirror verify`, and reload with \
+                 `heliofs mirror reload`"
             )));
         }
         let (applied, time) = self.head(volume)?;
@@ -636,13 +641,16 @@ impl Follower {
         match (paused, silence) {
             (true, _) => self.say("paused", "by an operator at the source"),
             (false, Some(silence)) if silence > CUT_OFF => {
-                let why = format!("the source was not heard of for {} s", silence.as_secs());
+                let why = format!("no contact with the source for {} s", silence.as_secs());
                 self.say("cut-off", why);
             }
             (false, _) if applied < self.kept_from => {
-                self.say("catching-up", "with what was changed while nobody followed");
+                self.say(
+                    "catching-up",
+                    "applying the changes made while the mirror was not following",
+                );
             }
-            (false, None) => self.say("starting", "not heard of the source yet"),
+            (false, None) => self.say("starting", "no contact with the source yet"),
             (false, Some(_)) => self.say("following", ""),
         }
         Ok(())
@@ -658,9 +666,10 @@ impl Follower {
             true => tracing::warn!(
                 volume,
                 source,
-                "the source does not answer: the mirror shows what it has, and goes on by itself"
+                "the source does not respond; the mirror serves its current data and resumes \
+                 automatically"
             ),
-            false => tracing::info!(volume, source, "the source answers again"),
+            false => tracing::info!(volume, source, "the source responds again"),
         }
     }
 
@@ -677,7 +686,7 @@ impl Follower {
         let item = Item::Local(v1::LocalCommand { op: Some(stop) });
         if let Err(error) = self.target.propose(item).await {
             // The next leader meets the same.
-            tracing::warn!(volume = self.names.local, %error, "that the mirror stops could not be noted");
+            tracing::warn!(volume = self.names.local, %error, "cannot record that the mirror has stopped");
         }
     }
 
@@ -715,8 +724,9 @@ impl Follower {
 /// What an operator reads when copies come too late.
 fn overrun(slot: &v1::MirrorSlot, rest: Duration) -> String {
     format!(
-        "the source wrote more than its log may keep for this mirror ({} bytes) while a copy was loaded or soon after, more than \
-         once: it needs a larger --mirror-log-cap; what was loaded is served, and another copy is loaded within {} min",
+        "the source repeatedly wrote more than its log retains for this mirror ({} bytes) during \
+         or soon after a load: it needs a larger --mirror-log-cap; the last loaded copy is \
+         served, and another is loaded within {} min",
         slot.log_bytes_max,
         rest.as_secs() / 60 + 1
     )
@@ -767,7 +777,7 @@ impl Reader {
                         Err(
                             error @ (ClusterError::NoNode { .. } | ClusterError::NoLeader { .. }),
                         ) => {
-                            tracing::debug!(%error, "the source is away");
+                            tracing::debug!(%error, "the source is unreachable");
                             continue;
                         }
                         Err(error) => Err(error),
@@ -810,7 +820,7 @@ async fn next(reader: &mut Option<Reader>) -> Result<v1::ChangelogFrame, Failed>
                 Err(Failed::Diverges(format!("the source's changelog: {why}")))
             }
             Some(Err(error)) => Err(error.into()),
-            None => Err(Failed::retry("the source ended the changelog")),
+            None => Err(Failed::retry("the source closed the changelog stream")),
         },
     }
 }

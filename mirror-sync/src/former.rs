@@ -107,7 +107,7 @@ async fn notify(
         Ok(false) if link.get_volume().await.is_ok_and(|it| it.mirror.is_some()) => {}
         Ok(false) => {
             return Err(
-                "it is of an earlier release and accepts writes until `heliofs mirror rejoin`"
+                "it runs an earlier release and accepts writes until `heliofs mirror rejoin`"
                     .to_owned(),
             );
         }

@@ -33,7 +33,8 @@ fn beyond(entry: &v1::ChangelogEntry) -> Option<UpgradeMe> {
         Some(_) => None,
         None => {
             return Some(UpgradeMe(format!(
-                "upgrade me: position {}:{} of the source is a command that this build does not know",
+                "upgrade this mirror: position {}:{} of the source is a command that this build \
+                 does not support",
                 position.epoch, position.seq
             )));
         }
@@ -41,7 +42,8 @@ fn beyond(entry: &v1::ChangelogEntry) -> Option<UpgradeMe> {
     let level = settings.map_or(0, |settings| settings.core_level);
     (level > core_level_known()).then(|| {
         UpgradeMe(format!(
-            "upgrade me: from position {}:{} on the source works with core level {level}, this build knows {}",
+            "upgrade this mirror: from position {}:{} on, the source uses feature version \
+             {level}, but this build supports up to {}",
             position.epoch,
             position.seq,
             core_level_known()
@@ -222,7 +224,7 @@ mod tests {
             }),
         );
         let refused = plan.take(frame(vec![unlink(7, 1), higher, unlink(9, 1)]));
-        assert!(refused.unwrap_err().0.starts_with("upgrade me"));
+        assert!(refused.unwrap_err().0.starts_with("upgrade this mirror"));
         assert_eq!(plan.pop(None).unwrap().entries.len(), 1);
         let mut unknown = unlink(8, 1);
         unknown.command.as_mut().unwrap().op = None;

@@ -20,8 +20,9 @@ impl Follower {
             return Ok(theirs);
         }
         Err(Failed::Refused(format!(
-            "source: the volume `{}` of {} was not promoted after this one was handed over: what was written here last is \
-             perhaps only here; `heliofs mirror promote` there, or here, comes first",
+            "source: the volume `{}` of {} was not promoted after this one was handed over, so \
+             the latest writes may exist only here; first run `heliofs mirror promote` there or \
+             here",
             self.names.source, self.names.url
         )))
     }
@@ -44,7 +45,8 @@ impl Follower {
         }
         if let Some(since) = self.target.diverged(volume) {
             return Err(Failed::Load(format!(
-                "records of this cluster's leader are not what was applied, since {since} at the latest"
+                "the records of this cluster's leader have not matched their digests since \
+                 {since} at the latest"
             )));
         }
         let mut log = self.source.follow(&self.names.source, at, false);
@@ -64,14 +66,14 @@ impl Follower {
             Some(command::Op::EpochBegin(begin)) if !begin.digest.is_empty() => begin.digest,
             _ => {
                 return Err(Failed::Load(format!(
-                    "the source's log does not say which records an epoch began with behind {at}"
+                    "the source's log has no digest for the start of the epoch after {at}"
                 )));
             }
         };
         let ours = self.target.beat(volume);
         if ours.is_none_or(|ours| ours.position != Some(at.into()) || ours.digest != digest) {
             return Err(Failed::Load(format!(
-                "the records at {at} are not those that the source had when its epoch began"
+                "the records at {at} differ from those that the source had when its epoch began"
             )));
         }
         let source_cluster = self.source.status().await?.cluster_id;
@@ -88,7 +90,7 @@ impl Follower {
         let item = Item::Local(v1::LocalCommand { op: Some(rejoin) });
         match self.target.propose(item).await? {
             Answered::Replayed(_) => {
-                tracing::info!(volume = self.names.local, position = %at, "it goes on as a mirror, without a copy");
+                tracing::info!(volume = self.names.local, position = %at, "the volume continues as a mirror without a reload");
                 Ok(slot)
             }
             Answered::Refused(why) => {

@@ -101,7 +101,7 @@ async fn own_frames(
             Ok(None) => {}
             // Then it is pulled.
             Err(error) => {
-                tracing::debug!(segment = segment.0, %error, "an old segment can't be read");
+                tracing::debug!(segment = segment.0, %error, "cannot read an old segment");
             }
         }
     }
@@ -187,7 +187,7 @@ pub(crate) async fn repack(
             let segment = task.segment;
             tracing::warn!(
                 segment,
-                "built from others it has another checksum; it is pulled"
+                "the locally rebuilt segment has a different checksum; downloading it instead"
             );
         }
         whole
@@ -251,7 +251,7 @@ async fn build(
             Ok(Some(_)) => {}
             Ok(None) => return Ok(None),
             Err(error) => {
-                tracing::debug!(segment = segment.0, %error, "an old segment can't be read");
+                tracing::debug!(segment = segment.0, %error, "cannot read an old segment");
                 return Ok(None);
             }
         }

@@ -76,7 +76,7 @@ pub(crate) async fn run(
             Err(ClusterError::NotFound(why)) => SlotNews::Lost(why),
             Err(error) => {
                 // The source is away; what it last said holds.
-                tracing::debug!(%error, "the source could not be told how far the mirror is");
+                tracing::debug!(%error, "cannot report the mirror's position to the source");
                 continue;
             }
         };

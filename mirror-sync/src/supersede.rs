@@ -89,7 +89,7 @@ async fn check(target: &dyn Target, volume: &v1::Volume) {
              if another region was promoted, or `heliofs mirror promote --force` here after a test `load`"
         ),
         Err(error) => {
-            tracing::warn!(volume = volume.name, %error, "the demotion is not logged yet")
+            tracing::warn!(volume = volume.name, %error, "the demotion is not committed yet")
         }
     }
 }

@@ -92,7 +92,7 @@ impl Supervisor {
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
-                () = self.target.deposed() => tracing::debug!("another node goes on with the mirrors"),
+                () = self.target.deposed() => tracing::debug!("another node takes over the mirrors"),
                 () = self.rule() => {}
             }
         }
@@ -153,7 +153,7 @@ impl Supervisor {
                 Ok(()) = wanted.changed() => {}
                 Some(ended) = followers.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
-                        tracing::error!(%error, "a follower failed; it is started again");
+                        tracing::error!(%error, "a mirror's replication task failed; restarting it");
                     }
                     continue;
                 }

@@ -32,7 +32,9 @@ impl Follower {
         let is_loading = local.mirror.as_ref().is_some_and(|it| it.loading != 0);
         if is_loading || !self.target.may_record().await {
             return match changed {
-                Some(_) => Err(Failed::Load("the new source has another bucket".to_owned())),
+                Some(_) => Err(Failed::Load(
+                    "the new source uses a different bucket".to_owned(),
+                )),
                 None => Ok(()),
             };
         }

@@ -9,10 +9,10 @@ use heliofs_proto::v1;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
     /// Another node leads: whatever is to be done, it does it.
-    #[error("this node does not lead the mirror any more")]
+    #[error("this node is no longer the mirror's leader")]
     NotLeader,
     /// The proposal may take effect or not.
-    #[error("the outcome of a proposal is not known: the lead may have been lost")]
+    #[error("the outcome of a proposal is unknown: leadership may have been lost")]
     Unknown,
     /// The node has stopped.
     #[error("the mirror's node has stopped: {0}")]

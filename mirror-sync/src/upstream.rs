@@ -148,7 +148,9 @@ impl Upstream {
                     };
                     record::edit(self.target.as_ref(), VolumeId(local.id), forget).await?;
                 }
-                Err(Failed::retry("--mirror-of names another source now"))
+                Err(Failed::retry(
+                    "--mirror-of now specifies a different source",
+                ))
             }
             // Usually it is the former source, which may be gone.
             Ok(_) | Err(_) => Ok(link),
@@ -225,7 +227,7 @@ impl Upstream {
             if let Some(Stalled { doing, why }) = stalled
                 && before.is_none_or(|it| it.doing != doing)
             {
-                tracing::warn!(volume = self.name, why, "the mirror is not current");
+                tracing::warn!(volume = self.name, why, "the mirror is not up to date");
             }
         }
     }

@@ -76,7 +76,7 @@ pub(crate) async fn watch(
         }
         for (name, why) in &problems {
             if !reported.contains_key(name) {
-                tracing::warn!(why, "not everything is mirrored");
+                tracing::warn!(why, "some volumes are not mirrored");
             }
             target.publish_unmirrored(name, Some(why.clone()));
         }

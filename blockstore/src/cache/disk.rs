@@ -212,7 +212,9 @@ impl DiskTier {
         if let Some(jobs) = &self.jobs
             && jobs.send(job).is_err()
         {
-            tracing::error!("the cache writer has died; the disk tier no longer fills");
+            tracing::error!(
+                "the cache writer has stopped; nothing more is added to the disk cache"
+            );
         }
     }
 }
@@ -282,7 +284,7 @@ impl Index {
 impl Inner {
     fn run(&self, queue: &Receiver<Job>) {
         if let Err(error) = self.scan() {
-            tracing::warn!(directory = %self.directory.display(), %error, "the disk cache begins empty");
+            tracing::warn!(directory = %self.directory.display(), %error, "the disk cache starts empty");
         }
         self.evict();
         while let Ok(job) = queue.recv() {
@@ -409,10 +411,10 @@ impl Inner {
         if full {
             self.metrics.disk_caches_full.inc();
             let ratio = self.options.free_space_ratio;
-            tracing::warn!(%directory, free_space_ratio = ratio, "the disk is too full: nothing is cached on it");
+            tracing::warn!(%directory, free_space_ratio = ratio, "the cache disk is low on free space; caching on it is paused");
         } else {
             self.metrics.disk_caches_full.dec();
-            tracing::info!(%directory, "the disk has room again for the cache");
+            tracing::info!(%directory, "the cache disk has free space again");
         }
     }
 

@@ -115,7 +115,7 @@ pub(super) fn write(
         if let Err(left) = std::fs::remove_file(&beside)
             && left.kind() != io::ErrorKind::NotFound
         {
-            tracing::debug!(path = %beside.display(), error = %left, "a torn cache file stays until the next start");
+            tracing::debug!(path = %beside.display(), error = %left, "cannot remove a partly written cache file; it stays until the next start");
         }
         return Err(error);
     }
@@ -153,7 +153,7 @@ pub(super) fn read(
         sum.update(&key.frame.0.to_le_bytes());
         sum.update(&key.first.to_le_bytes());
         if header[0..8] != MAGIC || sum.finalize() != word(28) || word(20) != volume.0 {
-            return Ok(Found::Corrupt("its header is wrong".to_owned()));
+            return Ok(Found::Corrupt("its header is invalid".to_owned()));
         }
         let origin = PageIdentity {
             volume,
@@ -161,9 +161,7 @@ pub(super) fn read(
             frame: FrameNumber(word(16)),
         };
         let Some(page_bytes) = page_bytes_at(page_header) else {
-            return Ok(Found::Corrupt(
-                "no page begins behind its header".to_owned(),
-            ));
+            return Ok(Found::Corrupt("no page follows its header".to_owned()));
         };
         let stride = PAGE_HEADER_BYTES + page_bytes;
         let at = HEADER_BYTES as u64 + u64::from(pages.start - key.first) * stride as u64;

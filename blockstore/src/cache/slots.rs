@@ -26,7 +26,7 @@ pub(super) fn take(directory: &Path, volume_name: &str) -> io::Result<(PathBuf, 
         }
     }
     Err(io::Error::other(format!(
-        "all {SLOTS_MAX} slots of volume {volume_name} are in use"
+        "all {SLOTS_MAX} cache slots of volume {volume_name} are in use"
     )))
 }
 
@@ -72,7 +72,7 @@ pub(super) fn empty_old(directory: &Path, volume_name: &str) {
             && lock.try_lock().is_ok()
             && let Err(error) = empty_slot(&path)
         {
-            tracing::warn!(path = %path.display(), %error, "an old cache stays");
+            tracing::warn!(path = %path.display(), %error, "cannot remove an old cache");
         }
     }
 }

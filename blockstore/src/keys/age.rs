@@ -48,12 +48,12 @@ fn lines(text: &str) -> impl Iterator<Item = &str> {
 /// What a line of Bech32 of this kind says.
 fn decode(line: &str, kind: &str) -> Result<Zeroizing<[u8; KEY_BYTES]>, StoreError> {
     let checked = CheckedHrpstring::new::<Bech32>(line)
-        .map_err(|error| invalid(format_args!("it is mistyped or cut off: {error}")))?;
+        .map_err(|error| invalid(format_args!("it is mistyped or truncated: {error}")))?;
     // Keys of other kinds begin alike, and go on before the separator.
     let begins = checked.hrp();
     if !format!("{begins}1").eq_ignore_ascii_case(kind) {
         return Err(invalid(format_args!(
-            "a key of the kind `{begins}` can't be used, only X25519's"
+            "keys of type `{begins}` are not supported; use an X25519 key"
         )));
     }
     let mut bytes = Zeroizing::new([0; KEY_BYTES]);
@@ -64,7 +64,7 @@ fn decode(line: &str, kind: &str) -> Result<Zeroizing<[u8; KEY_BYTES]>, StoreErr
     }
     match length == KEY_BYTES && checked.byte_iter().len() == KEY_BYTES {
         true => Ok(bytes),
-        false => Err(invalid("it has another length than 32 bytes")),
+        false => Err(invalid("it is not 32 bytes long")),
     }
 }
 
@@ -89,9 +89,9 @@ impl AgeKey {
     /// Errors: `Invalid`.
     pub fn from_text(text: &str) -> Result<Self, StoreError> {
         let mut lines = lines(text);
-        let line = lines.next().ok_or_else(|| invalid("there is none"))?;
+        let line = lines.next().ok_or_else(|| invalid("no key was found"))?;
         if lines.next().is_some() {
-            return Err(invalid("there are several in one file"));
+            return Err(invalid("the file contains several keys"));
         }
         match Self::is_in(text) {
             Some(true) => {
@@ -125,12 +125,12 @@ impl AgeKey {
 
     /// The public half of a key for this once, then the sealed key. `id` is authenticated.
     pub(super) fn wrap(&self, secret: &[u8; 32], id: &[u8]) -> Result<Vec<u8>, StoreError> {
-        let failed = |_| invalid("the system gives no random numbers");
+        let failed = |_| invalid("the system's random number generator failed");
         let once = PrivateKey::generate(&X25519).map_err(failed)?;
         let share = public_half(&once)?;
         let key = self
             .wrapping_key(&once, &self.recipient, &share)
-            .ok_or_else(|| invalid("its recipient is no point that can be wrapped for"))?;
+            .ok_or_else(|| invalid("its recipient is not a valid X25519 public key"))?;
         let mut sealed = secret.to_vec();
         // The key is never used again.
         let nonce = Nonce::assume_unique_for_key([0; NONCE_LEN]);
@@ -176,5 +176,5 @@ fn public_half(private: &PrivateKey) -> Result<[u8; KEY_BYTES], StoreError> {
         .compute_public_key()
         .map_err(|error| invalid(error.to_string()))?;
     <[u8; KEY_BYTES]>::try_from(public.as_ref())
-        .map_err(|_| invalid("its public half has another length than 32 bytes"))
+        .map_err(|_| invalid("its public key is not 32 bytes long"))
 }

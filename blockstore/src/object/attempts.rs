@@ -104,12 +104,12 @@ impl Patience {
                 Some(Err(error)) => {
                     // A missing or present object is an answer, not a failure.
                     if !matches!(error.kind(), Kind::NotFound | Kind::AlreadyExists) {
-                        tracing::warn!(operation, key, %error, "the store refused");
+                        tracing::warn!(operation, key, %error, "the object store rejected a request");
                         metrics.failures.inc();
                     }
                     return Err(error);
                 }
-                None => "no answer in time".to_owned(),
+                None => "the request timed out".to_owned(),
             };
             if attempts < DEADLINE_KEPT_FROM {
                 end += took;
@@ -117,7 +117,13 @@ impl Patience {
             let pause = pauses.next().unwrap_or(BACKOFF_MAX);
             if Instant::now() + pause >= end {
                 metrics.failures.inc();
-                tracing::warn!(operation, key, attempts, detail, "the store is unavailable");
+                tracing::warn!(
+                    operation,
+                    key,
+                    attempts,
+                    detail,
+                    "the object store is unavailable"
+                );
                 return Err(StoreError::Unavailable {
                     operation,
                     key: key.to_owned(),
@@ -127,7 +133,7 @@ impl Patience {
                 });
             }
             metrics.retries.inc();
-            tracing::debug!(operation, key, attempts, detail, "trying again");
+            tracing::debug!(operation, key, attempts, detail, "retrying a request");
             tokio::time::sleep(pause).await;
         }
     }

@@ -94,7 +94,7 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
             })
         }
         other => Err(StoreError::Invalid(format!(
-            "storage `{other}` is unknown; file, s3 and memory are known"
+            "unknown storage type `{other}`; use file, s3 or memory"
         ))),
     }
 }

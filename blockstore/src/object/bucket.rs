@@ -119,7 +119,7 @@ impl Reach {
         // What is just being stored may have come too late to be copied.
         before
             .over
-            .get_or_init(|| "the bucket has another address".to_owned());
+            .get_or_init(|| "the bucket's address has changed".to_owned());
         Ok(())
     }
 
@@ -238,7 +238,7 @@ impl Bucket {
     ) -> Result<Self, StoreError> {
         if volume_name.is_empty() || volume_name.contains('/') {
             return Err(StoreError::Invalid(format!(
-                "`{volume_name}` is no name of a volume"
+                "`{volume_name}` is not a valid volume name"
             )));
         }
         Ok(Self {
@@ -278,7 +278,8 @@ impl Bucket {
         if !way.listless.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 store = %way.backend.store,
-                "the bucket's key may not list (s3:ListBucket): a missing object looks like a refused one"
+                "the bucket credentials may not list objects (s3:ListBucket), so a missing object \
+                 looks like a denied request"
             );
         }
     }
@@ -364,13 +365,14 @@ impl Bucket {
                 if !way.unconditional.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
                         store = %way.backend.store,
-                        "the store can't refuse to overwrite an object; going on without"
+                        "the object store does not support conditional puts; continuing without \
+                         overwrite protection"
                     );
                 }
                 Err(StoreError::Retry {
                     operation: "put",
                     key: path.to_string(),
-                    detail: "the store knows no conditional puts".to_owned(),
+                    detail: "the object store does not support conditional puts".to_owned(),
                 })
             }
             Fault::NoChecksum => {
@@ -378,15 +380,15 @@ impl Bucket {
                 Err(StoreError::Retry {
                     operation: "put",
                     key: path.to_string(),
-                    detail: "the bucket's Object Lock wants a checksum with each put".to_owned(),
+                    detail: "the bucket's Object Lock requires a checksum with each put".to_owned(),
                 })
             }
             Fault::Error(error) => Err(error),
             Fault::NoConditions => Err(StoreError::Invalid(
-                "the store takes no objects: it says that it does not implement puts".to_owned(),
+                "the object store reports that it does not implement puts".to_owned(),
             )),
             Fault::OutOfRange => Err(StoreError::Invalid(
-                "a put was answered with 416".to_owned(),
+                "the server responded to a put with status 416".to_owned(),
             )),
         }
     }
@@ -784,7 +786,7 @@ impl Bucket {
                     return Err(StoreError::Retry {
                         operation: "list",
                         key: below.to_string(),
-                        detail: format!("nothing came after {} objects", found.len()),
+                        detail: format!("the listing stalled after {} objects", found.len()),
                     });
                 }
             };
@@ -841,7 +843,8 @@ impl Bucket {
                         key: key.to_owned(),
                         waited: self.patience.deadline,
                         attempts: 0,
-                        detail: "others before it are waiting for the store".to_owned(),
+                        detail: "earlier requests are still waiting for the object store"
+                            .to_owned(),
                     });
                 }
             }

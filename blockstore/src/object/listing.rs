@@ -182,7 +182,8 @@ impl<P: Pager> Listing<P> {
                     continue;
                 }
                 return Err(StoreError::Invalid(format!(
-                    "the server lists `{key}` behind `{}`: that is neither the order of bytes nor that of a tree",
+                    "the server lists `{key}` after `{}`, which is neither byte order nor \
+                     directory tree order",
                     self.last.as_deref().unwrap_or_default()
                 )));
             }

@@ -69,7 +69,7 @@ impl Bucket {
             .map(|written| written.epoch)
             .map_err(|error| {
                 let key = self.key(EPOCH_NAME);
-                StoreError::Invalid(format!("`{key}` does not say an epoch: {error}"))
+                StoreError::Invalid(format!("`{key}` does not contain a valid epoch: {error}"))
             })
     }
 
@@ -153,7 +153,8 @@ impl Bucket {
         match self.epoch().await? {
             later if later > epoch && !Bug::IgnoredEpoch.is_planted() => {
                 Err(StoreError::Invalid(format!(
-                    "the volume is written in epoch {later} in another region, and here in epoch {epoch}: nothing is deleted from {}",
+                    "the volume is written in epoch {later} in another region, but this region is \
+                     in epoch {epoch}: nothing is deleted from {}",
                     self.key("")
                 )))
             }
@@ -244,7 +245,7 @@ impl Bucket {
                 moved_to: Some(to),
                 ..
             }) if theirs == uuid => Err(StoreError::Invalid(format!(
-                "the volume has left this bucket: its objects are in {to}"
+                "the volume has moved out of this bucket: its objects are in {to}"
             ))),
             Ok(marker) if marker.uuid == uuid => Ok(()),
             Ok(marker) => Err(StoreError::AlreadyExists {
@@ -258,7 +259,8 @@ impl Bucket {
             Err(error) => Err(StoreError::AlreadyExists {
                 key,
                 detail: format!(
-                    "it is damaged or no marker of heliofs ({error}), so nothing proves that the prefix belongs to the volume with uuid {uuid}"
+                    "it is damaged or is not a heliofs marker ({error}), so nothing proves that \
+                     the prefix belongs to the volume with uuid {uuid}"
                 ),
             }),
         }

@@ -78,8 +78,10 @@ impl OutsideKeys {
             return Err(StoreError::Denied {
                 operation: "open",
                 key: bucket.to_owned(),
-                detail: "no access key was given, and neither AWS_* variables nor a role of this machine have one; give an access key"
-                    .to_owned(),
+                detail:
+                    "no access key was given, and neither the AWS_* variables nor a role of this \
+                     machine provide credentials; specify an access key"
+                        .to_owned(),
             });
         };
         Ok(Self { settings, source })
@@ -127,7 +129,12 @@ impl CredentialProvider for Named {
             Err(error) if self.worked.load(Ordering::Relaxed) => Err(error),
             Err(error) => Err(Error::Unauthenticated {
                 path: String::new(),
-                source: format!("{} gave no keys ({})", self.source, innermost(&error)).into(),
+                source: format!(
+                    "{} provided no credentials ({})",
+                    self.source,
+                    innermost(&error)
+                )
+                .into(),
             }),
         }
     }

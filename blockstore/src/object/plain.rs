@@ -110,7 +110,7 @@ impl PlainBucket {
         match Path::parse(&whole) {
             Ok(path) if path.as_ref() == whole && !whole.is_empty() => Ok(path),
             Ok(_) => Err(StoreError::Invalid(format!(
-                "`{whole}` is no key that can be stored"
+                "`{whole}` is not a valid object key"
             ))),
             Err(error) => Err(StoreError::Invalid(error.to_string())),
         }
@@ -445,7 +445,7 @@ fn refused(operation: &'static str, key: &str, error: Error) -> StoreError {
         Fault::Error(StoreError::NotFound { .. }) => StoreError::Denied {
             operation,
             key: key.to_owned(),
-            detail: format!("{detail}; is the bucket there?"),
+            detail: format!("{detail}; does the bucket exist?"),
         },
         Fault::Error(error) => error,
         Fault::OutOfRange | Fault::NoConditions | Fault::NoChecksum => StoreError::Invalid(detail),

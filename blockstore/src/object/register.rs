@@ -51,7 +51,7 @@ impl Register {
     ) -> Result<Self, StoreError> {
         if config.storage == "file" {
             return Err(StoreError::Invalid(
-                "a directory has no conditional puts: name a bucket".to_owned(),
+                "a directory does not support conditional puts: specify a bucket".to_owned(),
             ));
         }
         let options = StoreOptions {
@@ -148,7 +148,8 @@ impl Register {
         match self.write(now.clone(), Some(&never)).await? {
             Written::Conflict => Ok(()),
             Written::Done(_) => Err(StoreError::Invalid(format!(
-                "the server of `{}` ignores the conditions of puts (If-Match): it can't fence anything",
+                "the server of `{}` ignores conditional puts (If-Match), so it cannot be used for \
+                 fencing",
                 self.key()
             ))),
         }

@@ -77,8 +77,8 @@ fn known(host: &str) -> Option<Result<Known<'_>, &'static str>> {
     };
     let Some(at) = labels.iter().rposition(is_service) else {
         return Some(Err(match amazon {
-            true => "this host of Amazon's is not S3",
-            false => "this host is no object store",
+            true => "this Amazon host is not an S3 endpoint",
+            false => "this host is not an object store",
         }));
     };
     let behind = |label: &&&str| !matches!(**label, "dualstack" | "vpce");
@@ -127,12 +127,12 @@ impl S3Place {
             None => ("", place),
         };
         if rest.contains(['?', '#', '@', ' ']) {
-            return Err(wrong("it holds one of ? # @ or a space"));
+            return Err(wrong("it contains ?, #, @ or a space"));
         }
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let path = path.trim_matches('/');
         if host.is_empty() {
-            return Err(wrong("it names no host or bucket"));
+            return Err(wrong("it has no host or bucket"));
         }
         let known = match scheme {
             "" => None,
@@ -153,7 +153,7 @@ impl S3Place {
             _ => first_and_rest(),
         };
         if bucket.is_empty() {
-            return Err(wrong("it names no bucket behind the host"));
+            return Err(wrong("it has no bucket after the host"));
         }
         let endpoint = match &known {
             _ if scheme.is_empty() => None,
@@ -338,7 +338,7 @@ pub async fn create_bucket(
         Err(error) => match error.raw_response().map(|answer| answer.status().as_u16()) {
             Some(404) => {}
             Some(403) => return Ok(()),
-            _ => return Err(explain("look at bucket", config, &place, options, &error)),
+            _ => return Err(explain("check bucket", config, &place, options, &error)),
         },
     }
     let mut request = client.create_bucket().bucket(&place.bucket);
@@ -374,7 +374,8 @@ pub async fn keeps_deleted(config: &StorageConfig, options: &StoreOptions) -> Ve
         let versioned = versions
             .is_ok_and(|found| found.status() == Some(&BucketVersioningStatus::Enabled))
             .then_some(
-                "the bucket keeps versions of deleted objects: let a lifecycle rule expire noncurrent versions",
+                "the bucket keeps versions of deleted objects: add a lifecycle rule that expires \
+                 noncurrent versions",
             );
         let rule = |found: aws_sdk_s3::operation::get_object_lock_configuration::GetObjectLockConfigurationOutput| {
             found
@@ -409,7 +410,7 @@ where
             format!("the bucket is in region {region}; add --region {region}")
         }
         (_, Some(code), _) => refusal(code, error.message().unwrap_or_default()),
-        (_, None, Some(status)) => refusal("", &format!("the server answered {status}")),
+        (_, None, Some(status)) => refusal("", &format!("the server responded with {status}")),
         (_, None, None) => innermost(error),
     };
     match status {

@@ -120,7 +120,7 @@ impl SegmentBuilder {
         let decoded: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
         if decoded == 0 || decoded > FRAME_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
-                "a frame of {decoded} bytes; 1..={FRAME_BYTES_MAX} are allowed"
+                "a frame has {decoded} bytes, but must have 1 to {FRAME_BYTES_MAX}"
             )));
         }
         let frame = self.begin_frame(frame_extent_bytes(decoded, Codec::PLAIN.page_bytes()))?;
@@ -199,7 +199,7 @@ impl SegmentBuilder {
     ) -> Result<FrameNumber, StoreError> {
         if encoded.len() as u64 != entry.extent_bytes() || encoded.is_empty() {
             return Err(StoreError::Invalid(format!(
-                "a frame of {} stored bytes cannot be {} bytes encoded",
+                "a frame of {} stored bytes cannot encode {} bytes",
                 entry.stored_bytes,
                 encoded.len()
             )));
@@ -247,7 +247,7 @@ impl SegmentBuilder {
                 Ok(frame)
             }
             _ => Err(StoreError::Invalid(format!(
-                "segment {} would grow to {end} bytes, more than frame numbers can name",
+                "segment {} would grow to {end} bytes, more than frame numbers can address",
                 self.id
             ))),
         }

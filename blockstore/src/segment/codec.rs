@@ -57,7 +57,7 @@ fn prelude_sum(identity: &PageIdentity, codec: Codec, stored_bytes: u32, prelude
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameFault {
     /// The prelude contradicts itself.
-    #[error("the frame's prelude is wrong: {0}")]
+    #[error("the frame's prelude is invalid: {0}")]
     Prelude(&'static str),
     /// Encrypted, and no key was given.
     #[error("the frame is encrypted with key {0:08x}, and no key was given")]
@@ -71,10 +71,10 @@ pub enum FrameFault {
         given: u32,
     },
     /// Changed since, or by somebody without the key.
-    #[error("block {0} does not decrypt")]
+    #[error("block {0} cannot be decrypted")]
     Decrypt(u32),
     /// Not what the compressor made.
-    #[error("block {0} does not decompress")]
+    #[error("block {0} cannot be decompressed")]
     Decompress(u32),
 }
 
@@ -116,7 +116,8 @@ impl FrameEncoder {
             return Ok(None);
         }
         let decoded: usize = pieces.iter().map(Bytes::len).sum();
-        let no_random = |_| StoreError::Invalid("the system gives no random numbers".to_owned());
+        let no_random =
+            |_| StoreError::Invalid("the system's random number generator failed".to_owned());
         let (salt, sealer) = match &self.key {
             Some(key) => {
                 let mut salt = [0; SALT_BYTES];
@@ -269,20 +270,20 @@ impl FrameHead {
             Some(u32::from_le_bytes(*page.get(at..)?.first_chunk()?))
         };
         let (Some(first), Some(decoded_bytes), Some(key_id)) = (word(0), word(4), word(8)) else {
-            return Err(wrong("cut off"));
+            return Err(wrong("truncated"));
         };
         let [low, high, version, shift] = first.to_le_bytes();
         if (version, shift) != (PRELUDE_VERSION, BLOCK_SHIFT) {
-            return Err(wrong("unknown to this release; upgrade the mount"));
+            return Err(wrong("not supported by this release; upgrade the mount"));
         }
         if decoded_bytes == 0 || u64::from(decoded_bytes) > FRAME_BYTES_MAX {
-            return Err(wrong("impossible length"));
+            return Err(wrong("invalid length"));
         }
         let salt = PRELUDE_BYTES..PRELUDE_BYTES + if codec.encrypted { SALT_BYTES } else { 0 };
         let blocks = decoded_bytes.div_ceil(BLOCK_BYTES as u32) as usize;
         let prelude = usize::from(u16::from_le_bytes([low, high]));
         if prelude != salt.end + 4 * blocks {
-            return Err(wrong("its length is another"));
+            return Err(wrong("length mismatch"));
         }
         let key = match (codec.encrypted, key) {
             (false, _) => None,
@@ -294,7 +295,7 @@ impl FrameHead {
                 });
             }
             (true, Some(key)) => {
-                let salt = page.get(salt.clone()).ok_or(wrong("cut off"))?;
+                let salt = page.get(salt.clone()).ok_or(wrong("truncated"))?;
                 Some(frame_key(key, salt))
             }
         };
@@ -303,11 +304,11 @@ impl FrameHead {
         let mut incompressible = Vec::with_capacity(blocks);
         let mut at = prelude as u32;
         for block in 0..blocks {
-            let entry = word(salt.end + 4 * block).ok_or(wrong("cut off"))?;
+            let entry = word(salt.end + 4 * block).ok_or(wrong("truncated"))?;
             let length = entry & !INCOMPRESSIBLE;
             let data = BLOCK_BYTES.min(decoded_bytes as usize - block * BLOCK_BYTES);
             if length as usize <= tag || length as usize > data + tag {
-                return Err(wrong("impossible length of a block"));
+                return Err(wrong("invalid block length"));
             }
             begins.push(at);
             incompressible.push(entry & INCOMPRESSIBLE != 0);

@@ -58,7 +58,7 @@ impl FrameEntry {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ObjectFault {
     /// Too short to be one.
-    #[error("{part} is cut off: {got} of {want} bytes")]
+    #[error("{part} is truncated: {got} of {want} bytes")]
     Truncated {
         /// `header`, `trailer`, `frame table`
         part: &'static str,
@@ -68,7 +68,7 @@ pub enum ObjectFault {
         want: u64,
     },
     /// Not ours, or damaged.
-    #[error("{part} does not begin or end as it should")]
+    #[error("{part} has an invalid magic number")]
     Magic {
         /// `header`, `trailer`
         part: &'static str,
@@ -80,7 +80,7 @@ pub enum ObjectFault {
         part: &'static str,
     },
     /// Written by another release.
-    #[error("format version {0} is unknown to this release")]
+    #[error("format version {0} is not supported by this release")]
     Version(u16),
     /// Another object lies under this name.
     #[error("this is segment {segment:?} of volume {volume}")]
@@ -253,7 +253,7 @@ pub fn check_object(
     let trailer = &object[object.len() - TRAILER_BYTES..];
     if u64_at(trailer, 16) != footer_at {
         return Err(ObjectFault::Impossible(
-            "the frame table is not where it should be",
+            "the frame table is at the wrong offset",
         ));
     }
     let mut at = HEADER_BYTES as u64;
@@ -262,7 +262,7 @@ pub fn check_object(
         zeros(object, at, entry.frame.start())?;
         let end = entry.frame.start() + entry.extent_bytes();
         if end > footer_at {
-            return Err(ObjectFault::Impossible("a frame runs into the footer"));
+            return Err(ObjectFault::Impossible("a frame overlaps the footer"));
         }
         let count = entry.pages();
         let mut rest = object.slice(entry.frame.start() as usize..end as usize);
@@ -280,7 +280,7 @@ pub fn check_object(
             || !rest.is_empty()
         {
             return Err(ObjectFault::Impossible(
-                "a frame has another length or codec than its entry",
+                "a frame's length or codec differs from its table entry",
             ));
         }
         at = end;
@@ -289,7 +289,7 @@ pub fn check_object(
     zeros(object, at, footer_at)?;
     if u64_at(trailer, 24) != data_bytes {
         return Err(ObjectFault::Impossible(
-            "the sum of the frames' lengths is another",
+            "the frame lengths do not add up to the recorded total",
         ));
     }
     Ok(frames)
@@ -301,7 +301,7 @@ fn zeros(object: &[u8], from: u64, to: u64) -> Result<(), ObjectFault> {
         .flatten()
         .ok_or(ObjectFault::Impossible("frames overlap"))?;
     if gap.len() >= super::layout::FRAME_ALIGN as usize || gap.iter().any(|byte| *byte != 0) {
-        return Err(ObjectFault::Impossible("something lies between two frames"));
+        return Err(ObjectFault::Impossible("there is a gap between two frames"));
     }
     Ok(())
 }

@@ -130,7 +130,7 @@ pub struct PageIdentity {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PageFault {
     /// Fewer bytes than the page has.
-    #[error("ends after {got} of {want} bytes")]
+    #[error("truncated after {got} of {want} bytes")]
     Truncated {
         /// Bytes that are there.
         got: usize,
@@ -138,10 +138,10 @@ pub enum PageFault {
         want: usize,
     },
     /// No page header at this place.
-    #[error("no page begins here")]
+    #[error("no page header found")]
     NoHeader,
     /// Header or data were changed.
-    #[error("checksum is {actual:08x}, should be {expected:08x}")]
+    #[error("checksum is {actual:08x}, expected {expected:08x}")]
     Checksum {
         /// As stored.
         expected: u32,
@@ -150,7 +150,7 @@ pub enum PageFault {
     },
     /// A sound page of another place: misdirected, or moved by compaction.
     #[error(
-        "holds page {page} of volume {} segment {:?} frame {}",
+        "contains page {page} of volume {} segment {:?} frame {}",
         identity.volume, identity.segment, identity.frame.0
     )]
     Foreign {
@@ -160,7 +160,7 @@ pub enum PageFault {
         page: u32,
     },
     /// Written by a later release.
-    #[error("codec {0} is unknown to this release; upgrade the mount")]
+    #[error("codec {0} is not supported by this release; upgrade the mount")]
     UnknownCodec(u8),
     /// Sound, but its fields contradict each other.
     #[error("a frame of {stored_bytes} bytes has no page {page}")]

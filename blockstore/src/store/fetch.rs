@@ -261,7 +261,7 @@ impl Shared {
             key: self.bucket.key(&segment.object_name()),
             waited: std::time::Duration::ZERO,
             attempts: 0,
-            detail: "the fetch was broken off; the mount is ending".to_owned(),
+            detail: "the fetch was cancelled because the mount is shutting down".to_owned(),
         }
     }
 

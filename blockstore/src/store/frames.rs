@@ -90,7 +90,7 @@ impl Shared {
         let mut rest = encoded.clone();
         match take_pages(&mut rest, &entry.identity(self.volume), 0, pages) {
             Ok(_) if rest.is_empty() => Ok(()),
-            Ok(_) => Err((pages, "it has another length".to_owned())),
+            Ok(_) => Err((pages, "its length does not match".to_owned())),
             Err((page, wrong)) => Err((page, wrong.to_string())),
         }
     }

@@ -50,7 +50,10 @@ impl SegmentStore {
         let blocks = 0..head.blocks();
         let range = head.stored_range(blocks.clone());
         let Some(encoded) = contiguous.get(range.start as usize..range.end as usize) else {
-            return Err(corrupt(0, "the frame is shorter than it says".to_owned()));
+            return Err(corrupt(
+                0,
+                "the frame is shorter than its recorded length".to_owned(),
+            ));
         };
         let mut data = BytesMut::with_capacity(entry.decoded_bytes as usize);
         for (block, decoded) in blocks

@@ -172,8 +172,9 @@ impl Shared {
                         key: self.bucket.key(&segment.object_name()),
                         waited: begun.elapsed(),
                         attempts,
-                        detail: "proxies have yet to upload it, and none of them gives it"
-                            .to_owned(),
+                        detail:
+                            "the proxies have not uploaded it yet, and none of them returned it"
+                                .to_owned(),
                     });
                 }
             }

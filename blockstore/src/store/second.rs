@@ -140,7 +140,7 @@ impl Second {
                 room,
             }),
             Err(_) => {
-                tracing::debug!(%segment, "an object that was read is pulled again for the copy")
+                tracing::debug!(%segment, "an object that was already read is downloaded again for replication")
             }
         }
     }
@@ -286,5 +286,5 @@ impl Shared {
 
 /// [`ask`] ends with an answer of one at least.
 fn nobody() -> StoreError {
-    StoreError::Invalid("neither bucket was asked".to_owned())
+    StoreError::Invalid("neither bucket was tried".to_owned())
 }

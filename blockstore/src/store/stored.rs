@@ -296,7 +296,7 @@ impl Shared {
                     Err(fault) if good[at].is_none() && !beyond(number) => {
                         tracing::warn!(
                             segment = segment.0, frame = frame.0, page = number,
-                            ?from, %fault, "a page that was fetched fails verification"
+                            ?from, %fault, "a fetched page failed verification"
                         );
                         metrics.corrupt_pages.inc();
                         faults[at] = Some(fault);

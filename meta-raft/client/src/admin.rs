@@ -44,7 +44,7 @@ fn absent(address: &str, error: ClusterError) -> ClusterError {
         {
             ClusterError::NoNode {
                 peers: address.to_owned(),
-                detail: "asked by the leader".to_owned(),
+                detail: "contacted by the leader".to_owned(),
             }
         }
         error => error,
@@ -113,7 +113,7 @@ impl Cluster {
                 let status = status.unwrap_or_else(|_| {
                     Err(ClusterError::NoNode {
                         peers: peer.clone(),
-                        detail: format!("no answer within {within:?}"),
+                        detail: format!("no response within {within:?}"),
                     })
                 });
                 (peer, status)
@@ -215,8 +215,8 @@ impl Cluster {
                 least = (behind, Instant::now());
             } else if least.1.elapsed() > JOIN_STALLED {
                 return Err(ClusterError::Invalid(format!(
-                    "node {} is {behind} entries behind, and has taken nothing for {JOIN_STALLED:?}: look at its log, \
-                     then repeat this command, which continues",
+                    "node {} is {behind} entries behind and has made no progress for \
+                     {JOIN_STALLED:?}: check its log, then repeat this command to continue",
                     node.0
                 )));
             }
@@ -246,7 +246,7 @@ impl Cluster {
             Some(node) if self.status_of(&node.address).await.is_err() => {
                 Err(ClusterError::NoNode {
                     peers: node.address,
-                    detail: format!("node {} can't take the lead", to.0),
+                    detail: format!("node {} cannot become the leader", to.0),
                 })
             }
             _ => done,
@@ -394,8 +394,7 @@ impl Cluster {
                 let request = self.request(ask.clone());
                 async move {
                     let answer = client.list_opens(request).await;
-                    answer
-                        .map_err(|status| explain_lack(status, "does not tell who has files open"))
+                    answer.map_err(|status| explain_lack(status, "cannot list open files"))
                 }
             };
             let page = self.call("list_opens", false, call).await?;
@@ -555,14 +554,14 @@ fn or_nothing<T: Default>(answer: Result<Response<T>, Status>) -> Result<Respons
 }
 
 fn without_tokens(status: Status) -> Status {
-    explain_lack(status, "knows no tokens")
+    explain_lack(status, "does not support access tokens")
 }
 
 /// What a node does not know how to do says nothing to a person.
 fn explain_lack(status: Status, lacks: &str) -> Status {
     match status.code() {
         Code::Unimplemented => Status::invalid_argument(format!(
-            "the metadata nodes are of an earlier release, which {lacks}: upgrade them"
+            "the metadata nodes run an earlier release, which {lacks}: upgrade them"
         )),
         _ => status,
     }

@@ -145,7 +145,7 @@ impl ChangelogFollower {
                     }
                 }
                 Ok(Ok(None)) if !self.follow => return Ok(None),
-                Ok(Ok(None)) => self.leave("it ended the stream"),
+                Ok(Ok(None)) => self.leave("it closed the stream"),
                 Ok(Err(status)) => match self
                     .cluster
                     .judge(self.peer.as_deref().unwrap_or(""), &status)
@@ -160,7 +160,7 @@ impl ChangelogFollower {
                     | Answer::Unreachable(detail)
                     | Answer::Broken(detail) => self.leave(&detail),
                 },
-                Err(_) => self.leave("it was silent"),
+                Err(_) => self.leave("it stopped responding"),
             }
         }
     }
@@ -169,7 +169,7 @@ impl ChangelogFollower {
         tracing::debug!(
             peer = self.peer.as_deref(),
             detail,
-            "changelog: leaving a replica"
+            "changelog: switching away from a replica"
         );
         self.stream = None;
     }
@@ -207,7 +207,9 @@ impl ChangelogFollower {
                     Ok(stream) => {
                         self.peer = Some(peer);
                         let unpacker = Unpacker::new().map_err(|error| {
-                            ClusterError::Invalid(format!("a changelog can't be unpacked: {error}"))
+                            ClusterError::Invalid(format!(
+                                "cannot decompress the changelog: {error}"
+                            ))
                         })?;
                         self.stream = Some((stream, unpacker));
                         return Ok(());

@@ -231,7 +231,7 @@ impl Cluster {
     /// How connections to `peer` are made. Keep-alive notices a peer that is gone without a word (a cut, a stopped machine).
     fn endpoint(&self, peer: &str) -> Result<Endpoint, ClusterError> {
         if self.wire().is_some() {
-            let why = "this cluster is reached by sessions only";
+            let why = "this cluster can only be reached through sessions";
             return Err(ClusterError::Invalid(why.to_owned()));
         }
         let endpoint = Endpoint::from_shared(format!("http://{peer}")).map_err(|error| {
@@ -271,7 +271,7 @@ impl Cluster {
         let mut token = self.inner.token.lock();
         match token.changed() {
             Ok(Some(another)) => {
-                tracing::info!(file = ?another.file(), "another token is used from now on");
+                tracing::info!(file = ?another.file(), "switched to a new access token");
                 *token = another;
                 *self.inner.renewed.lock() = Some(Instant::now());
                 true
@@ -282,7 +282,7 @@ impl Cluster {
                 renewed.is_some_and(|at| at.elapsed() < self.inner.options.attempt_timeout)
             }
             Err(error) => {
-                tracing::debug!(%error, "no other token can be had");
+                tracing::debug!(%error, "cannot get a new access token");
                 false
             }
         }
@@ -339,7 +339,7 @@ impl Cluster {
         match tokio::time::timeout(within, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(self.judge(peer, &status)),
-            Err(_) => Err(Answer::Broken("it did not answer in time".to_owned())),
+            Err(_) => Err(Answer::Broken("it did not respond in time".to_owned())),
         }
     }
 

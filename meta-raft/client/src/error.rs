@@ -42,7 +42,7 @@ pub enum ClientError {
         detail: String,
     },
     /// A mutation without an answer within the deadline; it may have taken effect or still do so.
-    #[error("no answer within {waited:?}, the outcome is unknown: {detail}")]
+    #[error("no response within {waited:?}, the outcome is unknown: {detail}")]
     Unknown {
         /// How long it waited.
         waited: Duration,
@@ -50,13 +50,13 @@ pub enum ClientError {
         detail: String,
     },
     /// The cluster does not take the token any more. It certainly had no effect, and may be tried again with another one.
-    #[error("the cluster refuses this client: {0}")]
+    #[error("the cluster rejects this client: {0}")]
     Refused(String),
     /// The session ended (expired, fenced or detached).
-    #[error("the session is over: {0}")]
+    #[error("the session has ended: {0}")]
     SessionGone(String),
     /// The answer doesn't fit the question: a defect of one of the two ends.
-    #[error("unexpected answer: {0}")]
+    #[error("unexpected response: {0}")]
     Invalid(String),
 }
 
@@ -104,7 +104,8 @@ impl ClientError {
 pub enum ClusterError {
     /// Nothing answered at any peer.
     #[error(
-        "no metadata node answered at {peers}: start one with `heliofs meta`, or check the address ({detail})"
+        "no metadata node responded at {peers}: start one with `heliofs meta`, or check the \
+         address ({detail})"
     )]
     NoNode {
         /// Peers tried, separated by commas.
@@ -126,7 +127,8 @@ pub enum ClusterError {
     },
     /// A change without an answer; it may have taken effect.
     #[error(
-        "{peer} did not answer {call} in time; it may have taken effect: check with `heliofs status` ({detail})"
+        "{peer} did not respond to {call} in time; it may have taken effect: check with `heliofs \
+         status` ({detail})"
     )]
     Unknown {
         /// The node that was asked.
@@ -138,7 +140,8 @@ pub enum ClusterError {
     },
     /// The node doesn't accept our token.
     #[error(
-        "{peer} refused the cluster token: pass the token the node was started with (--token-file or HELIOFS_TOKEN)"
+        "{peer} rejected the cluster token: pass the token the node was started with \
+         (--token-file or HELIOFS_TOKEN)"
     )]
     TokenRefused {
         /// The node that refused.

@@ -83,7 +83,7 @@ impl Cluster {
             client.set_source(ask).await
         });
         Ok(set.await?.unwrap_or_else(|| v1::SetSourceResponse {
-            unsupported: "the nodes are of an earlier release".to_owned(),
+            unsupported: "the nodes run an earlier release".to_owned(),
         }))
     }
 

@@ -31,8 +31,9 @@ pub struct VolumeCopy {
 
 impl VolumeCopy {
     fn new(stream: Streaming<v1::CopyFrame>, peer: String) -> Result<Self, ClusterError> {
-        let unpacker = Unpacker::new()
-            .map_err(|error| ClusterError::Invalid(format!("a copy can't be unpacked: {error}")))?;
+        let unpacker = Unpacker::new().map_err(|error| {
+            ClusterError::Invalid(format!("cannot decompress a volume copy: {error}"))
+        })?;
         Ok(Self {
             stream,
             unpacker,
@@ -75,7 +76,7 @@ impl VolumeCopy {
                 | Answer::Unreachable(detail)
                 | Answer::Broken(detail) => broken(detail),
             }),
-            Err(_) => Err(broken("it was silent".to_owned())),
+            Err(_) => Err(broken("it stopped responding".to_owned())),
         }
     }
 }
@@ -129,7 +130,9 @@ impl Cluster {
                 id: first.hold,
                 peer: peer.to_owned(),
             }),
-            Ok(Ok((_, None))) => Err(Answer::Broken("nothing was held".to_owned())),
+            Ok(Ok((_, None))) => Err(Answer::Broken(
+                "the node did not confirm the hold".to_owned(),
+            )),
             Ok(Err(status)) => Err(self.judge(peer, &status)),
             Err(elapsed) => Err(Answer::Broken(root_cause(&elapsed))),
         }

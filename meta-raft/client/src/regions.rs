@@ -90,7 +90,7 @@ async fn look(region: &Region) -> Result<Standing, ClusterError> {
         let volume = region.cluster.get_volume(&region.volume).await?;
         // We may have no session there, which would be told. If it does not say, the next look asks again.
         if let Err(error) = region.cluster.find_peers().await {
-            tracing::debug!(%error, "a cluster does not say where its nodes are");
+            tracing::debug!(%error, "a cluster did not report its nodes' addresses");
         }
         Ok(volume)
     };
@@ -108,7 +108,7 @@ async fn standing(region: &Region) -> Standing {
 fn silent(region: &Region) -> ClusterError {
     ClusterError::NoNode {
         peers: region.cluster.peers().join(", "),
-        detail: "no answer in time".to_owned(),
+        detail: "no response in time".to_owned(),
     }
 }
 
@@ -143,7 +143,7 @@ fn log_silent(regions: &[Region], found: &[Result<Standing, ClusterError>]) {
     for (region, standing) in regions.iter().zip(found) {
         if let Err(error) = standing {
             // A wrong name or token would be noticed only when the volume is to go there.
-            tracing::warn!(volume = region.volume, %error, "a cluster does not say how it stands to the volume");
+            tracing::warn!(volume = region.volume, %error, "a cluster did not report its role for the volume");
         }
     }
 }
@@ -163,9 +163,10 @@ fn pick(
             let (known, epoch) = (least.epoch, standing.reign.epoch);
             let detail = match epoch < known {
                 true => format!(
-                    "the volume has come to epoch {known}, and those who answer ({at}) are in {epoch}"
+                    "the volume has reached epoch {known}, but the clusters that respond ({at}) \
+                     are in epoch {epoch}"
                 ),
-                false => format!("those who answer ({at}) do not write the volume"),
+                false => format!("the clusters that respond ({at}) are not the volume's source"),
             };
             Err(ClusterError::Invalid(detail).into())
         }
@@ -180,7 +181,7 @@ fn pick(
                     detail,
                 },
                 Some((_, error)) => error.into(),
-                None => ClusterError::Invalid("no cluster was named".to_owned()).into(),
+                None => ClusterError::Invalid("no cluster was specified".to_owned()).into(),
             })
         }
     }

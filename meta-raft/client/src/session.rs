@@ -292,7 +292,7 @@ impl Session {
             .await
             .is_err()
         {
-            tracing::debug!("the server did not end the stream in time; the session will expire");
+            tracing::debug!("the server did not close the stream in time; the session will expire");
         }
         self.handle.stop.cancel();
         self.shared().end("detached");

@@ -59,7 +59,8 @@ pub enum TokenError {
     },
     /// Too short, too long, or characters that don't travel in a header.
     #[error(
-        "the token must be at least {TOKEN_BYTES_MIN} printable ASCII characters without spaces, and at most {TOKEN_BYTES_MAX}; make one with: openssl rand -hex 32"
+        "the token must be at least {TOKEN_BYTES_MIN} printable ASCII characters without spaces, \
+         and at most {TOKEN_BYTES_MAX}; generate one with: openssl rand -hex 32"
     )]
     Unusable,
 }

@@ -30,7 +30,7 @@ pub enum UrlError {
     #[error("`{0}` is not a metadata URL; write helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]")]
     Scheme(String),
     /// Nothing between `//` and `/`, or between two commas.
-    #[error("`{0}` names no host where one is expected; write helio://HOST[:PORT][,HOST[:PORT]…]")]
+    #[error("`{0}` is missing a host; write helio://HOST[:PORT][,HOST[:PORT]…]")]
     NoHost(String),
     /// A port is not a number from 1 to 65535.
     #[error("`{port}` is not a port in `{peer}`; write a number from 1 to 65535")]
@@ -46,15 +46,18 @@ pub enum UrlError {
     )]
     Host(String),
     /// The same peer twice.
-    #[error("`{0}` is named twice")]
+    #[error("`{0}` is listed twice")]
     Twice(String),
     /// A list where one cluster is needed.
     #[error(
-        "`{0}` names several clusters, and this takes one: write helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]"
+        "`{0}` lists several clusters, but only one is allowed here: write \
+         helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]"
     )]
     Several(String),
     /// More than one path component, or characters that no volume's name has.
-    #[error("`{0}` is not a volume's name; one name follows the hosts: helio://HOST/VOLUME")]
+    #[error(
+        "`{0}` is not a volume's name; exactly one name follows the hosts: helio://HOST/VOLUME"
+    )]
     Volume(String),
 }
 

@@ -238,7 +238,7 @@ fn once<V: View>(txn: &Txn<V>, command: &v1::Command) -> Result<Once, Corruption
         Ok(reply) => Ok(Once::Repeated(Box::new(reply))),
         Err(_) => Err(Corruption::Record {
             key: key.to_vec(),
-            why: "reply can't be decoded",
+            why: "reply cannot be decoded",
         }),
     }
 }

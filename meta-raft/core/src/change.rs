@@ -41,7 +41,7 @@ pub enum Touched {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Corruption {
     /// A record's bytes can't be decoded.
-    #[error("record {key:02x?} can't be decoded: {why}")]
+    #[error("record {key:02x?} cannot be decoded: {why}")]
     Record {
         /// The record's key.
         key: Vec<u8>,
@@ -53,7 +53,8 @@ pub enum Corruption {
     Contradiction(String),
     /// The volume's core level is above this build's: not damage, but this build must not guess.
     #[error(
-        "volume {volume} is at core level {level}, this build knows {known}: upgrade this node"
+        "volume {volume} uses feature version {level}, but this build supports up to {known}: \
+         upgrade this node"
     )]
     UpgradeRequired {
         /// The volume.

@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
         if self.value.is_empty() {
             Ok(())
         } else {
-            Err(self.corrupt("bytes left over"))
+            Err(self.corrupt("trailing bytes"))
         }
     }
 }

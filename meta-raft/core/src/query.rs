@@ -46,7 +46,7 @@ use crate::view::View;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryError {
     /// A verdict for the caller.
-    #[error("refused: {0:?}")]
+    #[error("rejected: {0:?}")]
     Refused(FsError),
     /// The records are damaged: the node must stop.
     #[error(transparent)]
@@ -87,7 +87,7 @@ fn directory(view: &impl View, volume: VolumeId, ino: Ino) -> Result<InodeRecord
 fn named_inode(view: &impl View, volume: VolumeId, ino: Ino) -> Result<InodeRecord, Corruption> {
     get(view, &keys::inode(volume, ino))?.ok_or_else(|| {
         Corruption::Contradiction(format!(
-            "volume {volume}: a record names inode {ino}, which does not exist"
+            "volume {volume}: a record refers to inode {ino}, which does not exist"
         ))
     })
 }

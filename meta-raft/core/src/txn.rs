@@ -224,7 +224,7 @@ impl<V: View> Txn<V> {
     pub(crate) fn named_inode(&self, ino: Ino) -> OpResult<InodeRecord> {
         self.name(ino)?.ok_or_else(|| {
             let what = format!(
-                "volume {}: an entry names inode {ino}, which does not exist",
+                "volume {}: an entry refers to inode {ino}, which does not exist",
                 self.volume
             );
             OpError::Corrupt(Corruption::Contradiction(what))
@@ -302,7 +302,10 @@ impl<V: View> Txn<V> {
     pub(crate) fn settings(&self) -> OpResult<v1::VolumeSettings> {
         let settings: Option<SettingsRecord> = self.get(&keys::settings(self.volume))?;
         let missing = || {
-            Corruption::Contradiction(format!("volume {} has a head and no settings", self.volume))
+            Corruption::Contradiction(format!(
+                "volume {} has a head record but no settings",
+                self.volume
+            ))
         };
         Ok(settings.ok_or_else(missing)?.0)
     }

@@ -69,7 +69,7 @@ impl Leader {
         match reply.error() {
             FsError::None => Ok(reply.value),
             error => Err(Status::unavailable(format!(
-                "the session can't begin: {error:?}"
+                "cannot start the session: {error:?}"
             ))),
         }
     }
@@ -176,7 +176,8 @@ impl Leader {
         let asks = rights.read_only || rights.flags != v1::MountFlags::default();
         if asks && !hello.heeds_flags && !hello.short_lived {
             return Err(Status::invalid_argument(format!(
-                "the token `{}` asks for a read-only mount, noexec, nosuid or nodev, which this mount's release does not know: upgrade it",
+                "the token `{}` requires a read-only mount, noexec, nosuid or nodev, which this \
+                 mount's release cannot enforce: upgrade it",
                 caller.name()
             )));
         }
@@ -197,11 +198,11 @@ impl Leader {
         if !volume.is_of(&record) {
             // In what is about to go, those who come back with the volume are not known.
             return Err(Status::unavailable(format!(
-                "the sessions of volume `{}` begin anew; try again",
+                "the sessions of volume `{}` are being reset; try again",
                 hello.volume
             )));
         }
-        let unformed = || Status::unavailable("the cluster was not formed yet");
+        let unformed = || Status::unavailable("the cluster has not been formed yet");
         let cluster = self.records().cluster_id().ok_or_else(unformed)?;
         // Once the volume is written here, what others wrote here is to be seen, whatever its source's bucket alone has.
         let is_pinned = hello.complete && mirror.is_some() && record.second.is_some();
@@ -232,7 +233,8 @@ impl Leader {
                 if self.has_lost(volume.id, seen)? {
                     tracing::warn!(
                         session = resumed, volume = hello.volume, host = hello.host, mount_point = hello.mount_point, %seen,
-                        "a mount comes back that saw what the volume has lost: it begins a new session"
+                        "a reconnecting mount saw changes that the volume has lost; it starts a \
+                         new session"
                     );
                     if volume.soft().begin_end(resumed) {
                         self.spawn_end(volume, resumed);
@@ -256,8 +258,8 @@ impl Leader {
         if is_pinned {
             let pin = volume.soft().pin().ok_or_else(|| {
                 Status::unavailable(format!(
-                    "the mirror's own bucket is not complete up to any position of `{}` yet; see `heliofs mirror status`, \
-                     or mount with --mirror-read latest",
+                    "the replica bucket is not yet complete up to any position of `{}`; see \
+                     `heliofs mirror status`, or mount with --mirror-read latest",
                     hello.volume
                 ))
             })?;
@@ -315,14 +317,15 @@ impl Leader {
         let wake = {
             let mut soft = volume.soft();
             if soft.is_outdated(session, hello.attempt) {
-                return Err(Status::unavailable("the session has attached since"));
+                return Err(Status::unavailable("the session has reconnected since"));
             }
             // Of an earlier release it may name what it has just unlocked.
             if hello.attempt != 0 && soft.has_lost(session, &locks) {
                 // Only a session's end tells its programs that they have lost their locks.
                 tracing::warn!(
                     session, volume = hello.volume, mount = %facts,
-                    "a mount comes back after others got its locks: it begins a new session"
+                    "a mount reconnected after its locks were granted to others; it starts a new \
+                     session"
                 );
                 if soft.begin_end(session) {
                     self.spawn_end(Arc::clone(volume), session);
@@ -355,10 +358,10 @@ impl Leader {
 async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
     let first = tokio::time::timeout(HELLO_WAIT, inbound.try_next())
         .await
-        .map_err(|_| Status::deadline_exceeded("no hello came"))??;
+        .map_err(|_| Status::deadline_exceeded("the client sent no hello message"))??;
     let hello = first
         .and_then(|frame| frame.hello)
-        .ok_or_else(|| Status::invalid_argument("the first frame must hold a hello"))?;
+        .ok_or_else(|| Status::invalid_argument("the first frame must contain a hello message"))?;
     for (what, text) in [
         ("volume name", &hello.volume),
         ("host name", &hello.host),
@@ -371,7 +374,8 @@ async fn hello(inbound: &mut Inbound) -> Result<v1::Hello, Status> {
         Ok(hello)
     } else {
         Err(Status::invalid_argument(format!(
-            "the client speaks wire version {}, this node speaks {WIRE_VERSION}: install the same release on both",
+            "the client uses wire version {}, but this node uses {WIRE_VERSION}: install the same \
+             release on both",
             hello.wire_version
         )))
     }

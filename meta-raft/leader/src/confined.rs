@@ -83,7 +83,7 @@ impl Confined {
             Ok(enclosure) => enclosure == self.directory,
             Err(QueryError::Refused(_)) => false,
             Err(QueryError::Corrupt(corruption)) => {
-                self.damage.report("for a session", &corruption);
+                self.damage.report("records for a session", &corruption);
                 false
             }
         }

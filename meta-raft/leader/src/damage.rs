@@ -19,12 +19,14 @@ impl Damage {
         tracing::error!(
             %corruption,
             reading,
-            "this node stops: its records can't be trusted any more"
+            "this node is stopping because its records are corrupt"
         );
         self.first.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
-                *first = Some(format!("damage met while reading {reading}: {corruption}"));
+                *first = Some(format!(
+                    "corruption found while reading {reading}: {corruption}"
+                ));
             }
             is_first
         });
@@ -55,7 +57,7 @@ mod tests {
         for why in ["first", "second"] {
             damage.report("a test", &Corruption::Store(why.to_owned()));
         }
-        let expected = "damage met while reading a test: store: first";
+        let expected = "corruption found while reading a test: store: first";
         assert_eq!(damage.reported().await, expected);
         assert_eq!(waiting.await.unwrap(), expected);
     }

@@ -44,7 +44,7 @@ impl Leader {
             });
             let outcome = self.node.propose(volume.id, op).await.map(|it| it.error());
             if !matches!(outcome, Ok(FsError::None)) {
-                tracing::debug!(?outcome, "returned holds are not logged yet");
+                tracing::debug!(?outcome, "returned write delegations are not committed yet");
                 volume.soft().recalls.put_back(holds);
             }
         });
@@ -76,11 +76,11 @@ impl Leader {
                 Ok(reply) if reply.error() == FsError::None => return,
                 Ok(reply) => {
                     // The volume is gone: nothing of the session may stay here either.
-                    tracing::debug!(session, error = ?reply.error(), "a session's end was refused");
+                    tracing::debug!(session, error = ?reply.error(), "the command to end a session was rejected");
                     return forget();
                 }
                 Err(error) => {
-                    tracing::debug!(session, %error, "a session's end could not be proposed");
+                    tracing::debug!(session, %error, "cannot propose the end of a session");
                     return volume.soft().cancel_end(session);
                 }
             }

@@ -40,11 +40,13 @@ impl std::fmt::Display for Leadership {
                 term,
             } => write!(
                 f,
-                "node {} at {} leads in term {term}",
+                "node {} at {} is the leader in term {term}",
                 leader.id, leader.address
             ),
-            Self::Follower { leader: None, term } => write!(f, "nobody leads yet in term {term}"),
-            Self::Stopped => f.write_str("this node has stopped taking part"),
+            Self::Follower { leader: None, term } => {
+                write!(f, "there is no leader yet in term {term}")
+            }
+            Self::Stopped => f.write_str("this node has stopped participating in Raft"),
         }
     }
 }

@@ -65,7 +65,7 @@ pub enum ProposeError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
     /// No leader is known, or this node lost the lead: ask `leader`, or anybody.
-    #[error("no leader can be reached from here")]
+    #[error("this node cannot reach a leader")]
     NoLeader {
         /// Who leads, when known.
         leader: Option<Peer>,

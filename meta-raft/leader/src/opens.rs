@@ -85,7 +85,12 @@ impl Opens {
                 }
                 // Only the answer to a repeated create can come this late: the file was removed meanwhile.
                 Err(error) => {
-                    tracing::debug!(session, ino, ?error, "a created file can't be held open");
+                    tracing::debug!(
+                        session,
+                        ino,
+                        ?error,
+                        "cannot keep a newly created file open"
+                    );
                 }
             }
         }

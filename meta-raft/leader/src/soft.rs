@@ -332,7 +332,7 @@ impl Soft {
         for (lock, verdict) in lost {
             let mount = self.facts(session);
             let ino = lock.ino;
-            tracing::warn!(session, %mount, ino, ?verdict, "a mount that came back has lost a lock");
+            tracing::warn!(session, %mount, ino, ?verdict, "a reconnected mount has lost a lock");
         }
         self.granted(granted);
         self.freed(&freed)

@@ -14,7 +14,7 @@ pub const LEADER: &str = "heliofs-leader";
 /// Ask the leader, or anybody when it is not known.
 pub fn not_leader(leader: Option<&Peer>) -> Status {
     let Some(leader) = leader else {
-        return Status::unavailable("no leader is known here; try again or try another node");
+        return Status::unavailable("this node knows of no leader; try again or try another node");
     };
     let why = format!("node {} at {} is the leader", leader.id, leader.address);
     let mut status = Status::failed_precondition(why);

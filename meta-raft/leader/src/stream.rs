@@ -122,7 +122,7 @@ impl SessionStream {
                 status = &mut lapsed => {
                     // When it comes back, the client is told why.
                     let (session, token) = (self.session, caller.name());
-                    tracing::info!(session, token, why = status.message(), "a session's stream ends");
+                    tracing::info!(session, token, why = status.message(), "closing a session's stream");
                     self.leave(Failed::MOVED);
                     break;
                 }
@@ -139,7 +139,7 @@ impl SessionStream {
                     }
                     Ok(None) => break,
                     Err(status) => {
-                        tracing::debug!(session = self.session, %status, "a session's stream broke");
+                        tracing::debug!(session = self.session, %status, "a session's stream failed");
                         break;
                     }
                 },
@@ -374,7 +374,9 @@ impl SessionStream {
         match leave {
             Failed::Moved(leader) => self.outbox.send(Outgoing::Moved(leader)),
             Failed::Corrupt(corruption) => {
-                self.leader.damage.report("for a session", &corruption);
+                self.leader
+                    .damage
+                    .report("records for a session", &corruption);
                 self.outbox.send(Outgoing::Moved(String::new()));
             }
         }

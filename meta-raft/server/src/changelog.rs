@@ -123,7 +123,8 @@ impl ChangelogService {
     /// Waits until a mirror that is held is at just this position.
     async fn held_at(&self, volume: VolumeId, hold: u64, at: Position) -> Result<(), Status> {
         let until = self.ctx.mirrors.holds().advance(hold, volume, at);
-        let until = until.ok_or_else(|| Status::unavailable("the mirror is held no more"))?;
+        let until = until
+            .ok_or_else(|| Status::unavailable("the mirror is no longer held at a position"))?;
         let until = tokio::time::Instant::from_std(until);
         let mut rung = self.applies.subscribe();
         loop {
@@ -135,7 +136,7 @@ impl ChangelogService {
             let waited = tokio::time::timeout_at(until, rung.changed());
             if head > at || !matches!(waited.await, Ok(Ok(()))) {
                 return Err(Status::unavailable(format!(
-                    "the mirror is at {head} and was to be held at {at}"
+                    "the mirror is at {head}, but should have been held at {at}"
                 )));
             }
         }
@@ -150,7 +151,7 @@ impl ChangelogService {
         let at = self.ctx.position_of(volume);
         if after > at {
             return Err(Status::aborted(format!(
-                "position {after} lies in the future: the volume is at {at}"
+                "position {after} is in the future: the volume is at {at}"
             )));
         }
         self.ctx.check_history(volume, after)?;
@@ -182,7 +183,13 @@ fn copy(
     let fail = |status| {
         frames.blocking_send(Err(status)).ok();
     };
-    let corrupt = |found| fail(status::corrupt(damage, "a volume that is copied", &found));
+    let corrupt = |found| {
+        fail(status::corrupt(
+            damage,
+            "a volume that is being copied",
+            &found,
+        ))
+    };
     let counters = state.snapshot_view(|view| query::counters(view, volume));
     // As they are now, and not as the volume was created: an older build must see a level that it does not know before it begins.
     match state.snapshot_view(|view| query::settings(view, volume)) {
@@ -258,7 +265,8 @@ fn wait_for_bucket(
         }
         if moved.1.elapsed() > DIRTY_STALLED || !keep_alive() {
             return Err(Status::failed_precondition(
-                "proxies do not upload what was written through them: start them, or see `heliofs fsck`",
+                "the proxies are not uploading their dirty segments: start them, or see `heliofs \
+                 fsck`",
             ));
         }
         std::thread::sleep(BEAT_EVERY);
@@ -275,12 +283,13 @@ fn packer(packing: &str) -> Result<Option<Packer>, Status> {
 }
 
 fn unpackable(error: std::io::Error) -> Status {
-    Status::internal(format!("a frame can't be packed: {error}"))
+    Status::internal(format!("cannot compress a frame: {error}"))
 }
 
 fn trimmed(after: Position) -> Status {
     Status::out_of_range(format!(
-        "this node's log no longer reaches back to position {after}: begin with a copy of the volume as it is now"
+        "this node's log no longer reaches back to position {after}: start from a full copy of \
+         the volume"
     ))
 }
 
@@ -454,7 +463,7 @@ impl Follower {
             .log
             .read(self.next_index, applied + 1, READ_BYTES)
             .await
-            .map_err(|error| Status::internal(format!("the log can't be read: {error}")))?;
+            .map_err(|error| Status::internal(format!("cannot read the log: {error}")))?;
         if entries.first().map(|entry| entry.log_id.index) != Some(self.next_index) {
             return Err(trimmed(self.projection.last()));
         }
@@ -484,7 +493,7 @@ impl Follower {
             self.send(frame).await?;
         }
         if self.projection.reloaded {
-            return Err(Status::unavailable("the mirror is loaded anew"));
+            return Err(Status::unavailable("the mirror is being reloaded"));
         }
         if self.projection.destroyed {
             return Err(Status::not_found("the volume was destroyed"));
@@ -559,6 +568,6 @@ impl Follower {
             },
         };
         let sent = self.frames.send(Ok(frame)).await;
-        sent.map_err(|_| Status::cancelled("the follower is gone"))
+        sent.map_err(|_| Status::cancelled("the follower has disconnected"))
     }
 }

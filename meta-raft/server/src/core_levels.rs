@@ -141,7 +141,8 @@ async fn look(ctx: &Context, admin: &RaftAdmin, tells: bool) -> Result<(), Corru
                 tracing::warn!(
                     volume = volume.name,
                     mirror,
-                    "the volume keeps its old core level until this mirror is upgraded, or its slot deleted"
+                    "the volume keeps its old feature version until this mirror is upgraded or \
+                     its slot is deleted"
                 );
             }
             continue;
@@ -149,7 +150,10 @@ async fn look(ctx: &Context, admin: &RaftAdmin, tells: bool) -> Result<(), Corru
         match raise(ctx, volume).await {
             // Its fence store may be away, and not that of the next one.
             Err(Failed::Moved(_)) => {
-                tracing::debug!(volume = volume.name, "its core level can't be raised now")
+                tracing::debug!(
+                    volume = volume.name,
+                    "cannot raise the volume's feature version now"
+                )
             }
             Err(Failed::Corrupt(found)) => return Err(found),
             Ok(()) => {}
@@ -178,10 +182,14 @@ async fn raise(ctx: &Context, volume: &v1::Volume) -> Result<(), Failed> {
             volume,
             from,
             to,
-            "all nodes and mirrors know a newer core level: the volume uses it"
+            "all nodes and mirrors support a newer feature version; the volume now uses it"
         ),
         // It was destroyed or handed over meanwhile.
-        error => tracing::debug!(volume, ?error, "its core level is not raised"),
+        error => tracing::debug!(
+            volume,
+            ?error,
+            "the volume's feature version was not raised"
+        ),
     }
     Ok(())
 }

@@ -163,8 +163,9 @@ impl Fences {
     }
 }
 
-const LATE: &str = "the volume's marker in the fence store could not be renewed in time: it is read-only until it is";
-const NEVER: &str = "the volume's marker in the fence store was not read yet";
+const LATE: &str = "the volume's marker in the fence store could not be renewed in time: the \
+                    volume is read-only until it is renewed";
+const NEVER: &str = "the volume's marker in the fence store has not been read yet";
 
 #[cfg(test)]
 mod tests {

@@ -85,45 +85,60 @@ impl Metrics {
             commands: register(&registry, IntCounterVec::new(commands, &["outcome"])),
             group_commands: histogram(
                 "heliofs_meta_apply_group_commands",
-                "Commands applied and written as one group",
+                "Commands applied and written in one batch",
                 1.0,
                 11, // Up to 1,024.
             ),
             apply_seconds: seconds(
                 "heliofs_meta_apply_seconds",
-                "Applying and writing one group of log entries",
+                "Time to apply and write one batch of log entries",
             ),
             read_round_seconds: seconds(
                 "heliofs_meta_read_index_seconds",
-                "One round that makes waiting reads linearizable",
+                "Duration of one read-index round, which makes waiting reads linearizable",
             ),
             read_rounds_failed: counter(
                 "heliofs_meta_read_index_failed_total",
-                "Rounds that found no leader or no quorum",
+                "Read-index rounds that found no leader or no quorum",
             ),
-            sessions: gauge("heliofs_meta_sessions_count", "Sessions, on the leader"),
-            connected: gauge("heliofs_meta_streams_count", "Sessions with a stream here"),
+            sessions: gauge(
+                "heliofs_meta_sessions_count",
+                "Client sessions; reported by the leader",
+            ),
+            connected: gauge(
+                "heliofs_meta_streams_count",
+                "Client sessions connected to this node",
+            ),
             opens: gauge("heliofs_meta_opens_count", "Inodes held open by sessions"),
             told: gauge(
                 "heliofs_meta_interest_inodes",
-                "Inodes that clients were told about",
+                "Inodes that clients may have cached and get invalidations for",
             ),
-            log_bytes: gauge("heliofs_meta_log_bytes", "Bytes of log kept, about"),
-            applied: gauge("heliofs_meta_applied_index", "Last log entry applied"),
-            committed: gauge("heliofs_meta_committed_index", "Last log entry committed"),
-            last_log: gauge("heliofs_meta_last_log_index", "Last log entry"),
+            log_bytes: gauge(
+                "heliofs_meta_log_bytes",
+                "Approximate size of the retained Raft log",
+            ),
+            applied: gauge(
+                "heliofs_meta_applied_index",
+                "Index of the last applied log entry",
+            ),
+            committed: gauge(
+                "heliofs_meta_committed_index",
+                "Index of the last committed log entry",
+            ),
+            last_log: gauge("heliofs_meta_last_log_index", "Index of the last log entry"),
             flushed: gauge(
                 "heliofs_meta_flushed_index",
-                "Last log entry durable in the state",
+                "Index of the last log entry that is durable in the state database",
             ),
-            term: gauge("heliofs_meta_term_number", "Raft term"),
+            term: gauge("heliofs_meta_term_number", "Current Raft term"),
             leads: gauge(
                 "heliofs_meta_leader_bool",
-                "1 while this node leads a quorum",
+                "1 while this node is the leader and has a quorum",
             ),
             has_quorum: gauge(
                 "heliofs_meta_quorum_bool",
-                "1 while this node leads a quorum or keeps up with a leader that does",
+                "1 while this node is a leader with a quorum, or is caught up with one",
             ),
             ready: gauge(
                 "heliofs_meta_ready_bool",
@@ -131,17 +146,20 @@ impl Metrics {
             ),
             disk_free: gauge(
                 "heliofs_meta_disk_free_bytes",
-                "Free space of the disk with the data directory",
+                "Free space on the disk that holds the data directory",
             ),
             mirror_lag_seconds: by_volume(
                 "heliofs_meta_mirror_lag_seconds",
-                "How far a mirrored volume is behind its source, on the mirror's leader",
+                "Replication lag of a mirrored volume; reported by the mirror's leader",
             ),
             mirror_lag_entries: by_volume(
                 "heliofs_meta_mirror_lag_entries",
-                "Changes of the source that a mirrored volume lacks, as far as known",
+                "Known changes at the source that a mirrored volume has not applied yet",
             ),
-            scrapes: counter("heliofs_meta_scrapes_total", "Times that these were read"),
+            scrapes: counter(
+                "heliofs_meta_scrapes_total",
+                "Scrapes of this node's metrics",
+            ),
             looking: Mutex::default(),
             registry,
         })
@@ -293,6 +311,7 @@ impl Shown {
             return Some(problem.to_owned());
         }
         let behind = status.committed_index.saturating_sub(status.applied_index);
-        (behind > APPLY_LAG_MAX).then(|| format!("{behind} committed entries wait to be applied"))
+        (behind > APPLY_LAG_MAX)
+            .then(|| format!("{behind} committed entries are waiting to be applied"))
     }
 }

@@ -69,7 +69,7 @@ pub enum StartError {
     #[error("settings: {0}")]
     Settings(String),
     /// The address can't be listened on.
-    #[error("can't listen on {address}: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Listen {
         /// Where.
         address: SocketAddr,
@@ -81,8 +81,8 @@ pub enum StartError {
     Raft(String),
     /// The directory was copied from another disk.
     #[error(
-        "the cluster knows node {0} under another disk: this directory's log and state do not belong together; add this node under \
-         a new id with an empty data directory"
+        "the cluster has node {0} registered with another disk: this directory's log and state do \
+         not belong together; add this node under a new id with an empty data directory"
     )]
     ForeignStore(NodeId),
 }
@@ -356,7 +356,7 @@ impl Node {
         }
         match &self.raft.metrics().borrow_watched().running_state {
             Err(fatal) => failures::why_stopped(fatal),
-            Ok(()) => "it was told to".to_owned(),
+            Ok(()) => "shutdown was requested".to_owned(),
         }
     }
 
@@ -376,7 +376,7 @@ impl Node {
         self.close.cancel();
         let mut server = self.server;
         if timeout(STOP_TIMEOUT, &mut server).await.is_err() {
-            tracing::warn!("calls are still open; cutting them off");
+            tracing::warn!("calls are still in progress; aborting them");
             server.abort();
         }
         if let Err(error) = self.raft.shutdown().await {
@@ -413,8 +413,8 @@ impl Node {
         let transfer = self.context.raft.transfer(NodeId(to));
         match timeout(TRANSFER_TIMEOUT, transfer).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(%error, to, "the lead was not handed over"),
-            Err(_) => tracing::warn!(to, "nobody took the lead in time"),
+            Ok(Err(error)) => tracing::warn!(%error, to, "the leadership transfer failed"),
+            Err(_) => tracing::warn!(to, "no node took over leadership in time"),
         }
     }
 }

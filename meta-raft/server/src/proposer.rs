@@ -284,7 +284,7 @@ impl Shared {
         });
         if let Err(fatal) = self.raft.client_write_ff(data, Some(responder)).await {
             // The responder went with the message; its waiters see `Unknown`.
-            tracing::warn!(%fatal, "a proposal found raft stopped");
+            tracing::warn!(%fatal, "a proposal failed because Raft has stopped");
         }
     }
 }

@@ -38,7 +38,7 @@ const SCRATCH: &str = "recovery";
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// There is no node.
-    #[error("{} holds no metadata node", .0.display())]
+    #[error("{} is not the data directory of a metadata node", .0.display())]
     NoNode(PathBuf),
     /// It can't be opened.
     #[error(transparent)]
@@ -47,7 +47,7 @@ pub enum RecoveryError {
     #[error("node {0} has never belonged to a cluster")]
     Unformed(u64),
     /// The node's records make no sense.
-    #[error("the records of this node can't be read: {0}")]
+    #[error("cannot read the records of this node: {0}")]
     Records(io::Error),
     /// The disk.
     #[error("{what}: {source}")]
@@ -238,7 +238,7 @@ async fn read(
         match (entries.first(), entries.last()) {
             (Some(first), Some(last)) if first.log_id.index == next => next = last.log_id.index + 1,
             _ => {
-                let gap = format!("the log does not go on from entry {next}");
+                let gap = format!("the log does not continue at entry {next}");
                 return Err(RecoveryError::Records(io::Error::other(gap)));
             }
         }

@@ -50,16 +50,17 @@ fn pass(state: &State, damage: &Damage, volume: VolumeId, cancel: &CancellationT
                 volume = state.name(volume),
                 records,
                 ?took,
-                "all records are what was applied"
+                "the scrub found that all records match their digests"
             );
         }
         Ok(Some(scrubbed)) => {
             tracing::error!(
                 volume = state.name(volume), position = %scrubbed.position, sums = ?scrubbed.differing,
-                "records of this node are not what was applied: replace it, or load the mirror anew"
+                "this node has records that do not match their digests: replace it, or reload the \
+                 mirror"
             );
             state.note_rot(volume, &scrubbed);
         }
-        Err(corruption) => damage.report("all records, to compare them", &corruption),
+        Err(corruption) => damage.report("the records for a scrub", &corruption),
     }
 }

@@ -81,7 +81,7 @@ impl Context {
         match self.proposer.propose(Item::Command(command)).await? {
             Proposed::Reply(reply) => Ok(reply),
             Proposed::Local(other) => Err(ProposeError::Fatal(format!(
-                "a command was answered with {other:?}"
+                "a command got the unexpected response {other:?}"
             ))),
         }
     }

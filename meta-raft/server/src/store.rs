@@ -49,8 +49,9 @@ pub use state::State;
 pub enum OpenError {
     /// The log lost or changed entries that this node may have promised to keep. It must not vote or lead again.
     #[error(
-        "the log of this node is damaged: {0}; the node can't be trusted any more: remove it from the cluster \
-         (heliofs raft remove) and add it again under a new id with an empty data directory"
+        "the log of this node is damaged: {0}; the node can no longer be trusted: remove it from \
+         the cluster (heliofs raft remove) and add it again under a new id with an empty data \
+         directory"
     )]
     Damaged(String),
     /// Another process works with the directory.
@@ -66,7 +67,8 @@ pub enum OpenError {
     },
     /// Written by a newer build.
     #[error(
-        "the data directory has format {found}, this build knows up to {known}: upgrade this node"
+        "the data directory has format {found}, but this build supports up to {known}: upgrade \
+         this node"
     )]
     Format {
         /// The directory's format.
@@ -75,7 +77,9 @@ pub enum OpenError {
         known: u32,
     },
     /// Applied by a newer build.
-    #[error("the state is of level {level}, this build knows {known}: upgrade this node")]
+    #[error(
+        "the state has level {level}, but this build supports up to {known}: upgrade this node"
+    )]
     Upgrade {
         /// What the state needs.
         level: u32,
@@ -86,7 +90,7 @@ pub enum OpenError {
     #[error("the secrets are sealed with a key that this node was not given")]
     Sealed,
     /// The state can't be read, though the log is sound.
-    #[error("the state can't be opened: {0}")]
+    #[error("cannot open the state database: {0}")]
     State(String),
     /// The disk said no.
     #[error("{what}: {source}")]

@@ -499,7 +499,10 @@ async fn calls_about_the_whole_volume_are_refused() {
     let mut admin = v1::admin_client::AdminClient::with_interceptor(channel.clone(), bearer());
     let refused = |status: tonic::Status| {
         assert_eq!(status.code(), Code::PermissionDenied, "{status}");
-        assert!(status.message().contains("opens one directory"), "{status}");
+        assert!(
+            status.message().contains("is limited to one directory"),
+            "{status}"
+        );
     };
     let volume = || "vol".to_owned();
     refused(
@@ -549,7 +552,7 @@ async fn only_what_was_made_for_it_is_opened_and_only_to_mounts_that_know() {
         let refused = put(&place.cluster, "other", of(volume, directory)).await;
         let refused = refused.unwrap_err();
         assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-        assert!(refused.message().contains("was not made for a token"));
+        assert!(refused.message().contains("was not created for a token"));
     }
     let of_nothing = v1::AccessToken {
         kind: TokenKind::Metrics.into(),
@@ -587,6 +590,6 @@ async fn only_what_was_made_for_it_is_opened_and_only_to_mounts_that_know() {
         object: Some(object),
     };
     let refused = place.cluster.admin().put_object(ask).await.unwrap_err();
-    assert!(refused.message().contains("can't be changed"), "{refused}");
+    assert!(refused.message().contains("cannot be changed"), "{refused}");
     place.cluster.stop().await;
 }

@@ -932,7 +932,7 @@ async fn a_damaged_record_that_a_read_meets_stops_the_node() {
     let why = cluster.failed().await;
     let named = format!("{:02x?}", key.to_vec());
     assert!(
-        why.contains("can't be decoded") && why.contains(&named),
+        why.contains("cannot be decoded") && why.contains(&named),
         "{why}"
     );
     raw.until_ended().await;

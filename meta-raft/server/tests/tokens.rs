@@ -453,7 +453,9 @@ async fn tokens_and_the_nodes_secret_outlive_a_restart() {
     };
     let refusal = cluster.admin().delete_object(delete).await.unwrap_err();
     assert!(
-        refusal.message().contains("still calls others with it"),
+        refusal
+            .message()
+            .contains("still authenticates to other nodes with it"),
         "{refusal}"
     );
     cluster.stop().await;

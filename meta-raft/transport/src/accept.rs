@@ -144,7 +144,7 @@ impl Door {
             told.clear();
         }
         if told.insert(from) {
-            tracing::warn!(%from, "somebody speaks clear text, which ends with --tls-required");
+            tracing::warn!(%from, "a client connected in plaintext, which --tls-required would reject");
         }
     }
 }

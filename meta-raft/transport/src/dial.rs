@@ -164,9 +164,9 @@ impl Shared {
         told.insert(host.to_owned(), why.clone());
         match self.tls.clear_too() {
             true => {
-                tracing::warn!(host, %why, "a node is reached in clear text, which ends with --tls-required");
+                tracing::warn!(host, %why, "connected to a node in plaintext, which --tls-required would reject");
             }
-            false => tracing::warn!(host, %why, "a node is not reached: {}", why.advice()),
+            false => tracing::warn!(host, %why, "cannot connect to a node: {}", why.advice()),
         }
     }
 }

@@ -13,16 +13,16 @@ pub const TLS_ONLY_KEY: &str = "heliofs-tls-only";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// It answers in clear text, or hangs up on TLS.
-    #[error("it speaks no TLS")]
+    #[error("it does not use TLS")]
     NoTls,
     /// It answers clear text only to say so.
-    #[error("it speaks TLS only")]
+    #[error("it requires TLS")]
     TlsOnly,
     /// By this machine's clock.
     #[error("its certificate expired on {0}")]
     Expired(String),
     /// By this machine's clock.
-    #[error("its certificate is valid from {0} on only")]
+    #[error("its certificate is not valid before {0}")]
     NotYet(String),
     /// The name that was dialled is not among those of the certificate.
     #[error("its certificate is for {names}, not for {host}")]
@@ -33,13 +33,13 @@ pub enum Refusal {
         names: String,
     },
     /// Another CA, or none.
-    #[error("its certificate is not signed by a CA in the file of --tls-ca")]
+    #[error("its certificate is not signed by a CA in the --tls-ca file")]
     UnknownCa,
     /// A node must show that it is one.
-    #[error("it shows no certificate")]
+    #[error("it presents no certificate")]
     NoCertificate,
     /// Everything else.
-    #[error("TLS with it fails: {0}")]
+    #[error("the TLS handshake failed: {0}")]
     Other(String),
 }
 
@@ -56,16 +56,17 @@ impl Refusal {
                 "start that node with --tls-cert, or connect without --tls-ca and HELIOFS_TLS_CA"
             }
             Self::TlsOnly => {
-                "name the file with its CA's certificate: --tls-ca FILE or HELIOFS_TLS_CA"
+                "specify the file with its CA certificate: --tls-ca FILE or HELIOFS_TLS_CA"
             }
-            Self::Expired(_) => "renew it with `heliofs cert`; the node takes it without a restart",
+            Self::Expired(_) => "renew it with `heliofs cert`; the node loads it without a restart",
             Self::NotYet(_) => "compare the clocks of both machines",
             Self::OtherName { .. } => {
-                "connect by a name that it has, or make one for this name with `heliofs cert`"
+                "connect by a name in the certificate, or issue one for this name with `heliofs \
+                 cert`"
             }
-            Self::UnknownCa => "is that the file of this cluster?",
+            Self::UnknownCa => "is that the CA file of this cluster?",
             Self::NoCertificate => "start that node with --tls-cert",
-            Self::Other(_) => "`heliofs cert show FILE` tells what is in a certificate",
+            Self::Other(_) => "`heliofs cert show FILE` prints the contents of a certificate",
         }
     }
 

@@ -89,7 +89,7 @@ pub enum TlsError {
         mode: u32,
     },
     /// It is damaged, of a kind that TLS does not use, or goes with another key.
-    #[error("{} can't be used: {why}", path.display())]
+    #[error("{} cannot be used: {why}", path.display())]
     Unfit {
         /// The certificate.
         path: PathBuf,
@@ -213,7 +213,7 @@ impl Tls {
             && (next.cas != state.loaded.cas || next.chain() != state.loaded.chain())
         {
             let until = next.own().map(|own| day(own.until));
-            tracing::info!(until, "read certificates again");
+            tracing::info!(until, "reloaded the certificates");
             state.loaded = Arc::new(next);
             state.warned = None;
         }
@@ -279,7 +279,7 @@ impl Tls {
             let until = day(own.until);
             tracing::warn!(
                 until,
-                "this node's certificate expires: renew it with `heliofs cert`"
+                "this node's certificate expires soon: renew it with `heliofs cert`"
             );
             state.warned = Some(Instant::now());
         }
@@ -342,7 +342,9 @@ pub(crate) fn read_pem(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsE
     let text = read_file(path).map_err(|error| wrong(error.to_string()))?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
     match read {
-        Ok(found) if found.is_empty() => Err(wrong("there is none in PEM".to_owned())),
+        Ok(found) if found.is_empty() => {
+            Err(wrong("the file contains none in PEM format".to_owned()))
+        }
         Ok(found) => Ok(found),
         Err(error) => Err(wrong(error.to_string())),
     }

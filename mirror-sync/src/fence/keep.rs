@@ -75,7 +75,7 @@ impl Keeper {
                 _ = ticks.tick() => {}
                 Some(ended) = tasks.join_next() => {
                     if let Err(error) = ended && error.is_panic() {
-                        tracing::error!(%error, "the keeper of a marker failed; it is started again");
+                        tracing::error!(%error, "the task that renews a fence marker failed; restarting it");
                     }
                 }
             }
@@ -139,7 +139,7 @@ async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
                     tracing::info!(
                         volume = one.name,
                         marker = one.register.key(),
-                        "the volume may be changed: its marker is ours"
+                        "the volume is writable: this cluster owns its fence marker"
                     );
                 }
                 until = Some(begun + one.lease);
@@ -165,7 +165,7 @@ async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
             Err(Missed::Unknown(why)) => {
                 one.version = None;
                 if until.is_none_or(|until| until <= BootInstant::now()) {
-                    one.lapsed(format!("the fence store can't be reached: {why}"));
+                    one.lapsed(format!("the fence store is unreachable: {why}"));
                 }
                 RETRY
             }
@@ -221,8 +221,8 @@ impl One {
         let Some((bytes, version)) = found.map_err(|error| Missed::Unknown(error.to_string()))?
         else {
             return Err(Missed::NotMine(format!(
-                "there is no marker `{}` in the fence store: `heliofs config --fence-store` makes it anew, if nothing is written \
-                 in another region",
+                "there is no marker `{}` in the fence store: if no other region writes the \
+                 volume, recreate it with `heliofs config --fence-store`",
                 self.register.key()
             )));
         };
@@ -237,8 +237,8 @@ impl One {
             }
             Stored::GivenUp(_) => {
                 return Err(Missed::NotMine(format!(
-                    "the marker `{}` was given up: `heliofs config --fence-store`, which was changing the fence store, did not end \
-                 well; try it again",
+                    "the marker `{}` was released by a `heliofs config --fence-store` that did \
+                     not finish changing the fence store; run it again",
                     self.register.key()
                 )));
             }
@@ -258,7 +258,8 @@ impl One {
     /// The volume is another cluster's for good: that is logged, so that it holds without the fence store too.
     async fn superseded(&self, by: &str, epoch: u32) {
         let why = format!(
-            "the volume is written at {by} in epoch {epoch}: `heliofs mirror rejoin` makes this one its mirror"
+            "the volume is written at {by} in epoch {epoch}: `heliofs mirror rejoin` makes this \
+             cluster its mirror"
         );
         tracing::error!(volume = self.name, why, "superseded");
         self.target.stand(self.volume, Some(Standing::Lost(why)));
@@ -273,7 +274,7 @@ impl One {
         });
         if let Err(error) = self.target.propose(item).await {
             // It stays shut, and is tried again.
-            tracing::warn!(volume = self.name, %error, "the demotion is not logged yet");
+            tracing::warn!(volume = self.name, %error, "the demotion is not committed yet");
         }
     }
 }

@@ -99,12 +99,13 @@ impl Marker {
     /// What is stored; `Err`: why it is none.
     pub fn decode(bytes: &[u8]) -> Result<Stored, String> {
         let marker: Self = checksum::decode(bytes)
-            .map_err(|error| format!("the marker in the fence store can't be read: {error}"))?;
+            .map_err(|error| format!("cannot read the marker in the fence store: {error}"))?;
         match marker.format {
             MARKER => Ok(Stored::Marker(marker)),
             TOMBSTONE => Ok(Stored::GivenUp(marker)),
             other => Err(format!(
-                "the marker in the fence store has format {other}, this build knows {MARKER} and {TOMBSTONE}"
+                "the marker in the fence store has format {other}, but this build supports \
+                 {MARKER} and {TOMBSTONE}"
             )),
         }
     }
@@ -118,14 +119,14 @@ impl Marker {
     pub fn judge(&self, me: Me) -> Verdict {
         if self.volume != me.volume {
             return Verdict::NotMine(format!(
-                "the marker in the fence store is of another volume, with id {}",
+                "the marker in the fence store belongs to another volume, with id {}",
                 self.volume
             ));
         }
         let mine = self.cluster == me.cluster;
         match self.epoch.cmp(&me.epoch) {
             std::cmp::Ordering::Greater if mine => Verdict::NotMine(format!(
-                "a promotion of this cluster to epoch {} is under way",
+                "a promotion of this cluster to epoch {} is in progress",
                 self.epoch
             )),
             std::cmp::Ordering::Greater => Verdict::Superseded {
@@ -134,8 +135,9 @@ impl Marker {
             },
             std::cmp::Ordering::Equal | std::cmp::Ordering::Less if mine => Verdict::Mine,
             std::cmp::Ordering::Equal | std::cmp::Ordering::Less => Verdict::NotMine(format!(
-                "the marker in the fence store names the cluster at {} and epoch {}, here is epoch {}: if nothing is written there \
-                 any more, `heliofs config --fence-store` here makes it this cluster's",
+                "the marker in the fence store names the cluster at {} and epoch {}, but this \
+                 cluster is in epoch {}: if that cluster no longer writes, run `heliofs config \
+                 --fence-store` here to take the marker over",
                 self.url, self.epoch, me.epoch
             )),
         }

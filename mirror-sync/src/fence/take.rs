@@ -42,7 +42,9 @@ pub struct Taken {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TakeError {
     /// Nobody has made one.
-    #[error("there is no marker `{0}` in the fence store: the volume does not use this one")]
+    #[error(
+        "there is no marker `{0}` in the fence store: the volume does not use this fence store"
+    )]
     NoMarker(String),
     /// It is no marker, or of another volume.
     #[error("`{key}`: {why}")]
@@ -53,10 +55,11 @@ pub enum TakeError {
         why: String,
     },
     /// Another cluster has it at this epoch or a later one.
-    #[error("the cluster at {} has taken over already, with epoch {}", .0.url, .0.epoch)]
+    #[error("the cluster at {} has already taken over, with epoch {}", .0.url, .0.epoch)]
     TakenBy(Marker),
     /// It is renewed all the time.
-    #[error("the cluster at {} renews its marker in the fence store: it is alive, and writes", .0.url)]
+    #[error("the cluster at {} is renewing its marker in the fence store: it is alive and accepts \
+         writes", .0.url)]
     Alive(Marker),
     /// The fence store.
     #[error("the fence store: {0}")]
@@ -128,7 +131,7 @@ pub async fn take_over(
                 return Err(TakeError::NoMarker(register.key().to_owned()));
             }
             Err(TakeError::Store(error @ StoreError::Retry { .. })) if failures < TRIES => {
-                tracing::debug!(%error, "the marker can't be read");
+                tracing::debug!(%error, "cannot read the fence marker");
                 failures += 1;
                 tokio::time::sleep(lease / LOOKS_PER_LEASE).await;
                 continue;
@@ -172,7 +175,7 @@ pub async fn take_over(
             }
             Ok(Written::Conflict) => {}
             Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "whether the marker was taken is not known");
+                tracing::debug!(%error, "it is unknown whether the fence marker was taken over");
                 failures += 1;
             }
             Err(error) => return Err(error.into()),
@@ -203,7 +206,7 @@ pub async fn claim(
             }
             // It may be in use: only one that nobody renews is taken over.
             Found::Marker(found, _) if found.cluster != me.cluster => {
-                tracing::warn!(?found, "the marker of an earlier epoch is waited for");
+                tracing::warn!(?found, "waiting for the fence marker of an earlier epoch");
                 take_over(register, me, url, lease, How::LeaseOut).await?;
                 continue;
             }
@@ -217,7 +220,7 @@ pub async fn claim(
             // On the next look it is ours.
             Ok(Written::Done(_) | Written::Conflict) => {}
             Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "whether the marker was made is not known");
+                tracing::debug!(%error, "it is unknown whether the fence marker was created");
                 failures += 1;
                 tokio::time::sleep(lease / LOOKS_PER_LEASE).await;
             }
@@ -247,7 +250,7 @@ pub async fn give_up(register: &Register, me: Me) -> Result<(), TakeError> {
             // On the next look it is seen. Its keeper renews it a few times in a lease: that can't go on for long.
             Ok(Written::Done(_) | Written::Conflict) => {}
             Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "whether the marker was given up is not known");
+                tracing::debug!(%error, "it is unknown whether the fence marker was released");
                 failures += 1;
                 tokio::time::sleep(marker.lease() / LOOKS_PER_LEASE).await;
             }

@@ -18,7 +18,7 @@ use crate::error::ClientError;
 
 /// The answer has a body of another kind than the question asks for.
 fn unexpected(question: &'static str) -> ClientError {
-    ClientError::Invalid(format!("the answer to {question} has another type"))
+    ClientError::Invalid(format!("the response to {question} has the wrong type"))
 }
 
 /// A read's verdict as an error, else the response.
@@ -26,7 +26,7 @@ fn settle(response: v1::Response) -> Result<v1::Response, ClientError> {
     match response.error() {
         FsError::None => Ok(response),
         FsError::SessionGone => Err(ClientError::SessionGone(
-            "the server doesn't know it".to_owned(),
+            "the server does not support the request".to_owned(),
         )),
         verdict => Err(ClientError::Verdict(verdict)),
     }
@@ -36,7 +36,7 @@ fn settle(response: v1::Response) -> Result<v1::Response, ClientError> {
 fn mutated(response: v1::Response) -> Result<v1::Reply, ClientError> {
     match settle(response)?.body {
         Some(Answer::Reply(reply)) if reply.error() == FsError::SessionGone => Err(
-            ClientError::SessionGone("the state machine doesn't know it".to_owned()),
+            ClientError::SessionGone("the state machine does not support the command".to_owned()),
         ),
         Some(Answer::Reply(reply)) => Ok(reply),
         _ => Err(unexpected("a mutation")),
@@ -206,7 +206,7 @@ impl Session {
                     if timeout(left, answer).await.is_err() {
                         return Err(ClientError::Unavailable {
                             waited: began.elapsed(),
-                            detail: "another open of the same file is not answered".to_owned(),
+                            detail: "another open of the same file is still pending".to_owned(),
                         });
                     }
                     continue;
@@ -242,13 +242,14 @@ impl Session {
                 // The next one is told of all that is open.
                 Err(ClientError::SessionGone(_)) => {}
                 Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => {
-                    tracing::warn!(ino, "an open file is gone");
+                    tracing::warn!(ino, "an open file no longer exists");
                 }
                 Err(ClientError::Verdict(error)) => {
                     tracing::error!(
                         ino,
                         ?error,
-                        "the cluster does not keep an open file: it ends with its last name"
+                        "the cluster does not track this open file, so it is deleted with its \
+                         last link"
                     );
                 }
                 Err(error) => return Err(error),
@@ -522,7 +523,7 @@ impl Session {
             biased;
             response = &mut answer => {
                 guard.keep();
-                response.map_err(|_| ClientError::SessionGone("its tasks have ended".to_owned()))
+                response.map_err(|_| ClientError::SessionGone("its tasks have stopped".to_owned()))
             }
             () = interrupt => {
                 // This drops the sender, unless the request has been answered already.
@@ -569,7 +570,7 @@ impl Session {
         let (maintained, _) = expect_body!(self.read(body).await?, Maintained, "maintain")?;
         maintained
             .answer
-            .ok_or_else(|| ClientError::Invalid("the answer to `maintain` is empty".to_owned()))
+            .ok_or_else(|| ClientError::Invalid("the response to `maintain` is empty".to_owned()))
     }
 
     /// Leases up to `segments_max` dead segments for deletion from the bucket of `storage` (its uuid), and reports those that are

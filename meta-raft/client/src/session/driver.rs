@@ -109,10 +109,11 @@ impl Shared {
             // The next session must not begin in an earlier one.
             self.home.lock().1.reign.epoch = epoch;
             return Err(Stop::Gone(format!(
-                "the volume is written at {peers} in epoch {epoch}, where {seen}, which was seen here, is lost"
+                "the volume is written at {peers} in epoch {epoch}, which has lost position \
+                 {seen} that this client saw"
             )));
         }
-        tracing::warn!(peers, %epoch, "session: the volume is written elsewhere now");
+        tracing::warn!(peers, %epoch, "session: the volume has a new source region");
         *self.home.lock() = (index, standing);
         Ok(())
     }
@@ -244,7 +245,9 @@ impl Shared {
     pub(super) async fn wait(&self, answer: AnswerReceiver) -> Result<v1::Response, ClientError> {
         match answer.await {
             Ok(outcome) => outcome,
-            Err(_) => Err(ClientError::SessionGone("its tasks have ended".to_owned())),
+            Err(_) => Err(ClientError::SessionGone(
+                "its tasks have stopped".to_owned(),
+            )),
         }
     }
 
@@ -282,7 +285,8 @@ impl Shared {
         if before.as_deref() != Some(why) {
             tracing::error!(
                 why,
-                "the cluster refuses this session: operations fail with EACCES, and unsaved data is kept, until the token file holds a valid token"
+                "the cluster rejects this session: operations fail with EACCES, and unflushed \
+                 data is kept, until the token file contains a valid token"
             );
         }
     }
@@ -469,7 +473,7 @@ impl Driver {
             let peer = attached.peer.clone();
             // Ends the old stream before the next begins: the server then sees one stream of this session.
             drop(attached);
-            tracing::info!(peer, trouble, "session: the stream broke, resuming");
+            tracing::info!(peer, trouble, "session: the connection was lost; resuming");
             self.shared.broke(format!("{peer}: {trouble}"));
             // Before anybody hears a hello of ours: the next leader takes it for our word that nothing is cached any more.
             self.shared.lease.revoke();
@@ -516,7 +520,7 @@ impl Driver {
             Err(error) => return Err(Stop::Gone(error.to_string())),
         };
         if attached.welcome.session != session {
-            return Err(Stop::Gone("the server began another session".to_owned()));
+            return Err(Stop::Gone("the server started a new session".to_owned()));
         }
         shared.arrive(&attached.welcome).await.map_err(Stop::Gone)?;
         // The server may have forgotten what it told us; nothing cached so far survives, and no answer under way is cached.
@@ -540,14 +544,14 @@ impl Driver {
                 biased;
                 message = attached.frames.try_next() => message,
                 later = &mut later => return match shared.go_to(later) {
-                    Ok(()) => Stop::Broken("the volume is written elsewhere".to_owned()),
+                    Ok(()) => Stop::Broken("the volume has a new source region".to_owned()),
                     Err(stop) => stop,
                 },
                 () = shared.reconnect.notified() => {
                     return Stop::Broken("the volume's settings have changed".to_owned());
                 }
                 () = shared.leader_silent.notified() => {
-                    return Stop::Broken("the leader is silent".to_owned());
+                    return Stop::Broken("the leader stopped responding".to_owned());
                 }
                 () = self.stop.cancelled() => return Stop::Left,
                 () = shared.ended.cancelled() => return Stop::Left,
@@ -559,7 +563,7 @@ impl Driver {
                     }
                 }
                 Ok(None) if shared.state.lock().leaving() => return Stop::Left,
-                Ok(None) => return Stop::Broken("it ended the stream".to_owned()),
+                Ok(None) => return Stop::Broken("it closed the stream".to_owned()),
                 Err(status) => return self.broken(&status),
             }
         }
@@ -640,7 +644,7 @@ impl Driver {
         shared.region().cluster.learn_peers(&frame.peers);
         if let Some(leader) = frame.moved {
             shared.region().cluster.learn_leader(Some(leader));
-            return Err(Stop::Broken("the leader moved".to_owned()));
+            return Err(Stop::Broken("the leader changed".to_owned()));
         }
         Ok(())
     }
@@ -665,7 +669,7 @@ async fn attach(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let timeout = shared.region().cluster.options().attempt_timeout;
     match tokio::time::timeout(timeout, greet(shared, peer)).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(Answer::Broken("it did not answer in time".to_owned())),
+        Err(_) => Err(Answer::Broken("it did not respond in time".to_owned())),
     }
 }
 
@@ -685,18 +689,20 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let refused = |status: Status| refusal(&shared, &region.cluster, (&peer, resumes), &status);
     let mut frames = connection(outgoing);
     let first = frames.try_next().await.map_err(refused)?;
-    let first =
-        first.ok_or_else(|| Answer::Broken("it ended the stream without a welcome".to_owned()))?;
+    let first = first.ok_or_else(|| {
+        Answer::Broken("it closed the stream before the handshake completed".to_owned())
+    })?;
     if first.session_ended {
         let ended = "the session had ended when it was resumed".to_owned();
         return Err(Answer::Refused(ClusterError::NotFound(ended)));
     }
     if let Some(leader) = first.moved {
         let hint = Some(leader).filter(|leader| !leader.is_empty());
-        return Err(Answer::Elsewhere(hint, "it does not lead".to_owned()));
+        return Err(Answer::Elsewhere(hint, "it is not the leader".to_owned()));
     }
     let Some(welcome) = first.welcome else {
-        let detail = format!("{peer} did not begin with a welcome: is it a heliofs node?");
+        let detail =
+            format!("{peer} did not complete the session handshake: is it a heliofs node?");
         return Err(Answer::Refused(ClusterError::Invalid(detail)));
     };
     if resumes && wrote && welcome.mirror && shared.regions.has_several() {
@@ -735,7 +741,7 @@ fn refusal(
                 Answer::Elsewhere(None, error.to_string())
             }
             _ => {
-                tracing::warn!(peer, %error, "session: a node refused to resume it; trying on");
+                tracing::warn!(peer, %error, "session: a node rejected the attempt to resume; retrying");
                 Answer::Elsewhere(None, error.to_string())
             }
         },

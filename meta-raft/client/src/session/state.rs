@@ -176,7 +176,7 @@ impl State {
             pulse: Pulse::new(now),
             proxies: None,
             waker: None,
-            trouble: "the leader does not answer".to_owned(),
+            trouble: "the leader does not respond".to_owned(),
             refused: None,
         }
     }

@@ -19,7 +19,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             _ => target.is_none(),
         };
         found.expect(fits, || {
-            format!("the symlink target of {ino} is missing, too much or long")
+            format!("the symlink target of {ino} is missing, unexpected or too long")
         });
 
         // Only a regular file without a name may be linkable.
@@ -47,7 +47,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         }
         found.expect(inode.flags == flags, || {
             format!(
-                "inode {ino} has flags {}, its attributes mean {flags}",
+                "inode {ino} has flags {}, but its attributes imply {flags}",
                 inode.flags
             )
         });
@@ -62,7 +62,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         .chain(records.xattrs.keys().map(|(ino, _)| ino));
     for ino in owners {
         found.expect(records.inodes.contains_key(ino), || {
-            format!("{ino} has a symlink target or attributes and does not exist")
+            format!("{ino} has a symlink target or attributes but does not exist")
         });
     }
 }
@@ -76,7 +76,7 @@ fn check_acl(found: &mut Found, ino: Ino, mode: u32, name: &[u8], value: &[u8]) 
     if name == posix_acl::ACCESS {
         let (means, equivalent) = acl.mode(mode);
         found.expect(means == mode && !equivalent, || {
-            format!("the access ACL of {ino} means {means:o}, its mode is {mode:o}")
+            format!("the access ACL of {ino} implies mode {means:o}, but its mode is {mode:o}")
         });
     }
 }

@@ -54,14 +54,14 @@ pub(super) fn check(
         }
         found.expect(end.0 != ino || end.1 <= offset, || {
             format!(
-                "extent {ino}/{offset} overlaps the one before, which ends at {}",
+                "extent {ino}/{offset} overlaps the previous one, which ends at {}",
                 end.1
             )
         });
         end = (ino, offset.saturating_add(extent.length));
         found.expect(inode.is_none_or(|inode| end.1 <= inode.size), || {
             format!(
-                "extent {ino}/{offset} ends at {}, behind the end of its file",
+                "extent {ino}/{offset} ends at {}, past the end of its file",
                 end.1
             )
         });
@@ -71,7 +71,7 @@ pub(super) fn check(
         let sum = allocated.get(ino).copied().unwrap_or(0);
         found.expect(inode.allocated == sum, || {
             format!(
-                "inode {ino} has allocated {}, its extents have {sum}",
+                "inode {ino} has {} bytes allocated, but its extents total {sum}",
                 inode.allocated
             )
         });
@@ -81,14 +81,14 @@ pub(super) fn check(
             .map_or(0, |erase| erase.ranges.len());
         found.expect(inode.erases as usize == ranges, || {
             format!(
-                "inode {ino} counts {} erased ranges of {ranges}",
+                "inode {ino} counts {} erased ranges but has {ranges}",
                 inode.erases
             )
         });
     }
     for (ino, erase) in &records.erases {
         found.expect(records.inodes.contains_key(ino), || {
-            format!("{ino} has erased ranges and does not exist")
+            format!("{ino} has erased ranges but does not exist")
         });
         let ascending = erase
             .ranges
@@ -96,29 +96,29 @@ pub(super) fn check(
             .all(|pair| pair[0].end <= pair[1].start);
         let none_empty = erase.ranges.iter().all(|range| range.start < range.end);
         found.expect(ascending && none_empty && !erase.ranges.is_empty(), || {
-            format!("the erased ranges of {ino} are none or out of order")
+            format!("the erased ranges of {ino} are empty or out of order")
         });
     }
     for (id, segment) in &records.segments {
         let sum = live.remove(id).unwrap_or(0);
         found.expect(segment.live_bytes == sum && sum > 0, || {
             format!(
-                "segment {id} has {} live bytes, extents name {sum}",
+                "segment {id} has {} live bytes, but extents refer to {sum}",
                 segment.live_bytes
             )
         });
         found.expect(was_brought(records, *id), || {
-            format!("segment {id} lives and its block says that nobody brought it")
+            format!("segment {id} is live, but its block does not mark it as committed")
         });
     }
     for id in live.keys() {
         found.expect(false, || {
-            format!("extents name segment {id}, which has no record")
+            format!("extents refer to segment {id}, which has no record")
         });
     }
     let used = records.counters.used_bytes;
     found.expect(!part.is_first() || used == bytes, || {
-        format!("{used} bytes count as used, extents have {bytes}")
+        format!("{used} bytes are counted as used, but extents total {bytes}")
     });
     Ok(())
 }

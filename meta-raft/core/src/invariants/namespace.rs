@@ -40,7 +40,7 @@ pub(super) fn check(
             let inode = records.inodes.get(&entry.ino);
             found.expect(inode.is_some_and(|inode| inode.kind == entry.kind), || {
                 format!(
-                    "{} names {}, which does not exist or is of another kind",
+                    "{} refers to {}, which does not exist or has a different file type",
                     at(),
                     entry.ino
                 )
@@ -64,11 +64,11 @@ pub(super) fn check(
         });
         let dir = records.inodes.get(&parent);
         found.expect(dir.is_some_and(|dir| dir.is_directory()), || {
-            format!("{} lies in what is no directory", at())
+            format!("{} has a parent that is not a directory", at())
         });
         found.expect(
             dir.is_some_and(|dir| (COOKIE_FIRST..dir.next_cookie).contains(&entry.cookie)),
-            || format!("{} has a cookie that was never given out", at()),
+            || format!("{} has a cookie that was never allocated", at()),
         );
         if let Some(dir) = dir {
             let within = |child: &InodeRecord| child.named_within(entry.ino);
@@ -82,7 +82,9 @@ pub(super) fn check(
                 None => None,
             };
             let stays = within.is_none_or(|within| within == dir.enclosure);
-            found.expect(stays, || format!("{} crosses an enclosure's border", at()));
+            found.expect(stays, || {
+                format!("{} crosses the boundary of an enclosure", at())
+            });
         }
         let dir = seen.entry(parent).or_default();
         dir.name_bytes += name.len() as u64;
@@ -97,7 +99,7 @@ pub(super) fn check(
         let entry: CookieRecord = decode(key, value)?;
         let twin: Option<NameRecord> = get(view, &keys::name(volume, parent, &entry.name))?;
         found.expect(twin.is_some_and(|twin| twin.cookie == cookie), || {
-            format!("cookie {parent}/{cookie} has no entry by name")
+            format!("cookie {parent}/{cookie} has no matching name entry")
         });
         Ok(())
     })?;
@@ -113,7 +115,7 @@ pub(super) fn check(
             )
         });
         found.expect(waits != (true, true), || {
-            format!("inode {ino} is an orphan before it is taken apart")
+            format!("inode {ino} is an orphan while it is still queued to be emptied")
         });
         if !inode.is_directory() {
             found.expect(inode.nlink == seen.names, || {
@@ -160,7 +162,9 @@ pub(super) fn check(
                 )
             });
             let top = reaches_the_top(view, volume, records, *ino)?;
-            found.expect(top, || format!("directory {ino} is cut off"));
+            found.expect(top, || {
+                format!("directory {ino} is unreachable from the root")
+            });
         }
     }
     found.expect(
@@ -169,14 +173,14 @@ pub(super) fn check(
     );
     for ino in records.orphans.keys().chain(&dismantled) {
         found.expect(records.inodes.contains_key(ino), || {
-            format!("{ino} waits to be removed and does not exist")
+            format!("{ino} is queued for removal but does not exist")
         });
     }
     for ino in &dismantled {
         let dir = records.inodes.get(ino);
         found.expect(
             dir.is_some_and(|dir| dir.is_directory() && dir.size > 0),
-            || format!("{ino} waits to be emptied and is no directory with entries"),
+            || format!("{ino} is queued to be emptied but is not a directory with entries"),
         );
     }
     Ok(())

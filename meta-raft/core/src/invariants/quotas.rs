@@ -39,7 +39,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             at = quota.map_or(Ino(0), |quota| quota.parent);
         }
         found.expect(at == Ino(0), || {
-            format!("the quotas above {id} form a circle")
+            format!("the quotas above {id} form a cycle")
         });
     }
 
@@ -52,7 +52,8 @@ pub(super) fn check(records: &Records, found: &mut Found) {
             forgotten || (quota.used_bytes, quota.used_inodes) == sum,
             || {
                 format!(
-                    "quota {kind}/{id} counts {} bytes and {} inodes, {sum:?} are charged to it",
+                    "quota {kind}/{id} counts {} bytes and {} inodes, but {sum:?} are charged to \
+                     it",
                     quota.used_bytes, quota.used_inodes
                 )
             },
@@ -63,22 +64,22 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         let walked = *kind == DIRECTORY && walks.count() > 0;
         found.expect(walked == quota.is_walked(), || {
             format!(
-                "quota {kind}/{id} is {:?}, and its walk is not",
+                "quota {kind}/{id} is {:?}, which does not match its walk record",
                 quota.state
             )
         });
         directories += u64::from(*kind == DIRECTORY);
         limited += u64::from(*kind != DIRECTORY && quota.is_limited());
         found.expect([DIRECTORY, USER, GROUP].contains(kind), || {
-            format!("quota {kind}/{id} is of no kind")
+            format!("quota {kind}/{id} has an unknown kind")
         });
     }
     found.expect(sums.is_empty(), || {
-        format!("charged and not counted: {sums:?}")
+        format!("usage is charged but not counted: {sums:?}")
     });
     found.expect(
         (counters.directories, counters.limited_owners) == (directories, limited),
-        || format!("{counters:?}, there are {directories} and {limited}"),
+        || format!("{counters:?}, but there are {directories} directory quotas and {limited} owner limits"),
     );
     found.expect(
         (counters.accounting == Accounting::Counting || counters.counted_to == Ino(0))

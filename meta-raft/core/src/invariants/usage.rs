@@ -15,30 +15,30 @@ pub(super) fn check(records: &Records, found: &mut Found) {
     let first = records.part.is_first();
     found.expect(!first || counters.used_inodes == inodes, || {
         format!(
-            "{} inodes count as used, there are {inodes}",
+            "{} inodes are counted as used, but there are {inodes}",
             counters.used_inodes
         )
     });
     let segments = records.segments_count;
     found.expect(!first || counters.segments == segments, || {
         format!(
-            "{} segments are counted, there are {segments}",
+            "{} segments are counted, but there are {segments}",
             counters.segments
         )
     });
     for ino in records.inodes.keys() {
         found.expect(ino.0 & COUNTER_MASK < counters.next_ino, || {
-            format!("inode {ino} was never given out")
+            format!("inode {ino} was never allocated")
         });
     }
     for id in records.segments.keys() {
         found.expect(id.0 & COUNTER_MASK < counters.next_segment, || {
-            format!("segment {id} was never given out")
+            format!("segment {id} was never allocated")
         });
     }
     for (intent, _) in records.remove_trees.keys() {
         found.expect(*intent < counters.next_intent, || {
-            format!("intent {intent} was never given out")
+            format!("intent {intent} was never allocated")
         });
     }
     if !first {
@@ -47,7 +47,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
     for session in records.sessions.keys() {
         found.expect(
             session.0 & u64::from(u32::MAX) < counters.next_session,
-            || format!("session {session} was never given out"),
+            || format!("session {session} was never allocated"),
         );
     }
     let mut scopes = std::collections::BTreeSet::new();
@@ -63,7 +63,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
     }
     for ((session, sequence), reply) in &records.replies {
         found.expect(v1::Reply::decode(&reply[..]).is_ok(), || {
-            format!("reply {session}/{sequence} can't be decoded")
+            format!("reply {session}/{sequence} cannot be decoded")
         });
         // Replies of an ended session may wait for the rest of its end.
         let acknowledged = records
@@ -75,7 +75,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         });
     }
     let Some(head) = &records.head else {
-        found.expect(false, || "there is no head".to_owned());
+        found.expect(false, || "the head record is missing".to_owned());
         return;
     };
     let level = records
@@ -83,7 +83,7 @@ pub(super) fn check(records: &Records, found: &mut Found) {
         .as_ref()
         .map_or(0, |settings| settings.0.core_level);
     found.expect((1..=CORE_LEVEL_MAX).contains(&level), || {
-        format!("core level {level}")
+        format!("feature version {level}")
     });
     let ordered = head.epochs.is_sorted_by(|a, b| a.0 < b.0 && a.1 <= b.1);
     let last = head.epochs.last().map(|(epoch, _)| *epoch);

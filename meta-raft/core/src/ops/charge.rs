@@ -199,7 +199,7 @@ pub(crate) fn settle<V: View>(
         let mut above = 0;
         while quotas.directories > 0 && at != Ino(0) {
             if above == quotas.directories {
-                let what = format!("volume {}: the quotas above {at} form a circle", txn.volume);
+                let what = format!("volume {}: the quotas above {at} form a cycle", txn.volume);
                 return Err(Corruption::Contradiction(what).into());
             }
             above += 1;
@@ -289,9 +289,8 @@ pub(crate) fn read(
     match view.get(&key)? {
         Some(value) => QuotaRecord::decode(&key, &value),
         None if kind == QuotaKind::Directory => {
-            let what = format!(
-                "volume {volume}: something is charged to quota {id}, which does not exist"
-            );
+            let what =
+                format!("volume {volume}: usage is charged to quota {id}, which does not exist");
             Err(Corruption::Contradiction(what))
         }
         None => Ok(QuotaRecord::default()),
@@ -317,7 +316,7 @@ pub(super) fn write<V: View>(
     }
     if kind == QuotaKind::Directory && txn.exists(&key)? {
         let directories = &mut txn.counters()?.quotas.directories;
-        *directories = moved(*directories, -1, || "quotas of directories".to_owned())?;
+        *directories = moved(*directories, -1, || "directory quotas".to_owned())?;
     }
     txn.remove(key)
 }

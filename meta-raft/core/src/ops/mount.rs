@@ -66,7 +66,7 @@ pub(crate) fn answered<V: View>(
     let reply = last.map(|it| v1::Reply::decode(it.reply)).transpose();
     reply.map_err(|_| Corruption::Record {
         key: key.to_vec(),
-        why: "reply can't be decoded",
+        why: "reply cannot be decoded",
     })
 }
 

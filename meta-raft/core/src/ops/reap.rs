@@ -69,7 +69,9 @@ pub(crate) fn reap<V: View>(txn: &mut Txn<V>, op: &v1::Reap) -> OpResult {
         txn.charges.inode(ino, &inode, -1);
         let counters = txn.counters()?;
         counters.used_inodes = counters.used_inodes.checked_sub(1).ok_or_else(|| {
-            Corruption::Contradiction(format!("volume {volume} counts no inodes and has {ino}"))
+            Corruption::Contradiction(format!(
+                "volume {volume} counts no inodes but has inode {ino}"
+            ))
         })?;
         txn.touch(ino, true, true, true);
     } else {

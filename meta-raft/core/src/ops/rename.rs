@@ -249,7 +249,7 @@ fn refuse_below_itself<V: View>(
         at = dir.parent;
     }
     let what = format!(
-        "volume {}: the parents of {parent} don't lead to the root",
+        "volume {}: the parents of {parent} do not lead to the root",
         txn.volume
     );
     Err(Corruption::Contradiction(what).into())

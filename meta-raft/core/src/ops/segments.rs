@@ -104,7 +104,9 @@ impl Balance {
         }
         self.bytes += bytes;
         self.charges.bytes(ino, inode, bytes);
-        inode.allocated = moved(inode.allocated, bytes, || "an inode's allocated".to_owned())?;
+        inode.allocated = moved(inode.allocated, bytes, || {
+            "an inode's allocated bytes".to_owned()
+        })?;
         Ok(())
     }
 
@@ -206,7 +208,7 @@ impl Balance {
             };
             let mut record: SegmentRecord = record.ok_or_else(|| {
                 let what = format!(
-                    "volume {}: extents name segment {id}, which has no record",
+                    "volume {}: extents refer to segment {id}, which has no record",
                     txn.volume
                 );
                 Corruption::Contradiction(what)
@@ -236,6 +238,6 @@ impl Balance {
 /// Counts never wrap: a count that would is a contradiction.
 pub(super) fn moved(count: u64, by: i64, what: impl FnOnce() -> String) -> Result<u64, Corruption> {
     count.checked_add_signed(by).ok_or_else(|| {
-        Corruption::Contradiction(format!("{} would go from {count} by {by}", what()))
+        Corruption::Contradiction(format!("{} is {count} and cannot change by {by}", what()))
     })
 }

@@ -198,7 +198,7 @@ impl<V: View> Lister<'_, V> {
         let (mut noted, mut places) = (Vec::new(), Vec::new());
         for ((ino, place), (key, value)) in self.inos.into_iter().zip(inodes) {
             let missing =
-                || Corruption::Contradiction(format!("inode {ino} has a name and no record"));
+                || Corruption::Contradiction(format!("inode {ino} has a name but no record"));
             let inode = InodeRecord::decode(&key, &value.ok_or_else(missing)?)?;
             page[place].attr = Some(inode.attr(ino));
             if !inode.is_directory() && inode.has(AttrFlag::Xattr) {

@@ -86,7 +86,7 @@ impl Record for QuotaRecord {
                 1 => QuotaState::Counting,
                 2 => QuotaState::Removing,
                 3 => QuotaState::Removed,
-                _ => return Err(r.corrupt("unknown state of a quota")),
+                _ => return Err(r.corrupt("unknown quota state")),
             },
             from: Ino(r.varint()?),
         };

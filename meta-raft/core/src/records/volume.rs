@@ -114,8 +114,8 @@ impl Record for SettingsRecord {
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
         let mut r = Reader::record(key, value, 1)?;
-        let settings =
-            VolumeSettings::decode(r.rest()).map_err(|_| r.corrupt("settings can't be decoded"))?;
+        let settings = VolumeSettings::decode(r.rest())
+            .map_err(|_| r.corrupt("settings cannot be decoded"))?;
         Ok(Self(settings))
     }
 }
@@ -163,7 +163,7 @@ impl Record for CountersRecord {
                     1 => Accounting::Counting,
                     2 => Accounting::On,
                     3 => Accounting::Clearing,
-                    _ => return Err(r.corrupt("unknown state of accounting")),
+                    _ => return Err(r.corrupt("unknown accounting state")),
                 },
                 counted_to: Ino(r.varint()?),
             };

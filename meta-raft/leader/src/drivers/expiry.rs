@@ -28,7 +28,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
         let stalled = looked.elapsed() > 2 * every + STALL;
         looked = Instant::now();
         if stalled {
-            tracing::warn!("this process stood still; sessions get their time-out anew");
+            tracing::warn!("this process was stalled; session timeouts start again");
             for volume in leader.hub.volumes() {
                 volume.soft().excuse(looked);
             }
@@ -45,7 +45,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
                 if knows_conditions(&leader, volume.id) {
                     let name = leader.records().name(volume.id);
                     let mount = volume.soft().facts(session);
-                    tracing::info!(session, volume = name, %mount, "a mount is silent: others are let in past its leases");
+                    tracing::info!(session, volume = name, %mount, "a mount is unresponsive; other clients no longer wait for its leases");
                     volume.soft().pass_over(session);
                 } else if volume.soft().begin_end(session) {
                     // What it has not committed yet would lie over what others write now.
@@ -55,7 +55,7 @@ pub(super) async fn run(leader: Arc<Leader>) {
             for session in expired {
                 let name = leader.records().name(volume.id);
                 let mount = volume.soft().facts(session);
-                tracing::info!(session, volume = name, %mount, "a mount was silent for too long: its locks and open files are given up");
+                tracing::info!(session, volume = name, %mount, "a mount was unresponsive for too long; its locks and open files are released");
                 leader.end_session(&volume, session).await;
             }
             let leader = Arc::clone(&leader);

@@ -120,11 +120,11 @@ async fn reap(leader: &Leader, volume: &VolumeSessions, ino: u64) -> Step {
             return Step::More;
         }
         Ok(reply) => {
-            tracing::warn!(volume = leader.records().name(volume.id), ino, error = ?reply.error(), "a reap was refused");
+            tracing::warn!(volume = leader.records().name(volume.id), ino, error = ?reply.error(), "the removal of an orphaned inode was rejected");
             Step::Failed
         }
         Err(error) => {
-            tracing::debug!(volume = %volume.id, ino, %error, "a reap could not be proposed");
+            tracing::debug!(volume = %volume.id, ino, %error, "cannot propose the removal of an orphaned inode");
             Step::Failed
         }
     };

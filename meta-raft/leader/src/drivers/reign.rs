@@ -45,16 +45,16 @@ async fn rule(leader: &Arc<Leader>, now: &Leadership) {
     let began = Instant::now();
     // Everything that earlier leaders acknowledged must be in the records before they are read.
     while let Err(error) = leader.node.linearizable().await {
-        tracing::debug!(term, %error, "a new leader can't read yet");
+        tracing::debug!(term, %error, "the new leader cannot serve reads yet");
         tokio::time::sleep(RETRY).await;
     }
     if let Err(corruption) = leader.hub.begin(term, began) {
         leader
             .damage
-            .report("what a new leader must know", &corruption);
+            .report("the new leader's initial state", &corruption);
         return std::future::pending().await;
     }
-    tracing::info!(term, "this node leads");
+    tracing::info!(term, "this node is the leader");
     // Dropped with this future, and with it all drivers.
     let mut drivers = JoinSet::new();
     drivers.spawn(reap::run(leader.clone()));
@@ -72,7 +72,7 @@ async fn rule(leader: &Arc<Leader>, now: &Leadership) {
             }
             Some(ended) = drivers.join_next() => {
                 // They never end by themselves.
-                tracing::error!(?ended, "a driver stopped; the next leader goes on with its work");
+                tracing::error!(?ended, "a background task stopped; the next leader continues its work");
             }
         }
     }

@@ -77,11 +77,11 @@ async fn propose(leader: &Leader, volume: &VolumeSessions, op: Op) -> Step {
     match leader.node.propose(volume.id, op).await {
         Ok(reply) if reply.error() == FsError::None => Step::More,
         Ok(reply) => {
-            tracing::warn!(volume = leader.records().name(volume.id), error = ?reply.error(), "a step was refused");
+            tracing::warn!(volume = leader.records().name(volume.id), error = ?reply.error(), "a background step was rejected");
             Step::Failed
         }
         Err(error) => {
-            tracing::debug!(volume = %volume.id, %error, "a step could not be proposed");
+            tracing::debug!(volume = %volume.id, %error, "cannot propose a background step");
             Step::Failed
         }
     }

@@ -57,7 +57,7 @@ impl Soft {
             }
             let Some((_, outbox)) = known.stream.and_then(|it| self.streams.get(&it)) else {
                 let silent = now.saturating_duration_since(known.heard).as_secs();
-                unstored.push(known.unstored(0, format!("not heard of for {silent} s")));
+                unstored.push(known.unstored(0, format!("no contact for {silent} s")));
                 continue;
             };
             // What one of an earlier release has is known to be stored only as far as it has returned its leases.
@@ -78,7 +78,7 @@ impl Soft {
                     continue;
                 }
             }
-            unstored.push(known.unstored(0, "it is still storing".to_owned()));
+            unstored.push(known.unstored(0, "it is still flushing".to_owned()));
         }
         unstored.sort_by(|a, b| (&a.host, &a.mount_point).cmp(&(&b.host, &b.mount_point)));
         unstored

@@ -117,7 +117,9 @@ impl VolumeSessions {
         // A silent mount defers nothing, and hears the recall when it is back.
         let returned = join_all(wanted.recall_directories());
         if tokio::time::timeout(SETTINGS_WAIT, returned).await.is_err() {
-            tracing::warn!("settings change before all mounts have sent what they answered");
+            tracing::warn!(
+                "changing the settings before all mounts have sent their deferred operations"
+            );
         }
         wanted
     }

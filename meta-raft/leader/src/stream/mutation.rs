@@ -174,11 +174,11 @@ impl SessionStream {
             let Some(reply) = view.get(&key)? else {
                 return Ok(None);
             };
-            let unreadable = |error| Corruption::Store(format!("a kept reply: {error}"));
+            let unreadable = |error| Corruption::Store(format!("a cached reply: {error}"));
             v1::Reply::decode(reply).map(Some).map_err(unreadable)
         });
         found.unwrap_or_else(|corruption| {
-            leader.damage.report("for a session", &corruption);
+            leader.damage.report("records for a session", &corruption);
             None
         })
     }

@@ -104,7 +104,11 @@ impl Authority {
         };
         if !is_known {
             self.awaited.store(Some(Arc::new(hash)));
-            return Err("the cluster knows no admin token with this text that is good everywhere and for ever".to_owned());
+            return Err(
+                "this is not one of the cluster's admin tokens without an expiry or network \
+                 restriction"
+                    .to_owned(),
+            );
         }
         self.awaited.store(None);
         self.own.send_replace(hash);
@@ -139,7 +143,7 @@ impl Authority {
             if matches!(found, Err(Refusal::Unknown)) && current.is_err() {
                 return Err(match self.keeps_tokens() {
                     true => Status::unavailable(
-                        "this node can't tell now which tokens there are: try another one",
+                        "this node cannot verify tokens right now: try another node",
                     ),
                     // One that has just begun to join knows none. Others may let the caller in.
                     false => Status::unauthenticated(WRONG),
@@ -181,7 +185,7 @@ impl Authority {
         if !is_from(&token.networks, from) {
             let from =
                 from.map_or_else(|| "an unknown address".to_owned(), |from| from.to_string());
-            let why = format!("the token `{name}` is not good for calls from {from}");
+            let why = format!("the token `{name}` is not valid for calls from {from}");
             return Err(Refusal::Known(why));
         }
         Ok(Found {

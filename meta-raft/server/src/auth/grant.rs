@@ -56,7 +56,7 @@ impl Grant {
     /// Errors: the service is not behind a [`super::Guarded`].
     pub fn of<T>(request: &Request<T>) -> Result<Self, Status> {
         let grant = request.extensions().get::<Self>().cloned();
-        grant.ok_or_else(|| Status::internal("nobody has asked for the caller's token"))
+        grant.ok_or_else(|| Status::internal("the caller's token was not checked"))
     }
 
     /// Everything is allowed.
@@ -102,7 +102,7 @@ impl Grant {
             own.borrow_and_update();
             let expires = match self.authority.find(&self.hash, self.from) {
                 Ok(now) if now.rights == self.rights => now.expires,
-                Ok(_) => return Status::unavailable("the token's rights have changed"),
+                Ok(_) => return Status::unavailable("the token's permissions have changed"),
                 Err(refusal) => return refusal.status(),
             };
             let left = u64::try_from(expires.saturating_sub(now())).unwrap_or(0);
@@ -157,12 +157,14 @@ impl Caller for Grant {
         let directory = self.rights.directory.map_or(0, |directory| directory.0);
         if directory != 0 && !hello.heeds_directory {
             return Err(Status::invalid_argument(format!(
-                "the token `{name}` opens one directory, which this mount's release does not know: upgrade it"
+                "the token `{name}` is limited to one directory, which this mount's release does \
+                 not support: upgrade it"
             )));
         }
         if hello.directory.is_some_and(|shown| shown != directory) {
             let why = format!(
-                "the token `{name}` opens another directory than the mount shows: give it one for the same, or mount anew"
+                "the token `{name}` is for a different directory than the mounted one: use a \
+                 token for the same directory, or remount"
             );
             return Err(refused(Code::PermissionDenied, why, KNOWN));
         }

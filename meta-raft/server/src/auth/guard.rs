@@ -69,12 +69,16 @@ impl Caller {
         let why = match grant.is_one_of(self.takers) {
             true if self.heeds_directories || grant.directory().is_none() => return Ok(grant),
             true => format!(
-                "the token `{name}` opens one directory: this takes a token of the whole volume"
+                "the token `{name}` is limited to one directory: this operation requires a token \
+                 for the whole volume"
             ),
             false if self.takers.contains(&TokenKind::Replication) => format!(
-                "the token `{name}` is not good for this: it takes an admin token or a replication token"
+                "the token `{name}` does not permit this operation: it requires an admin token or \
+                 a replication token"
             ),
-            false => format!("the token `{name}` is not good for this: it takes an admin token"),
+            false => format!(
+                "the token `{name}` does not permit this operation: it requires an admin token"
+            ),
         };
         Err(refused(Code::PermissionDenied, why, KNOWN))
     }

@@ -74,7 +74,7 @@ impl Projection {
         };
         let batch = data.batch().map_err(|error| {
             let index = entry.log_id.index;
-            Status::data_loss(format!("log entry {index} can't be decoded: {error}"))
+            Status::data_loss(format!("log entry {index} cannot be decoded: {error}"))
         })?;
         self.batch(entry.log_id.index, batch, found);
         Ok(())

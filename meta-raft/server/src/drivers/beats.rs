@@ -36,7 +36,7 @@ pub(super) async fn run(ctx: Context) {
             }
             if let Err(error) = ctx.proposer.propose(Item::Beat(beat)).await {
                 // The lead is about to change; the next leader beats.
-                tracing::debug!(%error, volume = %volume.id, "a beat could not be proposed");
+                tracing::debug!(%error, volume = %volume.id, "cannot propose a digest heartbeat");
             }
         }
     }

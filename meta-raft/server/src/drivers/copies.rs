@@ -53,7 +53,7 @@ async fn step(ctx: &Context, volume: VolumeId) -> Result<Step, Corruption> {
         segments: found.into_iter().map(|(segment, _)| segment.0).collect(),
     };
     if let Err(error) = ctx.proposer.propose_local(Op::CopiesNeeded(needed)).await {
-        tracing::debug!(%error, "a walk over the segments waits");
+        tracing::debug!(%error, "the scan of the volume's segments is delayed");
         return Ok(Step::Failed);
     }
     Ok(Step::More)

@@ -20,13 +20,13 @@ pub async fn keep(state: State, cancel: CancellationToken) {
     while cancel.run_until_cancelled(sleep(EVERY)).await.is_some() {
         for volume in state.pinned_volumes() {
             if let Err(error) = state.advance_pins(volume) {
-                tracing::warn!(volume = state.name(volume), %error, "what the bucket lacks can't be read");
+                tracing::warn!(volume = state.name(volume), %error, "cannot read which segments the replica bucket lacks");
             }
             let (kept, stop) = (state.clone(), cancel.clone());
             match tokio::task::spawn_blocking(move || kept.keep_shown(volume, &stop)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => {
-                    tracing::warn!(volume = state.name(volume), %error, "what is complete is not kept")
+                    tracing::warn!(volume = state.name(volume), %error, "cannot retain the mirror's complete position")
                 }
                 Err(_) => return,
             }
@@ -45,7 +45,7 @@ pub(super) async fn run(ctx: Context) {
             let complete = match ctx.state.advance_pins(id) {
                 Ok(complete) => complete,
                 Err(error) => {
-                    tracing::warn!(volume = ctx.state.name(id), %error, "what the bucket lacks can't be read");
+                    tracing::warn!(volume = ctx.state.name(id), %error, "cannot read which segments the replica bucket lacks");
                     continue;
                 }
             };
@@ -63,7 +63,7 @@ pub(super) async fn run(ctx: Context) {
             };
             if let Err(error) = ctx.proposer.propose(Item::Replay(pin)).await {
                 // The lead is about to change.
-                tracing::debug!(volume = %id, %error, "a position is not held");
+                tracing::debug!(volume = %id, %error, "cannot pin a mirror position");
                 continue;
             }
             // Not before the log says so: a node that was away meanwhile must not show less.

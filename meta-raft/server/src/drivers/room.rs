@@ -38,9 +38,10 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
             match ctx.room.is_short() {
                 true => tracing::warn!(
                     free_mib, %disk,
-                    "the metadata disk is nearly full: make room there. Nothing is lost, and the node need not be replaced"
+                    "the metadata disk is nearly full: free some space on it. No data is lost, \
+                     and the node does not need to be replaced"
                 ),
-                false => tracing::info!(free_mib, %disk, "the metadata disk has room again"),
+                false => tracing::info!(free_mib, %disk, "the metadata disk has free space again"),
             }
         }
         if ctx.leadership.borrow().leading().is_none() {
@@ -67,10 +68,13 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
                 true => tracing::error!(
                     short,
                     nodes = voters.len(),
-                    "the metadata disks are nearly full: new files and data are refused with ENOSPC until there is room"
+                    "the metadata disks are nearly full: new files and data are rejected with \
+                     ENOSPC until space is freed"
                 ),
                 false => {
-                    tracing::info!("there is room for metadata again: nothing is refused any more")
+                    tracing::info!(
+                        "the metadata disks have free space again; new files and data are accepted"
+                    )
                 }
             }
         }
@@ -83,9 +87,9 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
             && due(transferred, TRANSFER_EVERY)
         {
             transferred = Some(Instant::now());
-            tracing::info!(to, "the lead goes to a node whose disk has room");
+            tracing::info!(to, "transferring leadership to a node with free disk space");
             if let Err(error) = admin.transfer(NodeId(*to)).await {
-                tracing::warn!(%error, "the lead was not handed over");
+                tracing::warn!(%error, "the leadership transfer failed");
             }
         }
     }

@@ -43,7 +43,7 @@ impl SlotDriver {
                 && let Err(error) = self.look().await
             {
                 // The next leader looks, or we do a moment later.
-                tracing::warn!(%error, "slots of mirrors could not be looked at");
+                tracing::warn!(%error, "cannot check the mirrors' slots");
             }
         }
     }
@@ -63,7 +63,8 @@ impl SlotDriver {
                     continue;
                 }
                 let why = format!(
-                    "{kept} bytes of log would have to be kept, {} may be: the mirror must load the volume anew",
+                    "the mirror needs {kept} bytes of log, but its cap is {}: it must reload the \
+                     volume",
                     slot.log_bytes_max
                 );
                 let change = v1::SlotChange {

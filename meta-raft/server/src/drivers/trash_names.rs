@@ -78,7 +78,7 @@ pub(crate) fn left_out(ctx: &Context, volume: VolumeId, command: &v1::Command) -
         .state
         .snapshot_view(|view| find(view, volume, Ino(parent), name));
     let name = looked.unwrap_or_else(|corruption| {
-        ctx.damage.report("for the trash", &corruption);
+        ctx.damage.report("records for the trash", &corruption);
         None
     })?;
     let hour = trash::hour_name(UnixNanos(i64::try_from(clock().as_nanos()).unwrap_or(0)));
@@ -156,7 +156,7 @@ pub(super) async fn run(ctx: Context) {
                         volume = ctx.state.name(id),
                         names = names.len(),
                         why,
-                        "names are missing in the trash"
+                        "cannot record original names in the trash"
                     );
                     step = Step::Failed;
                 }

@@ -59,7 +59,8 @@ pub(super) fn check_name_as(name: &str, what: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "`{name:.80}` can't be {what}: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end"
+        "`{name:.80}` cannot be {what}: use 3 to 63 lower-case letters, digits and dashes, with \
+         no dash at either end"
     )))
 }
 
@@ -74,7 +75,8 @@ pub(super) fn check_core_level(settings: Option<&v1::VolumeSettings>) -> Result<
     let known = core_level_known();
     if level > known {
         return Err(Status::invalid_argument(format!(
-            "core level {level} is above what this build supports ({known}): upgrade all metadata nodes first"
+            "feature version {level} is above what this build supports ({known}): upgrade all \
+             metadata nodes first"
         )));
     }
     Ok(())
@@ -84,7 +86,7 @@ pub(super) fn check_core_level(settings: Option<&v1::VolumeSettings>) -> Result<
 fn check_storage(storage: &mut v1::StorageConfig, before: v1::StorageConfig) -> Result<(), Status> {
     if storage.uuid != before.uuid {
         return Err(Status::invalid_argument(format!(
-            "the storage's uuid is {} and can't be changed: it says which objects are this volume's",
+            "the storage's uuid is {} and cannot be changed: it identifies this volume's objects",
             before.uuid
         )));
     }
@@ -101,7 +103,8 @@ fn check_storage(storage: &mut v1::StorageConfig, before: v1::StorageConfig) -> 
     };
     if !same_key {
         return Err(Status::invalid_argument(
-            "whether and with which key a volume is encrypted can't be changed: its objects are",
+            "a volume's encryption and its key cannot be changed: the existing objects depend on \
+             them",
         ));
     }
     Ok(())
@@ -116,8 +119,8 @@ pub(super) fn done(reply: LocalReply) -> Result<(), Status> {
 }
 
 pub(super) fn unexpected(answer: &dyn Debug) -> Status {
-    tracing::error!(?answer, "a proposal was answered with something else");
-    Status::internal(format!("unexpected answer {answer:?}"))
+    tracing::error!(?answer, "a proposal got an unexpected response");
+    Status::internal(format!("unexpected response {answer:?}"))
 }
 
 impl AdminService {
@@ -256,7 +259,7 @@ impl Admin for AdminService {
     async fn add_node(&self, request: Request<v1::AddNodeRequest>) -> Answer<v1::AddNodeResponse> {
         let ask = request.into_inner();
         if ask.node == 0 {
-            return Err(Status::invalid_argument("a node's id is not 0"));
+            return Err(Status::invalid_argument("a node id must not be 0"));
         }
         input::check_text("node address", &ask.address, ADDRESS_BYTES_MAX)?;
         let added = match ask.moved {
@@ -306,7 +309,7 @@ impl Admin for AdminService {
         check_name(&create.name)?;
         check_core_level(create.settings.as_ref())?;
         let Some(storage) = &mut create.storage else {
-            return Err(Status::invalid_argument("a volume needs a storage"));
+            return Err(Status::invalid_argument("a volume needs storage settings"));
         };
         input::check_storage(storage, None)?;
         input::check_settings(&create.settings.unwrap_or_default(), None)?;
@@ -338,7 +341,7 @@ impl Admin for AdminService {
                 Ok(Response::new(volume))
             }
             LocalReply::VolumeExists(_) => Err(Status::already_exists(format!(
-                "a volume `{name}` exists already"
+                "a volume `{name}` already exists"
             ))),
             other => Err(unexpected(&other)),
         }
@@ -357,7 +360,7 @@ impl Admin for AdminService {
         let record = self.named(&name)?;
         if settings.is_some() && record.mirror.is_some() {
             return Err(Status::invalid_argument(format!(
-                "volume `{name}` is a mirror: its settings are changed at the source"
+                "volume `{name}` is a mirror: change its settings at the source"
             )));
         }
         if let Some(settings) = &settings {
@@ -412,7 +415,7 @@ impl Admin for AdminService {
                     FsError::None => {}
                     FsError::Stale => return Err(no_volume(name)),
                     error => {
-                        let why = format!("the settings are refused: {error:?}");
+                        let why = format!("the settings were rejected: {error:?}");
                         return Err(Status::invalid_argument(why));
                     }
                 },
@@ -512,7 +515,7 @@ impl Admin for AdminService {
         let sessions = self.ctx.hub.volume(volume);
         let sessions = sessions
             .map_err(|found| status::corrupt(&self.ctx.damage, "sessions", &found))?
-            .ok_or_else(|| Status::unavailable("the lead has just moved"))?;
+            .ok_or_else(|| Status::unavailable("the leader has just changed"))?;
         let mut held = sessions.soft().holders(volume.0, &ask, Instant::now());
         if !grant.is_admin() {
             for session in &mut held.sessions {

@@ -57,7 +57,8 @@ impl Context {
             .map_or_else(Vec::new, |head| head.epochs);
         match query::other_epoch(&epochs, position) {
             Some((epoch, first)) => Err(Status::aborted(format!(
-                "position {position} is not of this history: epoch {epoch} began at {first}"
+                "position {position} is not in this volume's history: epoch {epoch} began at \
+                 {first}"
             ))),
             None => Ok(()),
         }

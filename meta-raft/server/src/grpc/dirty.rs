@@ -28,13 +28,13 @@ impl AdminService {
         let (state, volume) = (&self.ctx.state, VolumeId(record.id));
         let mut segments = ask.settled;
         if segments.len() > SETTLED_MAX {
-            return Err(Status::invalid_argument("too many segments at once"));
+            return Err(Status::invalid_argument("too many segments in one request"));
         }
         // It concerns the whole volume.
         let may_settle = !grant.is_read_only() && grant.directory().is_none();
         if !segments.is_empty() && !may_settle {
             return Err(Status::invalid_argument(
-                "this takes a token that changes the whole volume",
+                "this operation requires a token with write access to the whole volume",
             ));
         }
         segments.retain(|segment| state.is_dirty(volume, SegmentId(*segment)));

@@ -69,32 +69,35 @@ impl AdminService {
 
     /// Errors: why this cluster is not the store that the caller takes it for.
     fn check_claim(&self, claim: Claim, own: &Objects, wanted: &Objects) -> Result<(), String> {
-        let (name, caller) = wanted.deployment().ok_or("no deployment is named")?;
+        let (name, caller) = wanted.deployment().ok_or("no deployment was specified")?;
         if self.ctx.state.cluster_id() == Some(ClusterId(caller.cluster_id)) {
             return Err(
-                "these are nodes of the first meta store itself: name those of another cluster"
+                "these nodes belong to the first meta store itself: specify the nodes of another \
+                 cluster"
                     .to_owned(),
             );
         }
         match own.deployment() {
-            Some((known, _)) if known != name => Err(format!(
-                "the cluster there is the meta store `{known}` already"
-            )),
+            Some((known, _)) if known != name => {
+                Err(format!("that cluster is already the meta store `{known}`"))
+            }
             Some((_, first)) if first.cluster_id != caller.cluster_id && claim != Claim::Renew => {
                 Err(format!(
-                    "the cluster there belongs to another deployment: `heliofs admin delete meta-store ITS-URL {name}` frees it"
+                    "that cluster belongs to another deployment: release it with `heliofs admin \
+                     delete meta-store ITS-URL {name}`"
                 ))
             }
             Some(_) => Ok(()),
             None if claim != Claim::Join => {
-                Err(format!("the cluster there is not the meta store `{name}`"))
+                Err(format!("that cluster is not the meta store `{name}`"))
             }
             None => {
                 // Both clusters have a record of the secret that their nodes share.
                 let is_shared = |object: &v1::AdminObject| matches!(&object.is, Some(Is::Token(token)) if wanted.token(&token.hash).is_some());
                 match own.not_in(wanted).find(|(_, it)| !is_shared(it)) {
                     Some((kind, object)) => Err(format!(
-                        "the cluster there has a {kind} `{}` of its own, which it would lose: delete that first",
+                        "that cluster has a {kind} `{}` of its own, which it would lose: delete \
+                         it first",
                         object.name
                     )),
                     None => Ok(()),
@@ -107,7 +110,8 @@ impl AdminService {
     pub(super) fn keeps_own_objects(&self) -> Result<(), Status> {
         match self.objects().deployment() {
             Some((name, _)) => Err(Status::invalid_argument(format!(
-                "this cluster is the meta store `{name}` of a deployment: give the address of its first meta store"
+                "this cluster is the meta store `{name}` of a deployment: use the address of its \
+                 first meta store"
             ))),
             None => Ok(()),
         }

@@ -13,7 +13,7 @@ use super::checks::Answer;
 use crate::proposer::LocalReply;
 
 /// What such a volume is a mirror of, until it is whole.
-const KEPT: &str = "kept records";
+const KEPT: &str = "retained records";
 
 fn is_left_over(volume: &v1::Volume) -> bool {
     let mirror = volume.mirror.as_ref();
@@ -26,7 +26,9 @@ impl AdminService {
         mut frames: Streaming<v1::LoadFrame>,
     ) -> Answer<v1::LoadVolumeResponse> {
         let first = frames.message().await?.and_then(|frame| frame.begin);
-        let begin = first.ok_or_else(|| Status::invalid_argument("a load says first of what"))?;
+        let begin = first.ok_or_else(|| {
+            Status::invalid_argument("a load must begin with a description of the volume")
+        })?;
         self.ctx.check_lead()?;
         check_name(&begin.name)?;
         check_core_level(begin.settings.as_ref())?;
@@ -39,9 +41,10 @@ impl AdminService {
         // What was broken off is begun anew.
         if let Some(other) = taken.iter().flatten().find(|other| !is_left_over(other)) {
             return Err(Status::already_exists(match other.name == begin.name {
-                true => format!("a volume `{}` exists already", other.name),
+                true => format!("a volume `{}` already exists", other.name),
                 false => format!(
-                    "volume `{}` has the id {id}, which the objects of `{}` name: it can only be loaded into another cluster",
+                    "volume `{}` has the id {id}, which the objects of `{}` refer to: it can only \
+                     be loaded into another cluster",
                     other.name, begin.name
                 ),
             }));
@@ -50,7 +53,7 @@ impl AdminService {
         if let Err(failed) = self.take_in(&begin, load, &mut frames).await {
             // If the lead is lost, too, the next load removes it.
             if let Err(status) = self.remove_part(id, load).await {
-                tracing::warn!(volume = begin.name, %status, "a part of a volume stays until it is loaded again");
+                tracing::warn!(volume = begin.name, %status, "a partly loaded volume remains until it is loaded again");
             }
             return Err(failed);
         }
@@ -146,6 +149,6 @@ impl AdminService {
             done(self.propose_local(Op::MirrorLoad(records)).await?)?;
             part += 1;
         }
-        Err(Status::invalid_argument("the load was broken off"))
+        Err(Status::invalid_argument("the load was interrupted"))
     }
 }

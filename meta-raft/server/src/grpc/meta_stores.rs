@@ -71,14 +71,16 @@ impl AdminService {
                     tracing::warn!(
                         meta_store,
                         why,
-                        "a meta store keeps the tokens and keys that it has until it is reached"
+                        "a meta store is unreachable and keeps its current tokens and credentials \
+                         until it responds"
                     );
                 }
                 let is_new = |it: &&String| !last.namesakes.contains(it);
                 for volume in round.namesakes.iter().filter(is_new) {
                     tracing::warn!(
                         volume,
-                        "another volume has this name; this one is found only at its own meta store"
+                        "another volume has this name; this one is only reachable through its own \
+                         meta store"
                     );
                 }
                 last = round;
@@ -135,7 +137,7 @@ impl AdminService {
         for address in &store.addresses {
             calls.push(self.tell_node(address.clone(), store, &ask));
         }
-        let mut why = format!("no leader answers at {}", store.addresses.join(", "));
+        let mut why = format!("no leader responds at {}", store.addresses.join(", "));
         let first = async {
             while let Some(answer) = calls.next().await {
                 match answer {

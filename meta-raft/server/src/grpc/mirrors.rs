@@ -35,7 +35,7 @@ const LISTED_MAX: usize = 4096;
 fn told(unstored: &[v1::Unstored]) -> String {
     let each = unstored.iter().map(|mount| {
         let (host, mount_point, why) = (&mount.host, &mount.mount_point, &mount.why);
-        format!("the mount {host}:{mount_point} has not stored what was written there ({why})")
+        format!("the mount {host}:{mount_point} has not flushed its writes ({why})")
     });
     each.collect::<Vec<_>>().join("; ")
 }
@@ -45,7 +45,7 @@ fn no_slot(volume: &str, mirror: &str) -> Status {
 }
 
 fn no_mirror(volume: &str) -> Status {
-    Status::failed_precondition(format!("volume `{volume}` is no mirror"))
+    Status::failed_precondition(format!("volume `{volume}` is not a mirror"))
 }
 
 impl AdminService {
@@ -70,7 +70,11 @@ impl AdminService {
         match self.change(&ask.volume, Op::SlotCreate(create)).await? {
             LocalReply::Slot(slot, created) => {
                 if created {
-                    tracing::info!(volume = ask.volume, mirror = ask.mirror, "a slot was made");
+                    tracing::info!(
+                        volume = ask.volume,
+                        mirror = ask.mirror,
+                        "a slot was created"
+                    );
                 }
                 Ok(Response::new(*slot))
             }
@@ -117,7 +121,7 @@ impl AdminService {
         let change = match ask.change {
             Some(change_slot_request::Change::Pause(pause)) => slot_change::Change::Pause(pause),
             Some(change_slot_request::Change::Delete(_)) => slot_change::Change::Delete(true),
-            None => return Err(Status::invalid_argument("no change is named")),
+            None => return Err(Status::invalid_argument("no change was specified")),
         };
         let change = v1::SlotChange {
             volume: volume.id,
@@ -164,7 +168,8 @@ impl AdminService {
             "" => self.ctx.state.volumes(),
             name if self.ctx.state.is_away(name) => {
                 return Err(Status::not_found(format!(
-                    "the mirror `{name}` was destroyed here; `heliofs mirror reload` asks for it again"
+                    "the mirror `{name}` was destroyed here; `heliofs mirror reload` creates it \
+                     again"
                 )));
             }
             name => {
@@ -295,10 +300,12 @@ impl AdminService {
             return Err(refuse("is a mirror: there is nothing to take back"));
         }
         if ask.undo && mirror.is_some_and(|mirror| mirror.sealed) {
-            return Err(refuse("was handed over for good"));
+            return Err(refuse("was handed over permanently"));
         }
         if ask.seal && !mirror.is_some_and(v1::MirrorOf::was_handed_over) {
-            return Err(refuse("is not handed over: somebody has taken it back"));
+            return Err(refuse(
+                "is not handed over: the handover was already taken back",
+            ));
         }
         let sessions = self.ctx.hub.volume(VolumeId(volume.id));
         let sessions = sessions
@@ -347,7 +354,7 @@ impl AdminService {
             LocalReply::Replayed(position) => {
                 let outcome = match (ask.undo, ask.seal) {
                     (true, _) => "taken back",
-                    (false, true) => "handed over for good",
+                    (false, true) => "handed over permanently",
                     (false, false) => "demoted",
                 };
                 tracing::warn!(volume = ask.volume, %position, "the volume was {outcome}");
@@ -440,7 +447,7 @@ impl AdminService {
                     let (ctx, id) = (self.ctx.clone(), VolumeId(volume.id));
                     tokio::spawn(async move {
                         if let Err(found) = end_sessions_of_the_source(&ctx, id).await {
-                            ctx.damage.report("sessions of the source", &found);
+                            ctx.damage.report("the source's sessions", &found);
                         }
                     });
                 }
@@ -521,7 +528,7 @@ impl AdminService {
         // What was applied is served until the source sends a copy.
         let stop = v1::MirrorStop {
             volume: volume.id,
-            reason: "to be loaded anew, as an operator asked".to_owned(),
+            reason: "an operator requested a reload".to_owned(),
             reload: true,
         };
         done(self.propose_local(Op::MirrorStop(stop)).await?)?;

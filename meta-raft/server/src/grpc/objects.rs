@@ -61,7 +61,7 @@ fn check_store(store: &mut v1::BlockStore, before: Option<&Is>) -> Result<(), St
     };
     if !["file", "s3"].contains(&&*storage.storage) || storage.bucket.is_empty() {
         return Err(Status::invalid_argument(
-            "a block store needs a bucket, and a storage that is `file` or `s3`",
+            "a block store needs a bucket and the storage type `file` or `s3`",
         ));
     }
     if let Some(Is::BlockStore(before)) = before
@@ -104,7 +104,7 @@ fn network(text: &str) -> Result<String, Status> {
     let network = network.or_else(|_| text.parse().map(|address: std::net::IpAddr| address.into()));
     let network: IpNet = network.map_err(|_| {
         Status::invalid_argument(format!(
-            "`{text}` is no network: write it as 10.1.0.0/16 or fd00::/8"
+            "`{text}` is not a network: write it as 10.1.0.0/16 or fd00::/8"
         ))
     })?;
     Ok(network.trunc().to_string())
@@ -122,7 +122,7 @@ impl AdminService {
         self.all_know_tokens().await?;
         let Some(kind) = objects::kind(&object) else {
             return Err(Status::invalid_argument(
-                "this node knows no such kind of object: upgrade all metadata nodes first",
+                "this node does not support this kind of object: upgrade all metadata nodes first",
             ));
         };
         let kinds = match &object.is {
@@ -131,7 +131,7 @@ impl AdminService {
             Some(Is::VolumeProxyGroup(of)) if of.writeback => "writeback".to_owned(),
             Some(Is::Volume(_) | Is::Deployment(_)) => {
                 return Err(Status::invalid_argument(
-                    "meta stores make these by themselves",
+                    "meta stores create these automatically",
                 ));
             }
             _ => format!("{kind}s"),
@@ -151,7 +151,8 @@ impl AdminService {
                 };
                 if purpose(token) != purpose(before) {
                     return Err(Status::invalid_argument(
-                        "what a token is for, and what it asks of mounts, can't be changed: create another one",
+                        "a token's scope and mount restrictions cannot be changed: create a new \
+                         token",
                     ));
                 }
                 token.path.clone_from(&before.path);
@@ -218,7 +219,7 @@ impl AdminService {
         drop(registering);
         match reply {
             LocalReply::Object(object) => {
-                tracing::info!(kind, name, "an operator has made or changed something");
+                tracing::info!(kind, name, "an operator created or changed an admin object");
                 let round = self.round(WHILE_ASKED).await;
                 if let Some(why) = round.refused.get(&name).filter(|_| is_new_token) {
                     let kind = kind.to_owned();
@@ -233,7 +234,7 @@ impl AdminService {
                 }))
             }
             LocalReply::ObjectExists => Err(Status::already_exists(format!(
-                "there is a {kind} `{name}` already"
+                "a {kind} `{name}` already exists"
             ))),
             LocalReply::NoSuchObject => Err(no_object(kind, &name)),
             other => Err(unexpected(&other)),
@@ -244,10 +245,10 @@ impl AdminService {
     fn check_unregistered(&self, hash: &[u8]) -> Result<(), Status> {
         let why = match self.objects().token(hash) {
             Some(known) => format!(
-                "this text is already registered as the token `{}`",
+                "this secret is already registered as the token `{}`",
                 known.name
             ),
-            None if self.authority.own() == hash => "this text is the nodes' own secret".to_owned(),
+            None if self.authority.own() == hash => "this is the nodes' own secret".to_owned(),
             None if hash.len() != SHA256_OUTPUT_LEN => {
                 "a token's hash must be a SHA-256".to_owned()
             }
@@ -263,7 +264,7 @@ impl AdminService {
         }
         if token.expires != 0 && token.expires <= now() {
             return Err(Status::invalid_argument(
-                "a token can't expire in the past: delete it instead",
+                "a token's expiry cannot be in the past: delete the token instead",
             ));
         }
         // A kind that a node does not know would count as an admin token there.
@@ -290,7 +291,8 @@ impl AdminService {
         let of_volume = (token.volume != 0 && !token.replication) || token.directory != 0;
         if of_volume || token.read_only || token.mount.is_some() {
             return Err(Status::invalid_argument(
-                "only a token of a volume can be read-only, open a directory or ask something of mounts",
+                "only a volume token can be read-only, be limited to a directory or restrict \
+                 mount options",
             ));
         }
         let kind = token.purpose().as_str_name();
@@ -304,7 +306,8 @@ impl AdminService {
         match state.snapshot_view(|view| query::enclosure(view, volume, directory)) {
             Ok(enclosure) if enclosure == directory => Ok(()),
             Ok(_) | Err(QueryError::Refused(_)) => Err(Status::invalid_argument(format!(
-                "{} was not made for a token: move it away, make the token, and copy back what was in it",
+                "{} was not created for a token: move it away, create the token, and copy its \
+                 contents back",
                 token.path
             ))),
             Err(QueryError::Corrupt(found)) => {
@@ -320,7 +323,9 @@ impl AdminService {
             return Ok(());
         }
         if levels::known() < TOKENS {
-            return Err(Status::unimplemented("this release has no tokens"));
+            return Err(Status::unimplemented(
+                "this release does not support access tokens",
+            ));
         }
         self.all_know(TOKENS, "tokens").await?;
         let token = v1::AccessToken {
@@ -356,11 +361,12 @@ impl AdminService {
             let why = match answer {
                 Some(status) if status.item_level_max >= level => continue,
                 Some(_) => format!(
-                    "{node} is of a release that knows no {kinds}: upgrade all metadata nodes first"
+                    "{node} runs a release that does not support {kinds}: upgrade all metadata \
+                     nodes first"
                 ),
                 None => format!(
-                    "{node} does not answer, and may be of a release that knows no {kinds}: start it, or remove it with \
-                     `heliofs raft remove`"
+                    "{node} does not respond, and may run a release that does not support \
+                     {kinds}: start it, or remove it with `heliofs raft remove`"
                 ),
             };
             return Err(Status::invalid_argument(why));
@@ -447,7 +453,8 @@ impl AdminService {
                 let missed = self.round(WHILE_ASKED).await.missed;
                 if missed.iter().all(|(store, _)| *store != placed.meta_store) {
                     return Err(Status::invalid_argument(
-                        "only volumes of a lost meta store are deleted so: `heliofs destroy` removes a volume and its data",
+                        "only volumes of a lost meta store can be deleted this way: `heliofs \
+                         destroy` removes a volume and its data",
                     ));
                 }
             }
@@ -459,13 +466,13 @@ impl AdminService {
         };
         match self.propose_local(Op::ObjectDelete(delete)).await? {
             LocalReply::Done => {
-                tracing::info!(kind, name, "an operator has deleted something");
+                tracing::info!(kind, name, "an operator deleted an admin object");
                 let unaware = match &known.is {
                     Some(Is::MetaStore(store)) => {
                         if !self.release(&name, store).await {
                             tracing::warn!(
                                 name,
-                                "the meta store was not told that it has left the deployment"
+                                "cannot notify the meta store that it has left the deployment"
                             );
                         }
                         Vec::new()
@@ -486,10 +493,12 @@ impl AdminService {
             let why = match answer {
                 Some(status) if status.token != token => continue,
                 Some(_) => {
-                    "still calls others with it: put another admin token into its token file first"
+                    "still authenticates to other nodes with it: put another admin token into its \
+                     token file first"
                 }
                 None => {
-                    "does not answer, and may still use it: start it, or remove it with `heliofs raft remove`"
+                    "does not respond, and may still use it: start it, or remove it with `heliofs \
+                     raft remove`"
                 }
             };
             return Err(Status::invalid_argument(format!("{node} {why}")));

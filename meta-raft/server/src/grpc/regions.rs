@@ -157,7 +157,7 @@ impl Regions for AdminService {
             ));
         }
         let Some(successor) = ask.successor else {
-            return Err(Status::invalid_argument("no successor is named"));
+            return Err(Status::invalid_argument("no successor was specified"));
         };
         check_address(&successor)?;
         let slots = self.ctx.state.slots(id);

@@ -34,7 +34,7 @@ fn mirrors(registry: &Registry, board: &MirrorBoard, volumes: &[v1::Volume]) {
     let stalled = gauge(
         registry,
         "heliofs_meta_mirror_stalled_bool",
-        "1 while a mirror neither loads nor follows its source",
+        "1 while a mirror is neither loading nor following its source",
         &["volume"],
     );
     for volume in volumes {
@@ -59,15 +59,15 @@ fn copies(registry: &Registry, state: &State, volumes: &[v1::Volume]) {
     let by_volume = |name, help| gauge(registry, name, help, &["volume"]);
     let segments = by_volume(
         "heliofs_meta_copy_pending_segments",
-        "Segments that wait to be copied into the replica bucket",
+        "Segments waiting to be copied into the replica bucket",
     );
     let bytes = by_volume(
         "heliofs_meta_copy_pending_bytes",
-        "Bytes that wait to be copied into the replica bucket",
+        "Bytes waiting to be copied into the replica bucket",
     );
     let quarantined = by_volume(
         "heliofs_meta_copy_quarantined_segments",
-        "Segments that could not be copied and were set aside",
+        "Segments that could not be copied and were quarantined",
     );
     let copied = Opts::new(
         "heliofs_meta_copied_segments_total",
@@ -156,7 +156,7 @@ fn tokens(registry: &Registry, state: &State) {
     let expiry = gauge(
         registry,
         "heliofs_meta_token_expiry_timestamp_seconds",
-        "When an access token expires, in Unix time",
+        "Expiry of an access token, in Unix time",
         &["token"],
     );
     let objects = state.objects().borrow().clone();

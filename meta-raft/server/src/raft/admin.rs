@@ -104,10 +104,11 @@ pub(crate) type PeerClient = AdminClient<InterceptedService<Channel, TokenBearer
 pub(crate) fn unanswered(address: &str, status: &tonic::Status) -> AdminError {
     match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => refused(format!(
-            "the node at {address} was started with another token than this cluster's: start it with the same --token-file"
+            "the node at {address} was started with a different token than this cluster's: start \
+             it with the same --token-file"
         )),
         Code::Unimplemented => refused(format!(
-            "the node at {address} is of an earlier release: upgrade it"
+            "the node at {address} runs an earlier release: upgrade it"
         )),
         Code::InvalidArgument => refused(status.message()),
         _ => unavailable(format!("no answer from {address}")),
@@ -140,7 +141,7 @@ impl RaftAdmin {
                 }
             }
             Err(RaftError::APIError(InitializeError::NotInMembers(_))) => {
-                return Err(unavailable("the node does not know itself"));
+                return Err(unavailable("the node is not in its own initial membership"));
             }
             Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
         }
@@ -148,13 +149,13 @@ impl RaftAdmin {
             .wait(Some(LEADER_TIMEOUT))
             .current_leader(self.identity.node, "formed")
             .await
-            .map_err(|_| unavailable("the node did not take the lead in time"))?;
+            .map_err(|_| unavailable("the node did not become the leader in time"))?;
         // Session ids are made of it, so it must not be 0 nor that of another cluster.
         let cluster_id = rand::random::<u32>().max(1);
         let init = Op::ClusterInit(v1::ClusterInit { cluster_id });
         match self.proposer.propose_local(init).await? {
             Proposed::Local(LocalReply::Cluster(cluster)) => Ok(cluster),
-            other => Err(unavailable(format!("unexpected answer {other:?}"))),
+            other => Err(unavailable(format!("unexpected response {other:?}"))),
         }
     }
 
@@ -191,7 +192,8 @@ impl RaftAdmin {
         let found = self.ask(address).await?;
         if found.node != id.0 {
             return Err(refused(format!(
-                "at {address} is node {}, not node {id}: give the address where node {id} listens",
+                "the node at {address} is node {}, not node {id}: specify the address that node \
+                 {id} listens on",
                 found.node
             )));
         }
@@ -205,21 +207,21 @@ impl RaftAdmin {
         self.must_lead()?;
         let Some((known, _)) = self.member(id.0) else {
             return Err(refused(format!(
-                "node {id} is not a member of the cluster: `heliofs raft add` adds it"
+                "node {id} is not a member of the cluster: add it with `heliofs raft add`"
             )));
         };
         let (_, store) = self.identify(id, address).await?;
         if store != known.store {
             return Err(refused(format!(
-                "the node at {address} calls itself {id}, but has another disk than the cluster's node {id}: start that one there, with \
-                 its own data directory"
+                "the node at {address} has id {id}, but a different disk than the cluster's node \
+                 {id}: start the original node there, with its own data directory"
             )));
         }
         if known.address != address {
             let peer = RaftPeer::new(address, store);
             let moved = ChangeMembers::SetNodes(BTreeMap::from([(id.0, peer)]));
             self.change_members(moved, true).await?;
-            tracing::info!(node = %id, from = known.address, to = address, "a node has moved");
+            tracing::info!(node = %id, from = known.address, to = address, "a node's address has changed");
         }
         if id.0 == self.identity.node {
             return Ok(Joining::Votes);
@@ -243,8 +245,8 @@ impl RaftAdmin {
         if found.role != "unformed" && self.member(id.0).is_none() {
             // Its log may hold what the cluster has lost since, or has decided otherwise.
             return Err(refused(format!(
-                "the node at {address} was a member before, and the cluster has gone on without it: start it under a new id with an \
-                 empty data directory"
+                "the node at {address} is a former member that the cluster has left behind: start \
+                 it under a new id with an empty data directory"
             )));
         }
         self.add_known_node(id, address, store).await
@@ -261,13 +263,15 @@ impl RaftAdmin {
         match self.member(id.0) {
             Some((known, _)) if known.store != store => {
                 return Err(refused(format!(
-                    "node {id} is bound to another disk: what that disk promised is lost with it, so an id is never used again; \
-                     remove node {id} and add this one under a new id"
+                    "node {id} is bound to another disk: the votes and log entries on that disk \
+                     are lost with it, so an id is never reused; remove node {id} and add this \
+                     one under a new id"
                 )));
             }
             Some((known, _)) if known.address != address => {
                 return Err(refused(format!(
-                    "node {id} is a member already, at {}: if it has moved, use `heliofs raft move`",
+                    "node {id} is already a member, at {}: if it has moved, use `heliofs raft \
+                     move`",
                     known.address
                 )));
             }
@@ -328,8 +332,8 @@ impl RaftAdmin {
                 }
                 Err(NoChange::Busy) => {
                     return Err(refused(
-                        "another change of the cluster's nodes is not finished: see with `heliofs raft status` whether a majority \
-                         runs, then try again",
+                        "another membership change is in progress: check with `heliofs raft \
+                         status` that a majority is running, then try again",
                     ));
                 }
             }
@@ -367,7 +371,7 @@ impl RaftAdmin {
         let connected = self.dialer.connect(endpoint).await;
         let channel = connected.map_err(|error| match Refusal::find(&error) {
             Some(why) => refused(format!(
-                "no connection from here to {address}: {why}; {}",
+                "this node cannot connect to {address}: {why}; {}",
                 why.advice()
             )),
             None => unavailable(format!("no answer from {address}")),
@@ -390,7 +394,7 @@ impl RaftAdmin {
     pub async fn transfer(&self, to: NodeId) -> Result<(), AdminError> {
         self.must_lead()?;
         if !self.votes(to)? {
-            return Err(refused(format!("node {to} does not vote")));
+            return Err(refused(format!("node {to} is not a voter")));
         }
         let asked = self.raft.trigger().transfer_leader(to.0).await;
         asked.map_err(stopped)?;
@@ -398,7 +402,7 @@ impl RaftAdmin {
             .wait(Some(TRANSFER_TIMEOUT))
             .current_leader(to.0, "transferred")
             .await
-            .map_err(|_| unavailable(format!("node {to} did not take the lead in time")))?;
+            .map_err(|_| unavailable(format!("node {to} did not become the leader in time")))?;
         Ok(())
     }
 

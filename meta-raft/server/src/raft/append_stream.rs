@@ -80,7 +80,7 @@ impl AppendLink {
     fn answer(&mut self, message: Result<Option<v1::AppendResponse>, Status>) -> Answer {
         let answer = match message {
             Ok(Some(message)) => wire::append_response_from_wire(message).map_err(bad),
-            Ok(None) => Err(bad("the peer ended the append stream")),
+            Ok(None) => Err(bad("the peer closed the append stream")),
             Err(status) => Err(rpc_error(&status)),
         };
         self.outstanding -= 1;
@@ -155,7 +155,7 @@ where
                 () = self.deadline.as_mut(), if waiting => {
                     self.link.broken = true;
                     self.ended = true;
-                    return Some(Err(bad("no answer to an append in time")));
+                    return Some(Err(bad("an append request timed out")));
                 }
             }
         }

@@ -90,7 +90,7 @@ impl DepartureWatch {
             } = &now
                 && is_gone(leader).await
             {
-                tracing::info!(leader = %leader.id, "the leader's process is gone");
+                tracing::info!(leader = %leader.id, "the leader's process has exited");
                 self.stand(&now, leader).await;
             }
         }
@@ -108,7 +108,7 @@ impl DepartureWatch {
             // As if the leader had handed over to itself: the lease of exactly this vote ends, nothing else happens.
             let release = TransferLeaderRequest::new(vote, gone.id.0, None);
             if let Err(fatal) = self.raft.handle_transfer_leader(release).await {
-                tracing::warn!(%fatal, "can't give up the leader's lease");
+                tracing::warn!(%fatal, "cannot expire the leader's lease");
                 return;
             }
             let mine = NOTICE + TURN * turn;
@@ -116,7 +116,7 @@ impl DepartureWatch {
                 return;
             }
             if let Err(fatal) = self.raft.trigger().elect(true).await {
-                tracing::warn!(%fatal, "can't stand for election");
+                tracing::warn!(%fatal, "cannot start an election");
                 return;
             }
             let rest = (NOTICE + TURN * turns).saturating_sub(mine);
@@ -124,7 +124,7 @@ impl DepartureWatch {
                 return;
             }
         }
-        tracing::info!("nobody was elected at once; the timers decide");
+        tracing::info!("the immediate election chose no leader; falling back to election timeouts");
     }
 
     /// The vote that the leader rules by, which turn is this node's, from 0, and how many there are; `None` if the vote moved

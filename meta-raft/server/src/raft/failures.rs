@@ -22,8 +22,8 @@ pub fn why_stopped(fatal: &Fatal<TypeConfig>) -> String {
             let said = said.strip_prefix(TYPE).unwrap_or(&said);
             said.split(CAUSE).next().unwrap_or(said).to_owned()
         }
-        Fatal::Panicked => "a defect; its log says which".to_owned(),
-        Fatal::Stopped => "it was told to".to_owned(),
+        Fatal::Panicked => "an internal error; see the node's log".to_owned(),
+        Fatal::Stopped => "shutdown was requested".to_owned(),
     }
 }
 
@@ -45,7 +45,7 @@ pub(super) fn no_change(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
             ChangeMembershipError::InProgress(_)
             | ChangeMembershipError::UncommittedLeaderLog(_) => return NoChange::Busy,
             ChangeMembershipError::EmptyMembership(_) => {
-                refused("it is the last node that votes: a cluster can't be without one")
+                refused("it is the last voter, and a cluster needs at least one")
             }
             ChangeMembershipError::LearnerNotFound(_)
             | ChangeMembershipError::UnsupportedMembershipTransition(_)
@@ -53,14 +53,15 @@ pub(super) fn no_change(error: RaftError<TypeConfig, ClientWriteError<TypeConfig
         },
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => changed_meanwhile(),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            unavailable("another node took the lead meanwhile")
+            unavailable("another node became the leader in the meantime")
         }
         RaftError::Fatal(fatal) => stopped(fatal),
     })
 }
 
 fn changed_meanwhile() -> AdminError {
-    let why = "somebody else has changed the cluster's nodes meanwhile: see `heliofs raft status`, then try again";
+    let why = "the cluster's membership was changed concurrently: see `heliofs raft status`, then try \
+         again";
     refused(why)
 }
 
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_node_that_stopped_says_why_in_the_words_of_its_stores() {
-        let why = "log entry 9 is of level 3, this build knows 2: upgrade this node";
+        let why = "log entry 9 has level 3, but this build supports up to 2: upgrade this node";
         let error = std::io::Error::other(why);
         let source = openraft::impls::BoxedErrorSource::from_error(&error);
         let fatal = Fatal::StorageError(StorageError::write_logs(source));

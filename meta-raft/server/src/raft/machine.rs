@@ -42,7 +42,7 @@ impl StateMachine {
     ) -> io::Result<()> {
         let began = Instant::now();
         let mut group = self.state.apply(entries).map_err(|error| {
-            tracing::error!(%error, "this node stops: going on would spread the damage");
+            tracing::error!(%error, "this node is stopping so that the corruption does not spread");
             io::Error::other(error)
         })?;
         let spent = began.elapsed();
@@ -135,7 +135,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (applied, _) = self.state.applied();
         if applied != meta.last_log_id {
             return Err(io::Error::other(format!(
-                "the snapshot said to end at {:?} and ends at {applied:?}",
+                "the snapshot should end at {:?}, but ends at {applied:?}",
                 meta.last_log_id
             )));
         }

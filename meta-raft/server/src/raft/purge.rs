@@ -146,7 +146,7 @@ impl PurgeDriver {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while cancel.run_until_cancelled(tick.tick()).await.is_some() {
             if let Err(error) = self.look().await {
-                tracing::warn!(%error, "the log is not trimmed");
+                tracing::warn!(%error, "cannot trim the log");
             }
         }
     }

@@ -54,7 +54,7 @@ fn text<'m>(metadata: &'m MetadataMap, key: &'static str) -> Result<&'m str, Sta
     metadata
         .get(key)
         .and_then(|value| value.to_str().ok())
-        .ok_or_else(|| Status::invalid_argument(format!("the call lacks {key}")))
+        .ok_or_else(|| Status::invalid_argument(format!("the call lacks the header {key}")))
 }
 
 impl TransportService {
@@ -107,7 +107,7 @@ impl TransportService {
         }
         if let Some(caller) = extensions.get::<Caller>() {
             caller.expect_node().map_err(|why| {
-                let refusal = format!("node {from} is refused: {why}; {}", why.advice());
+                let refusal = format!("node {from} is rejected: {why}; {}", why.advice());
                 if self.told.lock().insert(refusal.clone()) {
                     tracing::error!("{refusal}");
                 }
@@ -136,8 +136,9 @@ impl TransportService {
         let known = metrics.membership_config.get_node(&me);
         if known.is_some_and(|peer| peer.store == self.identity.store) {
             let refusal = format!(
-                "the cluster has gone on without node {from}, which was away and knows an earlier disk of node {me}: start node \
-                 {from} under a new id with an empty data directory, and `heliofs raft add` it"
+                "the cluster has left node {from} behind: it was offline and knows an earlier \
+                 disk of node {me}; start node {from} under a new id with an empty data \
+                 directory, and `heliofs raft add` it"
             );
             if self.told.lock().insert(refusal.clone()) {
                 tracing::warn!("{refusal}");
@@ -145,10 +146,11 @@ impl TransportService {
             return refusal;
         }
         let refusal = format!(
-            "this data directory is not the one that the cluster knows as node {me}, and can't take its place: the votes and \
-             entries that the old disk promised to keep are not here. If the old directory still exists, start the node with it. \
-             If it is lost: `heliofs raft remove META {me}`, start this node under a new id (--id) with an empty data directory, \
-             and `heliofs raft add META ID HOST:PORT`"
+            "this data directory is not the one that the cluster knows as node {me}, and cannot \
+             replace it: it lacks the votes and log entries that the old disk acknowledged. If \
+             the old directory still exists, start the node with it. If it is lost: `heliofs raft \
+             remove META {me}`, start this node under a new id (--id) with an empty data \
+             directory, and `heliofs raft add META ID HOST:PORT`"
         );
         if self.told.lock().insert(refusal.clone()) {
             tracing::error!("{refusal}");
@@ -194,7 +196,7 @@ impl RaftTransport for TransportService {
         let answers = self.raft.stream_append(input).map(|answer| match answer {
             Ok(answer) => {
                 if let Err(StreamAppendError::HigherVote(vote)) = &answer {
-                    tracing::debug!(%vote, "refused an append of an older leader");
+                    tracing::debug!(%vote, "rejected an append from a stale leader");
                 }
                 Ok(wire::append_response_to_wire(&answer))
             }
@@ -213,7 +215,7 @@ impl RaftTransport for TransportService {
         let first = chunks.message().await?;
         let header = first
             .and_then(|chunk| chunk.header)
-            .ok_or_else(|| Status::invalid_argument("a snapshot begins with its header"))?;
+            .ok_or_else(|| Status::invalid_argument("a snapshot must begin with its header"))?;
         let vote = wire::vote_from_wire(header.vote).map_err(bad)?;
         let meta = SnapshotMeta {
             last_log_id: header.last_log_id.map(wire::log_id_from_wire),
@@ -226,7 +228,7 @@ impl RaftTransport for TransportService {
         tracing::info!(from, last = ?meta.last_log_id, "receiving a snapshot");
         let disk = |error: std::io::Error| match error.kind() {
             std::io::ErrorKind::InvalidData => Status::data_loss(error.to_string()),
-            _ => Status::internal(format!("the snapshot can't be written: {error}")),
+            _ => Status::internal(format!("cannot write the snapshot: {error}")),
         };
         let path = self.state.receiving().map_err(disk)?;
         let mut receiver = Receiver::new(path);

@@ -52,7 +52,7 @@ impl Drop for Directory {
             && error.kind() != io::ErrorKind::NotFound
         {
             // The next start of the node removes it.
-            tracing::warn!(path = %self.path.display(), %error, "a snapshot's directory stays");
+            tracing::warn!(path = %self.path.display(), %error, "cannot remove a snapshot's directory");
         }
     }
 }
@@ -87,7 +87,7 @@ pub(super) fn read_chunks(
     for entry in std::fs::read_dir(path)? {
         let entry = entry?;
         let name = entry.file_name().into_string();
-        let name = name.map_err(|name| io::Error::other(format!("a file named {name:?}")))?;
+        let name = name.map_err(|name| io::Error::other(format!("invalid file name {name:?}")))?;
         // RocksDB keeps a checkpoint's files in one flat directory; LOCK and LOG are the reader's.
         if entry.file_type()?.is_file() && name != "LOCK" && !name.starts_with("LOG") {
             names.push(name);
@@ -149,7 +149,7 @@ impl Receiver {
     pub(super) fn chunk(&mut self, chunk: &v1::SnapshotChunk) -> io::Result<()> {
         let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, what);
         if self.complete {
-            return Err(bad("a chunk after the last one"));
+            return Err(bad("a chunk arrived after the last one"));
         }
         if chunk.last {
             self.file = None;
@@ -163,18 +163,21 @@ impl Receiver {
             let name = Path::new(&chunk.file);
             let mut parts = name.components();
             let (Some(Component::Normal(name)), None) = (parts.next(), parts.next()) else {
-                return Err(bad("a file outside the snapshot"));
+                return Err(bad("a file is outside the snapshot"));
             };
             self.file = Some(File::create_new(self.directory.path().join(name))?);
         }
-        let file = self.file.as_mut().ok_or_else(|| bad("data of no file"))?;
+        let file = self
+            .file
+            .as_mut()
+            .ok_or_else(|| bad("data arrived without a file name"))?;
         file.write_all(&chunk.data)
     }
 
     /// The directory, once all of it came.
     pub(super) fn finish(self) -> io::Result<SnapshotData> {
         if !self.complete {
-            let why = "the snapshot is not whole";
+            let why = "the snapshot is incomplete";
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
         }
         Ok(self.directory)
@@ -225,6 +228,6 @@ mod tests {
         bad = chunks[2].clone();
         bad.file = "../escaped".to_owned();
         assert!(receiver.chunk(&bad).is_err());
-        assert!(receiver.finish().is_err(), "not whole");
+        assert!(receiver.finish().is_err(), "is incomplete");
     }
 }

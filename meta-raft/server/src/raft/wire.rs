@@ -19,13 +19,13 @@ pub enum BadMessage {
     #[error("the message lacks {0}")]
     Missing(&'static str),
     /// A value is not one of those that exist.
-    #[error("the message has a bad {0}")]
+    #[error("the message has an invalid {0}")]
     Bad(&'static str),
     /// A membership that openraft refuses.
     #[error("the membership is not valid: {0}")]
     Membership(String),
     /// Not protobuf.
-    #[error("the bytes are no message: {0}")]
+    #[error("the message cannot be decoded: {0}")]
     Decode(#[from] prost::DecodeError),
 }
 

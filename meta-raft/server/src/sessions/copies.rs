@@ -214,7 +214,7 @@ async fn candidates(
         let needless = needless.into_iter().take(SEGMENTS_MAX);
         let bad = needless.map(|(segment, _)| v1::BadCopy {
             segment: segment.0,
-            reason: "freed, and not needed for a target any more".to_owned(),
+            reason: "freed, and no longer needed for a target position".to_owned(),
         });
         let own = ctx.state.volume(volume).and_then(|record| record.storage);
         let report = v1::CopyReport {

@@ -120,7 +120,7 @@ fn dead(
         tracing::error!(
             volume = ctx.state.name(volume.id),
             segments = ?living,
-            "live segments wait for deletion; their objects stay"
+            "live segments are queued for deletion; their objects are kept"
         );
     }
     Ok(dead)

@@ -171,7 +171,7 @@ async fn search<T: Send + 'static>(
 ) -> Result<T, Corruption> {
     let state = ctx.state.clone();
     let found = tokio::task::spawn_blocking(move || read(state)).await;
-    found.map_err(|error| Corruption::Store(format!("the search was broken off: {error}")))
+    found.map_err(|error| Corruption::Store(format!("the search was aborted: {error}")))
 }
 
 async fn take_sparse(

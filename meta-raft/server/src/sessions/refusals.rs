@@ -23,7 +23,7 @@ pub(super) async fn propose_fenced(
             other => return other,
         };
         if !was_applied(ctx, volume, &command).await? {
-            tracing::debug!(%volume, why, "a change is refused");
+            tracing::debug!(%volume, why, "rejected a change");
             return Ok(refusal(ctx, volume, FsError::ReadOnly));
         }
         if !ctx.proposer.fences().may_answer(volume).await {

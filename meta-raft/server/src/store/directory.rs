@@ -41,7 +41,7 @@ impl StateDirectory {
             .and_then(|n| n.parse().ok());
         number
             .map(Some)
-            .ok_or_else(|| OpenError::State(format!("CURRENT_STATE says `{text}`")))
+            .ok_or_else(|| OpenError::State(format!("CURRENT_STATE contains `{text}`")))
     }
 
     /// Where state `number` is.

@@ -22,7 +22,7 @@ impl Dirty {
         for item in generation.local_range(local::all_dirty(volume)) {
             let (key, value) = item.map_err(|error| bad(WHAT, error))?;
             let id = key.last_chunk().map(|id| u64::from_be_bytes(*id));
-            let segment = SegmentId(id.ok_or_else(|| bad(WHAT, "a key is cut off"))?);
+            let segment = SegmentId(id.ok_or_else(|| bad(WHAT, "a key is truncated"))?);
             dirty.add(segment, local::decode_freed(&value));
         }
         Ok(dirty)

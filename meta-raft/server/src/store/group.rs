@@ -61,7 +61,7 @@ pub enum ApplyError {
     #[error(transparent)]
     Corruption(#[from] Corruption),
     /// An entry can't be decoded.
-    #[error("log entry {index} can't be decoded: {source}")]
+    #[error("log entry {index} cannot be decoded: {source}")]
     Entry {
         /// Which.
         index: u64,
@@ -69,7 +69,10 @@ pub enum ApplyError {
         source: prost::DecodeError,
     },
     /// An entry is beyond this build.
-    #[error("log entry {index} is of level {level}, this build knows {known}: upgrade this node")]
+    #[error(
+        "log entry {index} has level {level}, but this build supports up to {known}: upgrade this \
+         node"
+    )]
     Upgrade {
         /// Which.
         index: u64,
@@ -79,7 +82,7 @@ pub enum ApplyError {
         known: u32,
     },
     /// The write failed.
-    #[error("the state can't be written: {0}")]
+    #[error("cannot write the state database: {0}")]
     Write(rocksdb::Error),
 }
 
@@ -313,7 +316,7 @@ impl<'e> Group<'_, 'e> {
                     Outcome::of(self.local_command(index, time, command))?
                 }
                 None => Outcome::local(LocalReply::Invalid(
-                    "the item is of a kind that this build does not know".to_owned(),
+                    "this build does not support this kind of log item".to_owned(),
                 )),
             });
         }
@@ -516,7 +519,7 @@ impl<'e> Group<'_, 'e> {
             Some(Op::ObjectDelete(delete)) => self.object_delete(delete),
             Some(Op::Inheritance(inheritance)) => Ok(self.inherit(index, inheritance)),
             Some(Op::DirtySettled(settled)) => Ok(self.dirty_settled(settled)),
-            None => Err(invalid("this build does not know the command")),
+            None => Err(invalid("this build does not support the command")),
         }
     }
 
@@ -526,7 +529,7 @@ impl<'e> Group<'_, 'e> {
             return Ok(LocalReply::Cluster(cluster));
         }
         if init.cluster_id == 0 {
-            return Err(invalid("a cluster's id is not 0"));
+            return Err(invalid("a cluster id must not be 0"));
         }
         let cluster = ClusterId(init.cluster_id);
         self.memory.cluster = Some(cluster);
@@ -548,7 +551,7 @@ impl<'e> Group<'_, 'e> {
         if self.memory.objects.get(VOLUME, &create.name).is_some() {
             let name = &create.name;
             return Err(invalid(format!(
-                "another meta store has a volume `{name}` already"
+                "another meta store already has a volume `{name}`"
             )));
         }
         if create.name.is_empty() {
@@ -560,7 +563,7 @@ impl<'e> Group<'_, 'e> {
             // The creator has claimed its prefix in the bucket that it saw.
             if !ways.is_some_and(|(store, storage)| same_way(store, storage)) {
                 return Err(invalid(format!(
-                    "somebody has just changed the block-store `{}`: try again",
+                    "the block-store `{}` was changed concurrently: try again",
                     create.block_store
                 )));
             }
@@ -596,7 +599,7 @@ impl<'e> Group<'_, 'e> {
     /// Why the core refused the volume's first command, if it did.
     fn init_refused(&mut self, outcome: &Outcome) -> Option<String> {
         let Outcome::Item(item) = outcome else {
-            return Some("the volume can't be initialised".to_owned());
+            return Some("cannot initialize the volume".to_owned());
         };
         let error = self.items[*item].reply.error();
         if error == FsError::None {
@@ -605,7 +608,7 @@ impl<'e> Group<'_, 'e> {
         // The refused command moved a head that nobody must ever see.
         let volume = self.items.pop()?.volume;
         self.forget(volume);
-        Some(format!("the settings are refused: {error:?}"))
+        Some(format!("the settings were rejected: {error:?}"))
     }
 
     fn volume_update(&mut self, update: &v1::VolumeUpdate) -> Answer {

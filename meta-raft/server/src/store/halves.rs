@@ -162,7 +162,7 @@ pub(super) fn empty_unused(
         }
         tracing::info!(
             volume = known.record.name,
-            "removing what was replaced before this node stopped"
+            "removing records that were replaced before this node stopped"
         );
         let mut left = WriteBatch::default();
         left.delete_range_cf(family, from, to);

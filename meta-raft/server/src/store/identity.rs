@@ -76,7 +76,7 @@ impl Identity {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, OpenError> {
         serde_json::from_slice(bytes)
-            .map_err(|error| OpenError::Damaged(format!("the identity can't be read: {error}")))
+            .map_err(|error| OpenError::Damaged(format!("cannot read the identity: {error}")))
     }
 
     /// The identity that the directory's file tells, if it has one.

@@ -97,7 +97,7 @@ impl Tail {
         debug_assert!(
             self.last
                 .is_none_or(|last| last.index + 1 == entry.log_id.index),
-            "a hole after {:?}",
+            "a gap after {:?}",
             self.last
         );
         self.last = Some(entry.log_id);
@@ -255,7 +255,7 @@ impl LogStore {
         })?;
         let identity = match db.get(IDENTITY).map_err(damaged)? {
             Some(bytes) => Identity::decode(&bytes)?,
-            None if must_exist => return Err(damaged("it has lost its identity")),
+            None if must_exist => return Err(damaged("its identity is missing")),
             None => {
                 let identity = Identity::fresh(node);
                 db.put_opt(IDENTITY, identity.encode(), &synced())
@@ -589,7 +589,7 @@ fn load(db: &DB, seal: &Seal, cache_bytes: usize) -> Result<(Tail, u64), OpenErr
             .map_err(|why| damaged(format!("entry {index}: {why}")))?;
         if entry.log_id.index != index || tail.last.is_some_and(|last| last > entry.log_id) {
             return Err(damaged(format!(
-                "entry {index} says {} after {:?}",
+                "entry {index} has the id {} after {:?}",
                 entry.log_id, tail.last
             )));
         }

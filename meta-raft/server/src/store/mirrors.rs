@@ -112,7 +112,7 @@ impl State {
             let head_key = keys::head(volume);
             let Some(head) = view.get(&head_key)? else {
                 return Err(Corruption::Contradiction(format!(
-                    "volume {volume} has no head"
+                    "volume {volume} has no head record"
                 )));
             };
             let position =

@@ -107,7 +107,7 @@ impl Seal {
             body.truncate(length);
             Some(Cow::Owned(body))
         };
-        plain().ok_or("its seal is broken")
+        plain().ok_or("it cannot be decrypted")
     }
 
     /// Sees to it that the values in `ranges` are sealed with the first key, and that no file holds them in an earlier form. For a

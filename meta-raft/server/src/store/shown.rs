@@ -73,7 +73,7 @@ impl State {
             }
         }
         if written? {
-            tracing::info!(volume = self.name(volume), position = %standing.position, ?took, "kept what is complete, since it stands still");
+            tracing::info!(volume = self.name(volume), position = %standing.position, ?took, "saved a checkpoint of the complete position, which is not advancing");
         }
         Ok(())
     }
@@ -88,13 +88,14 @@ impl State {
     ) -> Result<bool, OpenError> {
         let free = statvfs(path.parent().unwrap_or(path))
             .map(|disk| disk.blocks_available() * disk.fragment_size())
-            .map_err(|error| OpenError::io("look for room")(error.into()))?;
-        let bytes = self.bytes().map_err(OpenError::io("look for room"))?;
+            .map_err(|error| OpenError::io("check free space")(error.into()))?;
+        let bytes = self.bytes().map_err(OpenError::io("check free space"))?;
         if free < 2 * bytes + ROOM {
             tracing::warn!(
                 volume = self.name(volume),
                 free,
-                "no room to keep what is complete on disk: after a restart of all nodes readers may wait"
+                "not enough free space for a checkpoint of the complete position: readers may \
+                 have to wait after all nodes restart"
             );
             return Ok(false);
         }
@@ -111,7 +112,9 @@ impl State {
         remove(path)?;
         fs::rename(&building, path)
             .and_then(|()| sync_directory(path.parent().unwrap_or(path)))
-            .map_err(OpenError::io("keep what is shown"))?;
+            .map_err(OpenError::io(
+                "save the checkpoint of the complete position",
+            ))?;
         Ok(true)
     }
 
@@ -144,7 +147,9 @@ impl State {
         generation.write(batch).map_err(OpenError::state)?;
         generation.flush().map_err(OpenError::state)?;
         drop(generation);
-        sync_tree(path).map_err(OpenError::io("keep what is shown"))?;
+        sync_tree(path).map_err(OpenError::io(
+            "save the checkpoint of the complete position",
+        ))?;
         Ok(true)
     }
 
@@ -153,7 +158,7 @@ impl State {
     pub(super) fn load_shown(&self) {
         self.pins().clear();
         let volumes = self.directory().shown().unwrap_or_else(|error| {
-            tracing::error!(%error, "what was shown can't be found");
+            tracing::error!(%error, "cannot find the checkpoints of complete positions");
             Vec::new()
         });
         for volume in volumes {
@@ -167,11 +172,11 @@ impl State {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::error!(volume = self.name(volume), %error, "what was shown is lost")
+                    tracing::error!(volume = self.name(volume), %error, "the checkpoint of the complete position is lost")
                 }
             }
             if let Err(error) = remove(&path) {
-                tracing::error!(volume = self.name(volume), %error, "what is not shown any more stays");
+                tracing::error!(volume = self.name(volume), %error, "cannot remove an obsolete checkpoint");
             }
         }
     }
@@ -190,13 +195,13 @@ impl State {
 
 fn remove(path: &Path) -> Result<(), OpenError> {
     match fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(OpenError::io("remove what was shown")(error))
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(OpenError::io(
+            "remove the checkpoint of the complete position",
+        )(error)),
         _ => Ok(()),
     }
 }
 
 fn unreadable(error: Corruption) -> OpenError {
-    bad("what is shown", error)
+    bad("the checkpoint of the complete position", error)
 }

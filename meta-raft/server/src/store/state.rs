@@ -728,7 +728,7 @@ impl State {
         drop(old);
         if let Err(error) = std::fs::remove_dir_all(&old_path) {
             // A reader still holds it, and RocksDB writes on: the next start removes what is left.
-            tracing::warn!(path = %old_path.display(), %error, "the replaced state stays for now");
+            tracing::warn!(path = %old_path.display(), %error, "cannot remove the replaced state database yet");
         }
         Ok(())
     }

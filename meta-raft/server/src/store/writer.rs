@@ -156,7 +156,7 @@ impl Batch {
         let result = match failed {
             Some(kind) => Err(std::io::Error::new(
                 *kind,
-                "an earlier write of the log failed",
+                "an earlier write to the log failed",
             )),
             None => shared.db.write_opt(batch, &options).map_err(io_error),
         };
@@ -166,10 +166,11 @@ impl Batch {
             match crate::room::is_full(&error.to_string()) {
                 true => tracing::error!(
                     %error,
-                    "the metadata disk is full; this node stops: make room and start it again, nothing is lost"
+                    "the metadata disk is full, so this node is stopping: free some space and \
+                     start it again; nothing is lost"
                 ),
                 false => {
-                    tracing::error!(%error, "the log can't be written; this node stops taking part")
+                    tracing::error!(%error, "cannot write the log; this node stops participating in Raft")
                 }
             }
             *failed = Some(error.kind());
@@ -207,7 +208,7 @@ impl Batch {
                 .db
                 .delete_file_in_range(entry_key(0), entry_key(upto.index))
         {
-            tracing::warn!(%error, "files of the purged log stay until the next compaction");
+            tracing::warn!(%error, "files of the purged log remain until the next compaction");
         }
         match self.stop.take() {
             Some(done) => {

@@ -160,7 +160,7 @@ impl State {
         let (parked, is_attached) = (&self.parked, self.line().is_some());
         let detail = match self.phase {
             Phase::Broken => self.trouble.clone(),
-            _ => "the leader does not answer".to_owned(),
+            _ => "the leader does not respond".to_owned(),
         };
         let refused = self.refused.clone();
         let deadline = match &refused {
@@ -187,7 +187,7 @@ impl State {
                     format!("{detail}, or another client cannot flush its data")
                 }
                 0 => detail.clone(),
-                _ => "another client has yet to store what it has written".to_owned(),
+                _ => "another client has not flushed its writes yet".to_owned(),
             };
             if sent_mutation {
                 pending.given_up = true;

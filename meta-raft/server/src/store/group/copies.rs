@@ -179,7 +179,8 @@ impl Group<'_, '_> {
             && !is_needless(&known.copies, kept)
         {
             let target = position(known.copies.target);
-            tracing::warn!(volume = known.record.name, segment = segment.0, %target, "what this position refers to is gone: a later one is to be complete next");
+            tracing::warn!(volume = known.record.name, segment = segment.0, %target, "objects that this position refers to no longer exist; a later position becomes \
+                 the target");
             give_up_target(&mut known.copies);
         }
         self.leave_gap(volume, position(kept.since), freed);
@@ -219,7 +220,8 @@ impl Group<'_, '_> {
             let same = storage.is_some_and(|storage| storage.uuid == own.uuid);
             if known.record.mirror.is_none() && !same {
                 return Err(invalid(
-                    "the volume is written here: its objects can't move to another bucket",
+                    "this cluster is the volume's source, so its objects cannot move to another \
+                     bucket",
                 ));
             }
             known.record.block_store = store_followed(&known.record, Some(own));
@@ -253,7 +255,7 @@ impl Group<'_, '_> {
         let known = self.memory.known(volume)?;
         let state = &mut known.copies;
         if state.walk == 0 || state.walk != needed.walk {
-            return Err(invalid("that walk is over"));
+            return Err(invalid("that scan has finished"));
         }
         let first = state.first_walk;
         let walked = state.walked;
@@ -345,7 +347,7 @@ impl Group<'_, '_> {
                     volume = self.name(volume),
                     segment = segment.0,
                     why = bad.reason,
-                    "a segment can't be copied"
+                    "a segment cannot be copied"
                 );
                 let quarantined = v1::MissingSegment {
                     quarantine: bad.reason.clone(),
@@ -373,7 +375,7 @@ impl Group<'_, '_> {
             tracing::warn!(
                 volume = self.name(volume),
                 segment = segment.0,
-                "an object of this region's bucket is gone or bad; it is copied again"
+                "an object in the replica bucket is missing or corrupt; copying it again"
             );
             let missing = v1::MissingSegment {
                 replace: lost.replace,

@@ -83,7 +83,7 @@ impl<'e> Group<'_, 'e> {
     fn stop_following(&mut self, volume: VolumeId, why: String, reloads: bool) -> Answer {
         let known = self.memory.known(volume)?;
         let Some(mirror) = &mut known.record.mirror else {
-            return Err(invalid("the volume is no mirror"));
+            return Err(invalid("the volume is not a mirror"));
         };
         if mirror.state() == MirrorState::Loading {
             return Err(invalid("the volume is being loaded"));
@@ -92,7 +92,7 @@ impl<'e> Group<'_, 'e> {
         if reloads {
             tracing::info!(volume = name, why, "the mirror will be loaded again");
         } else {
-            tracing::error!(volume = name, why, "the mirror of this volume stops");
+            tracing::error!(volume = name, why, "the mirror of this volume has stopped");
         }
         mirror.set_state(MirrorState::Stopped);
         mirror.followed = false;
@@ -199,7 +199,7 @@ impl<'e> Group<'_, 'e> {
                     false => "is a mirror of",
                 };
                 return Err(invalid(format!(
-                    "the volume {who} {}/{}: it is not this cluster's to hand over",
+                    "the volume {who} {}/{}, so this cluster cannot hand it over",
                     mirror.source, mirror.volume
                 )));
             }
@@ -242,11 +242,11 @@ impl<'e> Group<'_, 'e> {
         let (head, time_before) = (known.digest.position, known.digest.time);
         // What a changelog reader sees decides alone, so that it can tell whether this took effect.
         if head != at || promote.epoch <= head.epoch.0 {
-            return Err(invalid(format!("the mirror is at {head} and not at {at}")));
+            return Err(invalid(format!("the mirror is at {head}, not at {at}")));
         }
         let whole = |mirror: &mut v1::MirrorOf| mirror.state() != MirrorState::Loading;
         let Some(mirror) = known.record.mirror.take_if(whole) else {
-            return Err(invalid("the volume is no mirror, or is being loaded"));
+            return Err(invalid("the volume is not a mirror, or is being loaded"));
         };
         if mirror.prefix != known.record.name {
             known.record.prefix.clone_from(&mirror.prefix);
@@ -288,7 +288,7 @@ impl<'e> Group<'_, 'e> {
         if self.destroyed.contains(&volume) || self.swapped.contains(&volume) {
             // By the same entry: its records are removed behind everything else that the group writes.
             return Err(invalid(
-                "the volume has just been destroyed or loaded: ask again",
+                "the volume has just been destroyed or loaded: try again",
             ));
         }
         if let Some(other) = self.named_so(begin) {
@@ -300,8 +300,8 @@ impl<'e> Group<'_, 'e> {
             Some(Some(known)) => known.load.max(known.loading) + 1,
             Some(None) => {
                 return Err(invalid(format!(
-                    "volume {volume} exists in this cluster and is no mirror: a mirrored volume keeps its id, so that this one \
-                     would have to be destroyed first"
+                    "volume {volume} exists in this cluster and is not a mirror: a mirrored \
+                     volume keeps its id, so the existing volume would have to be destroyed first"
                 )));
             }
         };
@@ -370,7 +370,7 @@ impl<'e> Group<'_, 'e> {
         let incoming = self.memory.known(volume)?.incoming.as_mut();
         incoming
             .filter(|incoming| incoming.record.load == load)
-            .ok_or_else(|| invalid(format!("load {load} is not under way")))
+            .ok_or_else(|| invalid(format!("load {load} is not in progress")))
     }
 
     pub(super) fn load(&mut self, load: &v1::MirrorLoad) -> Answer {
@@ -378,7 +378,7 @@ impl<'e> Group<'_, 'e> {
         let incoming = self.loading(volume, load.load)?;
         let (part, parts) = (load.part, incoming.record.parts);
         if part != parts {
-            return Err(invalid(format!("part {part} came instead of {parts}")));
+            return Err(invalid(format!("received part {part} instead of {parts}")));
         }
         let (from, to) = keys::volume_range(volume);
         let head = keys::head(volume);
@@ -386,7 +386,7 @@ impl<'e> Group<'_, 'e> {
             |record: &v1::StoredRecord| from <= record.key && record.key < to && record.key != head;
         if !load.records.iter().all(fits) {
             return Err(invalid(
-                "a record of another volume, or the head, which comes last",
+                "received a record of another volume, or the head record before the end",
             ));
         }
         incoming.record.parts += 1;
@@ -418,12 +418,12 @@ impl<'e> Group<'_, 'e> {
         let sums = incoming.sums.clone();
         if end.digest != sums.total().to_le_bytes()[..] {
             return Err(invalid(
-                "the records that arrived are not those that were sent",
+                "the received records differ from those that were sent",
             ));
         }
         let key = keys::head(volume);
         let head = HeadRecord::decode(&key, &end.head)
-            .map_err(|error| invalid(format!("the head that arrived: {error}")))?;
+            .map_err(|error| invalid(format!("the received head record is invalid: {error}")))?;
         let begin = incoming.record.begin.clone().unwrap_or_default();
         if let Some(other) = self.named_so(&begin) {
             return Err(Refused(LocalReply::VolumeExists(other)));
@@ -438,7 +438,7 @@ impl<'e> Group<'_, 'e> {
         let mut slots = before.slots;
         for slot in slots.values_mut() {
             // Its own mirrors have another history, or other places of it.
-            "the volume was loaded anew".clone_into(&mut slot.invalid);
+            "the volume was reloaded".clone_into(&mut slot.invalid);
             self.put_local(&local::slot(volume, &slot.name), &slot.encode_to_vec());
         }
         self.memory.dirty.remove(&volume);

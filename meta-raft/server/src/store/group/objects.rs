@@ -12,10 +12,10 @@ use crate::store::objects::{self, Objects};
 impl Group<'_, '_> {
     pub(super) fn object_put(&mut self, index: u64, put: &v1::ObjectPut) -> Answer {
         let Some(object) = &put.object else {
-            return Err(invalid("no object is named"));
+            return Err(invalid("no object was specified"));
         };
         let Some(kind) = objects::kind(object) else {
-            return Err(invalid("this build does not know the object's kind"));
+            return Err(invalid("this build does not support this kind of object"));
         };
         let known = self.memory.objects.get(kind, &object.name);
         match known.map_or(0, |known| known.revision) {
@@ -25,7 +25,7 @@ impl Group<'_, '_> {
             _ => {
                 let name = &object.name;
                 return Err(invalid(format!(
-                    "somebody else has just changed the {kind} `{name}`: look at it and try again"
+                    "the {kind} `{name}` was changed concurrently: check it and try again"
                 )));
             }
         }

@@ -18,12 +18,14 @@ impl Group<'_, '_> {
         let known = self.memory.known(volume)?;
         let handed_over = known.record.mirror.as_ref();
         let Some(was) = handed_over.filter(|mirror| mirror.was_handed_over()) else {
-            return Err(invalid("the volume was taken back, or follows already"));
+            return Err(invalid(
+                "the volume was taken back, or already follows a source",
+            ));
         };
         let here = known.digest.position;
         let at = rejoin.at.map(Position::from).unwrap_or_default();
         if at != here {
-            return Err(invalid(format!("the volume is at {here}, and not at {at}")));
+            return Err(invalid(format!("the volume is at {here}, not at {at}")));
         }
         // Not the number of the time as a source: sessions and leases of that are over.
         let load = was.load.max(was.loading) + 1;
@@ -31,7 +33,8 @@ impl Group<'_, '_> {
         let bucket = |of: &Option<v1::StorageConfig>| of.as_ref().map(|it| it.uuid.clone());
         if known.lacks_any() && bucket(&known.record.second) != bucket(&record.second) {
             return Err(invalid(
-                "this region's bucket lacks objects that are in another one than the source's",
+                "this region's bucket lacks objects that are stored in a bucket other than the \
+                 source's",
             ));
         }
         // The source was a mirror of this: nobody would ever report to its slot again.

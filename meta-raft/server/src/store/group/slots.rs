@@ -84,7 +84,7 @@ impl Group<'_, '_> {
                         volume = known.record.name,
                         slot = slot.name,
                         why,
-                        "a mirror's slot is no longer kept"
+                        "the log is no longer retained for a mirror's slot"
                     );
                     slot.invalid.clone_from(why);
                 }
@@ -94,7 +94,7 @@ impl Group<'_, '_> {
                 self.delete_local(&local::slot(volume, &change.name));
                 return Ok(LocalReply::Done);
             }
-            None => return Err(invalid("this build does not know the change")),
+            None => return Err(invalid("this build does not support the change")),
         }
         self.put_slot(slot, false)
     }
