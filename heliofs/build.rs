@@ -25,8 +25,8 @@ fn main() {
 
 /// The commit of the workspace's own repository, with `-dirty` if the sources differ from it.
 fn checked_out() -> Option<String> {
-    // Git would otherwise find a repository that merely encloses an unpacked source tarball.
-    if !Path::new(ROOT).join(".git").exists() {
+    // A prefix means that git has found a repository that merely encloses a source tarball.
+    if !git(&["rev-parse", "--show-prefix"])?.is_empty() {
         return None;
     }
     // A repository without this file in its HEAD is somebody else's.
