@@ -3,9 +3,7 @@
 pub(crate) mod buckets;
 pub(crate) mod connect;
 pub(crate) mod control;
-pub(crate) mod deployment;
 pub(crate) mod known_nodes;
-pub(crate) mod lookup;
 pub(crate) mod mounts;
 pub(crate) mod nodes;
 pub(crate) mod passphrase;
@@ -14,4 +12,5 @@ pub(crate) mod regions;
 pub(crate) mod saved;
 pub(crate) mod storage;
 
+pub(crate) use heliofs_admin::volume::{deployment, lookup};
 pub(crate) use heliofs_sdk::internal::{health, readdress};

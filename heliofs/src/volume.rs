@@ -1,16 +1,39 @@
-//! What several commands do with a volume once they have reached it.
+//! Flags and conversions that several commands on a volume share.
 
-pub(crate) mod cloner;
 pub(crate) mod comparison;
-pub(crate) mod configure;
 pub(crate) mod create;
-pub(crate) mod dump_file;
-pub(crate) mod extents;
 pub(crate) mod fencing;
 pub(crate) mod gateway_keys;
-pub(crate) mod guard;
-pub(crate) mod holders;
 pub(crate) mod read_only_credentials;
-pub(crate) mod segments;
-pub(crate) mod snapshots;
-pub(crate) mod unstored;
+
+use blockstore::KeyOpener;
+use heliofs_admin::volume::{ClusterAccess, Lazy};
+pub(crate) use heliofs_admin::volume::{dump_file, extents, guard, holders, segments, unstored};
+use serde::Serialize;
+
+pub(crate) use crate::commands::config as configure;
+use crate::show::failure::{Outcome, While};
+use crate::show::output;
+use crate::target::connect::Access;
+use crate::target::passphrase::PassphraseSource;
+
+/// Prints the result of an operation for `--json`. Going through a `Value` sorts the keys.
+pub(crate) fn print_result(result: &impl Serialize) -> Outcome {
+    output::print_json(&serde_json::to_value(result).while_("encode JSON")?)
+}
+
+/// The passphrase or key, which is read only if the volume turns out to be encrypted.
+pub(crate) fn volume_key(source: &PassphraseSource) -> Lazy<KeyOpener> {
+    let source = source.clone();
+    Lazy::with(move || source.required())
+}
+
+/// The token and CA for another cluster, which are read only if that cluster is contacted.
+pub(crate) fn other_cluster(access: Access) -> Lazy<ClusterAccess> {
+    Lazy::with(move || {
+        Ok(ClusterAccess {
+            token: access.token()?,
+            options: access.options()?,
+        })
+    })
+}

@@ -25,6 +25,11 @@ pub trait Stage: Send + Sync {
 
     /// The stage has `amount` more units than was known.
     fn extend(&self, amount: u64);
+
+    /// The stage is waiting for what `text` says. This matters only to somebody who watches it.
+    fn waiting(&self, text: &str) {
+        tracing::debug!("{text}");
+    }
 }
 
 /// Ignores progress, and logs notes.

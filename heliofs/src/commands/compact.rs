@@ -1,25 +1,16 @@
-//! `heliofs compact`: copies what lives in sparse segments together, now and as fast as the bucket takes it. Mounts do the same
-//! in the background, slowly.
+//! `heliofs compact`: rewrites sparse segments now, which mounts otherwise do slowly.
 
-use std::time::Duration;
-
-use blockstore::{SegmentStore, StoreOptions};
 use clap::Args;
-use fuse_client::compact::{self, Compacted, Compactor};
-use fuse_client::write::segment_ids::SegmentIds;
-use heliofs_proto::v1::SegmentState;
-use serde_json::json;
+use heliofs_admin::volume::compact::{self, CompactOptions};
+use heliofs_proto::ids::Ino;
 
 use crate::show::failure::{Failure, Outcome};
+use crate::show::output;
+use crate::show::progress::Bars;
 use crate::show::units::{self, show_size};
-use crate::show::{output, progress};
 use crate::target::connect::Access;
-use crate::target::lookup;
 use crate::target::passphrase::PassphraseSource;
-use crate::volume::segments;
-
-/// Segments whose extents are looked for in one pass over the metadata.
-const BATCH: usize = 512;
+use crate::volume::{print_result, volume_key};
 
 /// Which volume, and what counts as sparse.
 #[derive(Args)]
@@ -29,12 +20,12 @@ pub(crate) struct Options {
     /// helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]
     #[arg(value_name = "META-URL")]
     url: String,
-    /// The volume.
+    /// The volume's name.
     name: Option<String>,
-    /// Compacts segments of which at most this part lives.
+    /// Compact segments in which at most this percentage of the data is live.
     #[arg(long, default_value_t = 70, value_name = "PERCENT", value_parser = clap::value_parser!(u32).range(1..=99))]
     live_percent: u32,
-    /// Bytes to write per second at most. 0: no limit.
+    /// Maximum bytes written per second. 0 means no limit.
     #[arg(long, value_parser = units::parse_size, default_value = "0", value_name = "SIZE")]
     limit: u64,
     #[command(flatten)]
@@ -45,91 +36,28 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
-    let volume = lookup::find(&target.cluster, &target.volume).await?;
-    lookup::not_a_mirror(&volume)?;
-    let storage = volume.storage.clone().unwrap_or_default();
-    segments::bucket(&storage, lookup::prefix(&volume)).await?;
-    let store_options = StoreOptions {
-        deadline: Duration::from_secs(30),
-        cache_uploads: false,
-        opener: match storage.encryption {
-            Some(_) => Some(options.passphrase.required()?),
-            None => None,
-        },
-        ..StoreOptions::default()
+    let options = CompactOptions {
+        live_percent: options.live_percent,
+        bytes_per_second: options.limit,
+        key: Some(volume_key(&options.passphrase)),
     };
-    let session = target.session(false).await?;
-    let store = SegmentStore::open(
-        &storage,
-        lookup::prefix(&volume),
-        session.volume_id(),
-        store_options,
-    );
-    let outcome = match store {
-        Ok(store) => {
-            let compactor = Compactor {
-                session: &session,
-                store: &store,
-                ids: &SegmentIds::default(),
-                segment_bytes: storage.segment_bytes,
-                bytes_per_second: options.limit,
-                leased: None,
-            };
-            all(&compactor, options.live_percent, json).await
-        }
-        Err(error) => Err(error.into()),
-    };
-    session.detach().await;
-    let done = outcome?;
+    let done = compact::compact(&target, &options, &Bars { json }).await?;
     if json {
-        output::print_json(&json!({
-            "segments": done.segments,
-            "moved_bytes": done.moved_bytes,
-            "written_segments": done.written_segments,
-            "written_bytes": done.written_bytes,
-            "unreadable_extents": done.unreadable.len(),
-        }))?;
+        print_result(&done)?;
     } else {
         output::line(format_args!(
-            "moved {} out of {} sparse segments into {} new ones; the old objects go after the deletion grace",
+            "moved {} out of {} sparse segments into {} new ones; the old objects are deleted after the deletion grace",
             show_size(done.moved_bytes),
             done.segments,
             done.written_segments
         ))?;
     }
-    match done.unreadable.first() {
+    match done.first_unreadable {
         None => Ok(()),
-        Some((ino, _, why)) => Err(Failure::new(format!(
-            "{} extents could not be read and stay where they are, the first of inode {ino}: {why}",
-            done.unreadable.len()
+        Some((Ino(ino), why)) => Err(Failure::new(format!(
+            "{} extents could not be read and were not moved; the first belongs to inode {ino}: {why}",
+            done.unreadable_extents
         ))
-        .hint("`heliofs fsck --level data` names the files")),
+        .hint("`heliofs fsck --level data` lists the affected files")),
     }
-}
-
-async fn all(compactor: &Compactor<'_>, live_percent: u32, json: bool) -> Outcome<Compacted> {
-    let live = segments::live(compactor.session, 0).await?;
-    let sparse: Vec<u64> = compact::sparse(&live, live_percent).into_iter().collect();
-    let bar = progress::bar("compact", sparse.len() as u64, false, json);
-    let mut total = Compacted::default();
-    for batch in sparse.chunks(BATCH) {
-        let done = compactor.compact(batch).await.map_err(Failure::new)?;
-        total.segments += done.segments;
-        total.moved_bytes += done.moved_bytes;
-        total.written_segments += done.written_segments;
-        total.written_bytes += done.written_bytes;
-        total.unreadable.extend(done.unreadable);
-        bar.inc(batch.len() as u64);
-    }
-    bar.finish_and_clear();
-    // Deleted between listing and reading, since nothing refers to them any more: no damage.
-    let mut unreadable = Vec::new();
-    for found in std::mem::take(&mut total.unreadable) {
-        let state = segments::states(compactor.session, &[found.1.segment]).await?;
-        if state == [SegmentState::Live] {
-            unreadable.push(found);
-        }
-    }
-    total.unreadable = unreadable;
-    Ok(total)
 }

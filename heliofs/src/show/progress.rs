@@ -51,6 +51,10 @@ impl Stage for Bar {
     fn extend(&self, amount: u64) {
         self.0.inc_length(amount);
     }
+
+    fn waiting(&self, text: &str) {
+        self.0.println(text);
+    }
 }
 
 impl Drop for Bar {

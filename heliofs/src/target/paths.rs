@@ -1,22 +1,12 @@
 //! From paths that a user types to volumes and inodes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use bytes::Bytes;
-use heliofs_proto::v1::Attr;
-use meta_client::Session;
+pub(crate) use heliofs_admin::volume::paths::{Place, walk};
 
 use crate::show::failure::{Failure, Outcome};
 use crate::target::connect::{Access, Target};
 use crate::target::mounts;
-
-/// A path inside a volume.
-pub(crate) struct Place {
-    /// As it was typed.
-    pub(crate) shown: String,
-    /// From the volume's root, "" being the root.
-    pub(crate) inside: PathBuf,
-}
 
 /// Sorts paths by the volume they are in: `helio://…/VOLUME PATH…`, or paths in mounts.
 pub(crate) fn places(access: &Access, paths: &[String]) -> Outcome<Vec<(Target, Vec<Place>)>> {
@@ -24,15 +14,12 @@ pub(crate) fn places(access: &Access, paths: &[String]) -> Outcome<Vec<(Target, 
         && url.starts_with("helio://")
     {
         if rest.is_empty() {
-            return Err(
-                Failure::usage("no path is named").hint(format!("{url} PATH; / is the root"))
-            );
+            return Err(Failure::usage("no path was given").hint(format!(
+                "write {url} PATH, where / is the root of the volume"
+            )));
         }
         let target = access.target(url, None)?;
-        let places = rest.iter().map(|path| Place {
-            shown: path.clone(),
-            inside: PathBuf::from(path.trim_matches('/')),
-        });
+        let places = rest.iter().map(|path| Place::new(path));
         return Ok(vec![(target, places.collect())]);
     }
     let mut found: Vec<(String, Target, Vec<Place>)> = Vec::new();
@@ -54,12 +41,4 @@ pub(crate) fn places(access: &Access, paths: &[String]) -> Outcome<Vec<(Target, 
         .into_iter()
         .map(|(_, target, places)| (target, places))
         .collect())
-}
-
-/// The inode at a path inside the volume.
-pub(crate) async fn walk(session: &Session, inside: &Path) -> Outcome<Option<Attr>> {
-    let path = Bytes::copy_from_slice(inside.as_os_str().as_encoded_bytes());
-    let components = inside.components().count();
-    let (attrs, _) = session.walk(path).await?;
-    Ok(attrs.into_iter().nth(components))
 }

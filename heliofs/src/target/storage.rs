@@ -1,15 +1,14 @@
-//! A bucket as operators name it: its kind, its address and its keys, or its block store.
+//! The flags that name a bucket's type and its credentials.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use blockstore::StoreOptions;
 use clap::{Args, ValueEnum};
-use heliofs_proto::v1::admin_object::Is;
-use heliofs_proto::v1::{AdminObject, StorageConfig};
-use meta_client::{Cluster, ClusterError};
+use heliofs_admin::volume::Lazy;
+use heliofs_admin::volume::storage::{Compression, StorageKind};
+pub(crate) use heliofs_admin::volume::storage::{block_store, place, store_options};
+use heliofs_proto::v1::BucketCredentials;
 
-use crate::show::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome};
 use crate::target::passphrase::read_private;
 
 /// Where objects can be.
@@ -17,15 +16,42 @@ use crate::target::passphrase::read_private;
 pub(crate) enum Storage {
     /// A directory, which all mounts must reach under the same path.
     File,
-    /// Amazon S3 or any server that speaks it.
+    /// Amazon S3 or a compatible server.
     S3,
 }
 
 impl Storage {
     pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::File => "file",
-            Self::S3 => "s3",
+        StorageKind::from(self).name()
+    }
+}
+
+impl From<Storage> for StorageKind {
+    fn from(storage: Storage) -> Self {
+        match storage {
+            Storage::File => Self::File,
+            Storage::S3 => Self::S3,
+        }
+    }
+}
+
+/// How objects are compressed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum Compress {
+    /// No compression.
+    None,
+    /// Faster.
+    Lz4,
+    /// Smaller objects.
+    Zstd,
+}
+
+impl From<Compress> for Compression {
+    fn from(compress: Compress) -> Self {
+        match compress {
+            Compress::None => Self::None,
+            Compress::Lz4 => Self::Lz4,
+            Compress::Zstd => Self::Zstd,
         }
     }
 }
@@ -33,15 +59,16 @@ impl Storage {
 /// The keys of a bucket, never only in argv.
 #[derive(Args, Clone, Default)]
 pub(crate) struct Keys {
-    /// Else HELIOFS_ACCESS_KEY, ACCESS_KEY or AWS_ACCESS_KEY_ID. Without any, each mount uses the AWS_* variables or the role that it
-    /// finds where it runs. Profiles and SSO in ~/.aws are not read.
+    /// The bucket's access key [default: HELIOFS_ACCESS_KEY, ACCESS_KEY or AWS_ACCESS_KEY_ID].
+    /// Without credentials, each mount uses the AWS_* variables or the IAM role of its host.
+    /// Profiles and SSO settings in ~/.aws are not read.
     #[arg(long, value_name = "KEY")]
     access_key: Option<String>,
-    /// Everybody on this machine can read it in the process list: better HELIOFS_SECRET_KEY, SECRET_KEY,
-    /// AWS_SECRET_ACCESS_KEY or --secret-key-file.
+    /// The bucket's secret key. Other users can see it in the process list, so prefer
+    /// --secret-key-file, HELIOFS_SECRET_KEY, SECRET_KEY or AWS_SECRET_ACCESS_KEY.
     #[arg(long, value_name = "KEY", conflicts_with = "secret_key_file")]
     secret_key: Option<String>,
-    /// File that holds the secret key, readable by its owner only.
+    /// File with the secret key. It must be readable only by its owner.
     #[arg(long, value_name = "FILE")]
     secret_key_file: Option<PathBuf>,
 }
@@ -59,6 +86,12 @@ impl Keys {
     /// Whether anything was given on the command line.
     pub(crate) fn given(&self) -> bool {
         self.access_key.is_some() || self.secret_key.is_some() || self.secret_key_file.is_some()
+    }
+
+    /// The credentials, which are looked up when an operation needs them.
+    pub(crate) fn lazy(&self) -> Lazy<BucketCredentials> {
+        let keys = self.clone();
+        Lazy::with(move || keys.find().map(credentials))
     }
 
     /// Access key and secret key, both or neither.
@@ -82,16 +115,24 @@ impl Keys {
         };
         match (access, secret) {
             (Some(access), Some(_)) if is_temporary(&access) => Err(Failure::new(
-                "these keys are temporary: they expire, and the cluster would keep them for all mounts",
+                "these credentials are temporary: they expire, but the cluster would store them for all mounts",
             )
-            .hint("use permanent keys; or none, so that each mount uses the role or the AWS_* variables that it finds where it runs")),
+            .hint("use permanent credentials, or pass none so that each mount uses the IAM role or the AWS_* variables of its host")),
             (Some(access), Some(secret)) => Ok((access, secret)),
             (None, None) => Ok((String::new(), String::new())),
             (Some(_), None) => Err(Failure::usage("an access key without a secret key")
-                .hint("give the secret in SECRET_KEY or with --secret-key-file")),
+                .hint("pass the secret key in SECRET_KEY or with --secret-key-file")),
             (None, Some(_)) => Err(Failure::usage("a secret key without an access key")
-                .hint("give --access-key or ACCESS_KEY")),
+                .hint("pass --access-key or set ACCESS_KEY")),
         }
+    }
+}
+
+/// Names the parts of a pair that [`Keys::find`] returned.
+pub(crate) fn credentials((access_key, secret_key): (String, String)) -> BucketCredentials {
+    BucketCredentials {
+        access_key,
+        secret_key,
     }
 }
 
@@ -100,51 +141,4 @@ fn is_temporary(access_key: &str) -> bool {
     let says = |name: &str| std::env::var(name).unwrap_or_default();
     access_key.starts_with("ASIA")
         || (!says("AWS_SESSION_TOKEN").is_empty() && says("AWS_ACCESS_KEY_ID") == access_key)
-}
-
-pub(crate) fn store_options() -> StoreOptions {
-    StoreOptions {
-        // A person waits; a server that is up answers at once.
-        deadline: Duration::from_secs(10),
-        attempt_timeout: Duration::from_secs(5),
-        memory_cache_bytes: 0,
-        ..StoreOptions::default()
-    }
-}
-
-/// A bucket as it is stored: a directory without regard to where the command runs.
-pub(crate) fn place(storage: &str, bucket: &str) -> Outcome<String> {
-    if storage != Storage::File.name() {
-        return Ok(bucket.to_owned());
-    }
-    if bucket.contains("://") && !bucket.starts_with("file://") {
-        return Err(Failure::usage(format!(
-            "{bucket} is no directory, and the storage is `file`"
-        ))
-        .hint("object stores need --storage s3"));
-    }
-    let path = std::path::absolute(bucket.strip_prefix("file://").unwrap_or(bucket))
-        .while_(format_args!("use {bucket} as a bucket"))?;
-    Ok(path.to_string_lossy().into_owned())
-}
-
-/// A block store with its keys.
-pub(crate) async fn block_store(
-    cluster: &Cluster,
-    code: &str,
-) -> Outcome<(AdminObject, StorageConfig)> {
-    let missing = || {
-        Failure::new(format!("there is no block-store `{code}`"))
-            .hint("`heliofs admin list block-store` shows them, `heliofs admin create` makes one")
-    };
-    let found = match cluster.block_stores(Some(code)).await {
-        Err(ClusterError::NotFound(_)) => return Err(missing()),
-        found => found?,
-    };
-    let object = found.into_iter().next().ok_or_else(missing)?;
-    let storage = match &object.is {
-        Some(Is::BlockStore(store)) => store.storage.clone().unwrap_or_default(),
-        _ => return Err(missing()),
-    };
-    Ok((object, storage))
 }

@@ -1,0 +1,60 @@
+//! Copies a file or a tree within a volume by sharing its data: no object is read or written.
+//!
+//! The copy is put together below a hidden name and gets its own at the end: it appears whole or not at all. It is no snapshot: what is
+//! changed in the source meanwhile may be copied in its old or its new form, file by file.
+
+pub(super) mod cloner;
+
+use std::path::Path;
+
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, ErrorKind, Result};
+use serde::Serialize;
+
+use self::cloner::{Cloner, Kind};
+use crate::progress::Progress;
+
+/// What [`clone`] copied.
+#[derive(Clone, Copy, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Cloned {
+    /// The number of files, directories and links.
+    pub entries: u64,
+    /// The size of the files.
+    pub bytes: u64,
+}
+
+/// Fails unless this process may clone. [`clone`] checks this too.
+pub fn require_root() -> Result<()> {
+    if nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+    Err(
+        Error::new("clone must run as root, because it preserves owners and checks no permissions")
+            .with_kind(ErrorKind::PermissionDenied)
+            .hint("`cp --reflink=auto` also shares the data of single files"),
+    )
+}
+
+/// Copies the file or tree at `from` to `to`. Both are relative to the volume's root, without a
+/// leading slash.
+///
+/// # Errors
+///
+/// Fails unless the process runs as root, if `from` or the parent of `to` is missing, if `to`
+/// exists, and if a mount cannot flush data that was closed before this call.
+pub async fn clone(
+    target: &Target,
+    from: &Path,
+    to: &Path,
+    progress: &dyn Progress,
+) -> Result<Cloned> {
+    require_root()?;
+    let session = target.session(false).await?;
+    let cloner = Cloner::new(&session, Kind::Clone, progress);
+    let outcome = cloner.run(from, to).await;
+    let (entries, bytes) = cloner.copied();
+    drop(cloner);
+    session.detach().await;
+    outcome.map(|()| Cloned { entries, bytes })
+}

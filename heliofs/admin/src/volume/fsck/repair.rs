@@ -1,0 +1,209 @@
+//! Repairs damage: from a second bucket, and from what the bucket and disk caches still hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::cache::slots;
+use blockstore::{Bucket, DiskCacheOptions, Kind, SegmentStore, StoreOptions};
+use heliofs_cache::dirty;
+use heliofs_proto::ids::SegmentId;
+use heliofs_proto::v1::{self, SegmentState};
+use heliofs_sdk::{Error, Result};
+use heliofs_vfs::compact::Compactor;
+use heliofs_vfs::write::segment_ids::SegmentIds;
+use meta_client::Region;
+
+use super::findings::Findings;
+use super::{Repair, Run};
+use crate::progress::Unit;
+use crate::volume::segments;
+use crate::volume::shared::access::key_for;
+
+/// The other bucket, if one is named.
+pub(super) fn second(
+    options: &Repair,
+    storage: &v1::StorageConfig,
+    prefix: &str,
+) -> Result<Option<Bucket>> {
+    let Some(bucket) = &options.second_bucket else {
+        return Ok(None);
+    };
+    let (access_key, secret_key) = match &options.second_credentials {
+        Some(given) => (given.access_key.clone(), given.secret_key.clone()),
+        None => (storage.access_key.clone(), storage.secret_key.clone()),
+    };
+    let local = bucket.starts_with('/') || bucket.starts_with("file://");
+    let storage = v1::StorageConfig {
+        storage: if local { "file" } else { "s3" }.to_owned(),
+        bucket: bucket.clone(),
+        access_key,
+        secret_key,
+        ..v1::StorageConfig::default()
+    };
+    let options = StoreOptions {
+        deadline: Duration::from_secs(30),
+        memory_cache_bytes: 0,
+        ..StoreOptions::default()
+    };
+    Ok(Some(Bucket::open(&storage, prefix, &options)?))
+}
+
+/// A bucket that was emptied has lost its marker, too. Nothing of another volume is in it then.
+pub(super) async fn claim_emptied(
+    storage: &v1::StorageConfig,
+    prefix: &str,
+    epoch: u32,
+) -> Result<()> {
+    let options = StoreOptions {
+        deadline: Duration::from_secs(30),
+        memory_cache_bytes: 0,
+        ..StoreOptions::default()
+    };
+    blockstore::object::create_bucket(storage, &options).await?;
+    let bucket = Bucket::open(storage, prefix, &options)?;
+    match bucket.check_marker(&storage.uuid).await {
+        Err(error) if error.kind() == Kind::NotFound && bucket.epoch().await? <= epoch => {
+            tracing::warn!("the bucket has no marker, so it is created again");
+            Ok(bucket.claim_marker(&storage.uuid).await?)
+        }
+        // What is wrong with it is told by who opens it.
+        _ => Ok(()),
+    }
+}
+
+/// Settles the dirty segments that the bucket has; with `all` the others, too.
+pub(super) async fn settle_dirty(region: &Region, bucket: &Bucket, all: bool) -> Result<()> {
+    dirty::settle_uploaded(region, bucket).await?;
+    let mut listed = dirty::settle(region, Vec::new()).await?;
+    if all && listed.groups.iter().any(|group| group.writeback) {
+        return Err(Error::new(
+            "the volume has a proxy group with writeback, whose new segments would be given up too",
+        )
+        .hint(
+            "first run `heliofs admin update volume-proxy-group META-URL VOLUME/GROUP --no-writeback`",
+        ));
+    }
+    while all && !listed.segments.is_empty() {
+        listed = dirty::settle(region, listed.segments).await?;
+    }
+    Ok(())
+}
+
+impl Run<'_> {
+    /// Puts whole objects back that the other bucket has.
+    pub(super) async fn fetch(&self, second: &Bucket, findings: &mut Findings) -> Result<()> {
+        let ids: Vec<u64> = findings.damages.iter().map(|damage| damage.id).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let live = segments::live(self.session, 0).await?;
+        let known: BTreeMap<u64, v1::Segment> = live
+            .into_iter()
+            .map(|segment| (segment.id, segment))
+            .collect();
+        let bar = self
+            .progress
+            .stage("from the other bucket", ids.len() as u64, Unit::Items);
+        for damage in &mut findings.damages {
+            bar.advance(1);
+            // One that was freed meanwhile is not brought back.
+            let Some(segment) = known.get(&damage.id) else {
+                continue;
+            };
+            let name = SegmentId(segment.id).object_name();
+            let object = match second.get_about(&name, segment.length).await {
+                Ok(object) => object,
+                Err(error) if error.kind() == Kind::NotFound => continue,
+                Err(error) => return Err(error.into()),
+            };
+            if object.len() as u64 != segment.length
+                || crc32fast::hash(&object) != segment.checksum
+                || segments::states(self.session, &[segment.id]).await? != [SegmentState::Live]
+            {
+                continue;
+            }
+            self.bucket.put(&name, object).await?;
+            damage.healed = true;
+            findings.repaired_bytes += segment.length;
+        }
+        Ok(())
+    }
+
+    /// Lets files follow what can still be read: of the bucket, with the cache of one mount after the other.
+    pub(super) async fn repair(
+        &self,
+        repair: &Repair,
+        damaged: &BTreeSet<u64>,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let mut caches = self.caches(repair)?.into_iter();
+        // Each keeps its slot from the next one.
+        let mut stores = Vec::new();
+        loop {
+            let cache = caches.next().map(|(cache, _lock)| cache);
+            let store = self.store_with(repair, cache).await?;
+            let compactor = Compactor {
+                session: self.session,
+                store: &store,
+                ids: &SegmentIds::default(),
+                segment_bytes: self.storage.segment_bytes,
+                bytes_per_second: self.options.bytes_per_second,
+                leased: None,
+            };
+            let damaged_ids: Vec<u64> = damaged.iter().copied().collect();
+            let done = compactor.compact(&damaged_ids).await;
+            let done = done.map_err(Error::new)?;
+            findings.repaired_bytes += done.moved_bytes;
+            if done.unreadable.is_empty() || caches.len() == 0 {
+                break;
+            }
+            stores.push(store);
+        }
+        // What is still named could not be read.
+        findings.users = segments::users(self.session, damaged).await?;
+        Ok(())
+    }
+
+    /// Those that mounts have left in `--cache-dir`, each locked until its turn comes.
+    fn caches(&self, repair: &Repair) -> Result<Vec<(DiskCacheOptions, File)>> {
+        let Some(given) = &repair.cache_dir else {
+            return Ok(Vec::new());
+        };
+        // As a mount of this volume names it. Nothing is evicted: it may be the last copy.
+        let cache = DiskCacheOptions {
+            free_space_ratio: 0.0,
+            ..DiskCacheOptions::new(given.join(&self.storage.uuid), u64::MAX)
+        };
+        let given = given.display();
+        let locks = slots::lock_all(&cache.directory, self.prefix)
+            .map_err(|error| Error::new(format!("cannot use the cache `{given}`: {error}")))?;
+        if locks.is_empty() {
+            tracing::warn!("`{given}` has no cache of this volume");
+        } else if locks.iter().any(Option::is_none) {
+            tracing::warn!("a cache in `{given}` is in use and not read: unmount its mount first");
+        }
+        Ok(std::iter::repeat(cache)
+            .zip(locks.into_iter().flatten())
+            .collect())
+    }
+
+    async fn store_with(
+        &self,
+        repair: &Repair,
+        disk_cache: Option<DiskCacheOptions>,
+    ) -> Result<Arc<SegmentStore>> {
+        let options = StoreOptions {
+            cache_uploads: false,
+            disk_cache,
+            opener: key_for(self.storage, repair.key.as_ref())?,
+            ..StoreOptions::default()
+        };
+        let store =
+            SegmentStore::open(self.storage, self.prefix, self.session.volume_id(), options)?;
+        // The cache's index is read in the background.
+        store.flush_cache().await;
+        Ok(store)
+    }
+}

@@ -1,0 +1,197 @@
+//! Finds objects that nothing refers to and nothing ever will, and deletes them when asked to.
+//!
+//! A listing proposes, the metadata decides, read so that no acknowledged change is missing: an object is a leak only if its id
+//! was given out, its session is over (or it was freed), nothing refers to it and it does not wait in the deletion queue. On any
+//! doubt or error nothing more is deleted.
+
+use futures::StreamExt;
+use heliofs_proto::ids::SegmentId;
+use heliofs_proto::v1::{SegmentState, Volume};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
+use serde::Serialize;
+
+use crate::progress::{Progress, Unit};
+use crate::volume::guard::{self, Authority, Owned, takeover};
+use crate::volume::{lookup, segments};
+
+/// Deletions in flight.
+const DELETES: usize = 16;
+
+/// What [`gc`] does with the leaks that it finds. By default it only reports them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GcOptions {
+    /// Deletes the leaked objects.
+    pub delete: bool,
+    /// With `delete`, for a volume that was loaded from a dump: confirms that the dumped cluster
+    /// will never serve it again. This needs an admin token.
+    pub source_is_dead: bool,
+}
+
+/// What [`gc`] found in the bucket.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct GcReport {
+    /// The number of objects that were listed.
+    pub objects: u64,
+    /// How many of them files refer to.
+    pub live: u64,
+    /// How many of them a mount may still commit.
+    pub open: u64,
+    /// How many of them are in the deletion queue.
+    pub deleting: u64,
+    /// The size of all segments, except those in the deletion queue.
+    pub kept_bytes: u64,
+    /// The size of the segments in the deletion queue.
+    pub deleting_bytes: u64,
+    /// Objects whose names are not segment names. They are never deleted.
+    pub foreign: Vec<String>,
+    /// Segments whose ids the metadata never allocated. They are never deleted.
+    pub unknown: Vec<String>,
+    /// Objects that nothing refers to and nothing ever will.
+    pub leaks: Vec<Leak>,
+    /// The size of `leaks`.
+    pub leaked_bytes: u64,
+    /// How many of `leaks` were deleted.
+    pub deleted: u64,
+}
+
+/// An object that nothing refers to.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Leak {
+    /// Its name below the volume's prefix.
+    pub object: String,
+    /// Its size.
+    pub bytes: u64,
+}
+
+/// Compares the bucket with the metadata, and deletes leaked objects if `options` says so. The
+/// volume may be in use.
+///
+/// # Errors
+///
+/// Fails if the cluster or the bucket cannot be reached, or the volume is a mirror without a replica
+/// bucket. Deleting also needs write access, and markers that name this volume and no later epoch.
+pub async fn gc(target: &Target, options: &GcOptions, progress: &dyn Progress) -> Result<GcReport> {
+    let volume = lookup::find(&target.cluster, &target.volume).await?;
+    if volume.second.is_none() {
+        // A mirror's own bucket is its own to clean up.
+        lookup::not_a_mirror(&volume)?;
+    }
+    let authority = match options.delete {
+        true => Some(guard::writer(&target.cluster, &volume).await?),
+        false => None,
+    };
+    let storage = volume.storage.clone().unwrap_or_default();
+    let bucket = segments::bucket(&storage, lookup::prefix(&volume)).await?;
+    if let Some(authority) = authority {
+        let owned = guard::ownership(authority, &volume, &bucket)
+            .await?
+            .required()?;
+        if options.source_is_dead {
+            guard::admin(&target.cluster).await?;
+            takeover::confirm(&owned).await?;
+        } else if let Some(takeover) = takeover::unconfirmed(&bucket).await?
+            && !takeover.is_still_stopped(&target.cluster).await?
+        {
+            return Err(takeover.rejection());
+        }
+    }
+    let session = target.session(true).await?;
+    let outcome = collect(&bucket, &volume, &session, authority, progress).await;
+    session.detach().await;
+    outcome
+}
+
+async fn collect(
+    bucket: &blockstore::Bucket,
+    volume: &Volume,
+    session: &meta_client::Session,
+    delete: Option<Authority>,
+    progress: &dyn Progress,
+) -> Result<GcReport> {
+    let mut found = GcReport::default();
+    let bar = progress.stage("gc", 256, Unit::Items);
+    for group in 0..=u8::MAX {
+        let directory = format!("{group:02x}");
+        // First the bucket, then the metadata: what was uploaded in between is not in the listing.
+        let listed = bucket.list(&directory).await?;
+        let mut named = Vec::new();
+        for (name, length) in listed {
+            found.objects += 1;
+            match segments::parse_name(&name) {
+                Some(id) => named.push((id, length)),
+                None => found.foreign.push(name),
+            }
+        }
+        for page in named.chunks(segments::PAGE as usize) {
+            let leaks = leaks_among(session, page, &mut found).await?;
+            if let Some(authority) = delete
+                && !leaks.is_empty()
+            {
+                let owned = guard::ownership(authority, volume, bucket)
+                    .await?
+                    .required()?;
+                // Clusters in an earlier epoch must stop deleting before this one starts.
+                bucket
+                    .check_epoch(volume.position.unwrap_or_default().epoch)
+                    .await?;
+                found.deleted += delete_all(&owned, &leaks).await?;
+            }
+            for (id, bytes) in leaks {
+                let object = id.object_name();
+                found.leaks.push(Leak { object, bytes });
+                found.leaked_bytes += bytes;
+            }
+        }
+        bar.advance(1);
+    }
+    Ok(found)
+}
+
+async fn leaks_among(
+    session: &meta_client::Session,
+    page: &[(SegmentId, u64)],
+    found: &mut GcReport,
+) -> Result<Vec<(SegmentId, u64)>> {
+    let ids: Vec<u64> = page.iter().map(|(id, _)| id.0).collect();
+    let states = segments::states(session, &ids).await?;
+    let mut leaks = Vec::new();
+    for ((id, length), state) in page.iter().zip(states) {
+        match state {
+            SegmentState::Deleting => found.deleting_bytes += length,
+            _ => found.kept_bytes += length,
+        }
+        match state {
+            SegmentState::Live => found.live += 1,
+            SegmentState::Open => found.open += 1,
+            SegmentState::Deleting => found.deleting += 1,
+            SegmentState::Leaked => leaks.push((*id, *length)),
+            SegmentState::Unknown => found.unknown.push(id.object_name()),
+        }
+    }
+    Ok(leaks)
+}
+
+async fn delete_all(bucket: &Owned<'_>, leaks: &[(SegmentId, u64)]) -> Result<u64> {
+    let mut deletions = futures::stream::iter(leaks)
+        .map(|(id, _)| async move { (id, bucket.delete(&id.object_name()).await) })
+        .buffer_unordered(DELETES)
+        // Without the box, the compiler cannot prove that the operation is `Send`.
+        .boxed();
+    let mut deleted = 0;
+    while let Some((id, outcome)) = deletions.next().await {
+        outcome.map_err(|error| {
+            Error::new(format!(
+                "{} could not be deleted: {error}",
+                id.object_name()
+            ))
+            .hint(format!(
+                "{deleted} leaked objects were deleted before this error; run the command again"
+            ))
+        })?;
+        deleted += 1;
+    }
+    Ok(deleted)
+}

@@ -1,0 +1,83 @@
+//! Turns the lines of a dump into the frames that a cluster loads.
+
+use heliofs_proto::ids::{Epoch, Position, UnixNanos, VolumeId};
+use heliofs_proto::v1;
+use meta_core::Sums;
+use meta_core::records::{HeadRecord, Record};
+use tokio::sync::mpsc;
+
+use crate::volume::dump_file::{Line, Reader};
+
+/// Bytes of one frame, which is an entry of the log: some milliseconds of work for the nodes.
+const FRAME_BYTES: usize = 256 << 10;
+
+/// Reads the whole file into frames; how many inodes there are. The end is sent only if the file is sound. Blocks.
+pub(super) fn send(
+    mut reader: Reader,
+    volume: VolumeId,
+    (epoch, seq): (u32, u64),
+    begin: v1::LoadBegin,
+    frames: &mpsc::Sender<v1::LoadFrame>,
+) -> Result<u64, String> {
+    // Whoever receives has said why it went away.
+    let send = |frame| frames.blocking_send(frame).is_ok();
+    let mut sums = Sums::default();
+    let (mut inodes, mut count, mut bytes) = (0, 0, 0);
+    let mut records = Vec::new();
+    if !send(v1::LoadFrame {
+        begin: Some(begin),
+        ..v1::LoadFrame::default()
+    }) {
+        return Ok(0);
+    }
+    let end = loop {
+        let line = match reader.next().map_err(|error| error.to_string())? {
+            Ok(line) => line,
+            Err(end) => break end,
+        };
+        inodes += u64::from(matches!(line, Line::Inode(_)));
+        for record in line.records(volume)? {
+            sums.add(&record.key, &record.value);
+            count += 1;
+            bytes += record.key.len() + record.value.len();
+            records.push(record);
+        }
+        if bytes >= FRAME_BYTES {
+            bytes = 0;
+            let records = std::mem::take(&mut records);
+            if !send(v1::LoadFrame {
+                records,
+                ..v1::LoadFrame::default()
+            }) {
+                return Ok(inodes);
+            }
+        }
+    };
+    let head = HeadRecord {
+        position: Position {
+            epoch: Epoch(epoch),
+            seq,
+        },
+        time: UnixNanos(end.time),
+        epochs: end
+            .epochs
+            .iter()
+            .map(|(epoch, seq)| (Epoch(*epoch), *seq))
+            .collect(),
+    };
+    let end = v1::CopyEnd {
+        digest: sums.total().to_le_bytes().to_vec().into(),
+        head: head.encode(),
+        records: count,
+    };
+    let rest = v1::LoadFrame {
+        records,
+        ..v1::LoadFrame::default()
+    };
+    let last = v1::LoadFrame {
+        end: Some(end),
+        ..v1::LoadFrame::default()
+    };
+    let _ = send(rest) && send(last);
+    Ok(inodes)
+}

@@ -1,0 +1,17 @@
+//! What several operations on a volume have in common.
+
+pub(crate) mod access;
+pub mod deployment;
+pub mod dump_file;
+pub mod extents;
+pub mod fencing;
+pub mod guard;
+pub mod holders;
+pub(crate) mod info;
+pub mod lookup;
+pub mod paths;
+pub(crate) mod read_only_credentials;
+pub mod segments;
+pub(crate) mod serialize;
+pub mod storage;
+pub mod unstored;

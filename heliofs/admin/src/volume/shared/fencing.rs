@@ -1,0 +1,241 @@
+//! Gives a volume a fence store, or takes it away.
+
+use std::time::Duration;
+
+use blockstore::StoreOptions;
+use heliofs_proto::v1::{
+    BucketCredentials, FenceStore, StorageConfig, UpdateVolumeRequest, Volume,
+};
+use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::Cluster;
+use mirror_sync::fence::{self, TakeError, marker::Me};
+
+use crate::volume::Lazy;
+
+/// Shorter ones would lapse at every hiccup of a store.
+const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
+
+/// Which fence store a volume should have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum FenceChoice {
+    /// The one that it has now, if any.
+    #[default]
+    Unchanged,
+    /// No fence store.
+    None,
+    /// The S3 bucket at this address. The server must support conditional PUT requests.
+    Bucket(String),
+}
+
+/// A fence store: a bucket outside both regions, whose marker says which of them may write.
+#[derive(Clone, Debug)]
+pub struct FenceOptions {
+    /// Which bucket.
+    pub store: FenceChoice,
+    /// The bucket's region. It may be empty if the address includes it.
+    pub region: String,
+    /// How long a region may write after it last renewed the marker, from 1 second to 10 minutes.
+    pub lease: Duration,
+    /// Credentials that can write the marker.
+    pub credentials: Lazy<BucketCredentials>,
+    /// Whether `credentials` were given explicitly, and so replace those that the cluster knows.
+    pub replace_credentials: bool,
+}
+
+impl Default for FenceOptions {
+    fn default() -> Self {
+        Self {
+            store: FenceChoice::Unchanged,
+            region: String::new(),
+            lease: Duration::from_secs(10),
+            credentials: Lazy::default(),
+            replace_credentials: false,
+        }
+    }
+}
+
+impl FenceOptions {
+    /// Whether the volume should have no fence store.
+    pub fn is_none(&self) -> bool {
+        self.store == FenceChoice::None
+    }
+
+    fn credentials(&self) -> Result<(String, String)> {
+        let credentials = self.credentials.get()?;
+        Ok((credentials.access_key, credentials.secret_key))
+    }
+
+    /// The store that is named, or else the `known` one with credentials that can write its marker.
+    pub fn or_known(&self, mut known: Option<FenceStore>) -> Result<Option<FenceStore>> {
+        let store = known.as_mut().and_then(|fence| fence.store.as_mut());
+        let Some(store) = store.filter(|_| self.store == FenceChoice::Unchanged) else {
+            return self.resolve();
+        };
+        if store.write_withheld || self.replace_credentials {
+            (store.access_key, store.secret_key) = self.credentials()?;
+            store.write_withheld = false;
+            if store.secret_key.is_empty() {
+                return Err(Error::new(format!(
+                    "the mirror has no credentials for the fence store {}",
+                    store.bucket
+                ))
+                .hint("set HELIOFS_ACCESS_KEY_FENCE and HELIOFS_SECRET_KEY_FENCE"));
+            }
+        }
+        Ok(known)
+    }
+
+    /// The store that is named; `None`: none is.
+    pub fn resolve(&self) -> Result<Option<FenceStore>> {
+        if self.store == FenceChoice::Unchanged && self.replace_credentials {
+            return Err(Error::usage(
+                "--fence-access-key and --fence-secret-key need --fence-store",
+            ));
+        }
+        let FenceChoice::Bucket(bucket) = &self.store else {
+            return Ok(None);
+        };
+        if !LEASE.contains(&self.lease) {
+            return Err(Error::usage("--fence-lease is out of bounds")
+                .hint("choose a value from 1s to 10m"));
+        }
+        let (access_key, secret_key) = self.credentials()?;
+        Ok(Some(FenceStore {
+            store: Some(StorageConfig {
+                storage: "s3".to_owned(),
+                bucket: bucket.clone(),
+                access_key,
+                secret_key,
+                region: self.region.clone(),
+                ..StorageConfig::default()
+            }),
+            lease_ms: u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX),
+        }))
+    }
+}
+
+/// Refuses at a mirror, and at a source that was superseded.
+pub(crate) fn written_here(volume: &Volume) -> Result<()> {
+    match &volume.mirror {
+        None => Ok(()),
+        Some(mirror) => Err(Error::new(format!(
+            "{} is a mirror: its fence store is configured at the source",
+            volume.name
+        ))
+        .with_kind(ErrorKind::ReadOnly)
+        .hint(format!(
+            "run the command at {}/{}",
+            mirror.source, mirror.volume
+        ))),
+    }
+}
+
+/// Refuses unless every node of the cluster says that it knows fence stores: another one would lead and write without looking.
+pub(crate) async fn known_by_all(cluster: &Cluster) -> Result<()> {
+    let mut unknowing = Vec::new();
+    for (peer, status) in cluster.status_all().await {
+        match status {
+            Ok(status) if status.fences => {}
+            Ok(_) => unknowing.push(format!("{peer} runs an earlier release")),
+            Err(error) => unknowing.push(format!("{peer} does not respond: {error}")),
+        }
+    }
+    match unknowing.is_empty() {
+        true => Ok(()),
+        false => Err(Error::new(format!(
+            "cannot confirm that all metadata nodes support fence stores: {}",
+            unknowing.join("; ")
+        ))
+        .hint("upgrade, start or remove them first; `heliofs raft status` shows them")),
+    }
+}
+
+/// Refuses a fence store that can't be reached, or that the volume can't have; makes its bucket. Changes nothing of the volume.
+pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
+    written_here(volume)?;
+    known_by_all(cluster).await?;
+    let bucket = store.store.clone().unwrap_or_default();
+    let options = StoreOptions {
+        deadline: Duration::from_secs(10),
+        attempt_timeout: Duration::from_secs(5),
+        memory_cache_bytes: 0,
+        ..StoreOptions::default()
+    };
+    blockstore::object::create_bucket(&bucket, &options).await?;
+    Ok(())
+}
+
+/// Makes the volume's marker name this cluster, then tells the cluster to keep it.
+pub(crate) async fn fence(cluster: &Cluster, volume: &Volume, store: FenceStore) -> Result<Volume> {
+    prepare(cluster, volume, &store).await?;
+    let status = cluster.status().await?;
+    let me = Me {
+        volume: volume.id,
+        cluster: status.cluster_id,
+        epoch: volume.position.unwrap_or_default().epoch,
+    };
+    let url = url_of(&status);
+    let register = fence::open(&store, fence::prefix(volume))?;
+    fence::claim(&register, me, &url, fence::lease(&store))
+        .await
+        .map_err(|error| {
+            Error::new(error).hint(
+                "if that region is permanently lost, delete the marker object in the fence store first",
+            )
+        })?;
+    let update = UpdateVolumeRequest {
+        name: volume.name.clone(),
+        fence: Some(store),
+        ..UpdateVolumeRequest::default()
+    };
+    Ok(cluster.update_volume(update).await?)
+}
+
+/// Gives up the marker of the fence store that the volume has now, before it gets `next`, another one or none: a mirror that does
+/// not know of the change must not believe a marker that nobody renews. Until the change is made the volume is read-only.
+pub(crate) async fn give_up(
+    cluster: &Cluster,
+    volume: &Volume,
+    next: Option<&FenceStore>,
+) -> Result<()> {
+    let bucket = |fence: &FenceStore| fence.store.clone().unwrap_or_default().bucket;
+    let Some(now) = &volume.fence else {
+        return Ok(());
+    };
+    if volume.mirror.is_some() || next.is_some_and(|next| bucket(next) == bucket(now)) {
+        return Ok(());
+    }
+    let unreachable = |error: &dyn std::fmt::Display| {
+        Error::new(format!(
+            "cannot release the marker in the fence store {}: {error}",
+            bucket(now)
+        ))
+        .hint("a mirror could use the stale marker for a promotion; if that store is permanently lost, use --abandon-fence")
+    };
+    let register = fence::open(now, fence::prefix(volume)).map_err(|error| unreachable(&error))?;
+    let me = Me {
+        volume: volume.id,
+        cluster: cluster.status().await?.cluster_id,
+        epoch: volume.position.unwrap_or_default().epoch,
+    };
+    match fence::give_up(&register, me).await {
+        Ok(()) => Ok(()),
+        // Without its fence store this cluster would write beside that one.
+        Err(TakeError::TakenBy(marker)) => Err(Error::new(format!(
+            "{} has been taken over by the cluster at {}, with epoch {}",
+            volume.name, marker.url, marker.epoch
+        ))
+        .hint("`heliofs mirror rejoin` turns this volume into a mirror of that cluster")),
+        Err(error) => Err(unreachable(&error)),
+    }
+}
+
+/// META-URL of a cluster, as its nodes are known to each other.
+pub fn url_of(status: &heliofs_proto::v1::StatusResponse) -> String {
+    let addresses: Vec<&str> = status
+        .nodes
+        .iter()
+        .map(|node| node.address.as_str())
+        .collect();
+    format!("helio://{}", addresses.join(","))
+}

@@ -1,0 +1,67 @@
+//! What programs have written and closed, and mounts hold back. Commands that copy from a volume, or give it away, get it in first.
+
+use std::time::{Duration, Instant};
+
+use heliofs_proto::v1::{self, FsError, maintain::Ask, maintained::Answer};
+use heliofs_sdk::{Error, Result};
+use meta_client::{ClientError, Session};
+
+/// One question lasts this long; less than an operation may take.
+const WAIT: Duration = Duration::from_secs(3);
+
+/// Before people are told what they wait for, and how often then.
+const SAY_EVERY: Duration = Duration::from_secs(10);
+
+/// What to do about a mount that can't store its data.
+pub const HINT: &str = "check that mount's log, and try again when the bucket and the quota accept \
+    its data; `heliofs umount --force` on that host discards the data";
+
+/// The mounts that have not stored everything, and why.
+pub fn show(unstored: &[v1::Unstored]) -> String {
+    let each = unstored.iter().map(|mount| {
+        let who = match mount.host.as_str() {
+            // Since the leader changed.
+            "" => "a mount that has not reconnected yet".to_owned(),
+            host => format!("the mount {host}:{}", mount.mount_point),
+        };
+        match mount.files {
+            0 => format!(
+                "{who} has not stored all that was written there ({})",
+                mount.why
+            ),
+            1 => format!("{who} can't store a file ({})", mount.why),
+            files => format!("{who} can't store {files} files ({})", mount.why),
+        }
+    });
+    each.collect::<Vec<_>>().join("; ")
+}
+
+/// Waits until every mount has stored what was closed there before this call, for as long as they are at it. `say` tells people what
+/// they wait for.
+///
+/// Errors: one can't.
+pub(crate) async fn store_all(session: &Session, say: impl Fn(String)) -> Result<()> {
+    let (mut call, mut said) = (0, Instant::now());
+    loop {
+        let wait_ms = WAIT.as_millis() as u32;
+        let asked = session.maintain(Ask::StoreAll(v1::StoreAll { call, wait_ms }));
+        let stored = match asked.await {
+            Ok(Answer::Stored(stored)) => stored,
+            // A node of an earlier release, where mounts are asked file by file.
+            Err(ClientError::Verdict(FsError::Invalid)) => return Ok(()),
+            Ok(other) => return Err(Error::new(format!("unexpected response {other:?}"))),
+            Err(error) => return Err(error.into()),
+        };
+        if stored.unstored.is_empty() {
+            return Ok(());
+        }
+        if stored.unstored.iter().any(|mount| mount.files > 0) {
+            return Err(Error::new(show(&stored.unstored)).hint(HINT));
+        }
+        if said.elapsed() >= SAY_EVERY {
+            say(format!("waiting: {}", show(&stored.unstored)));
+            said = Instant::now();
+        }
+        call = stored.call;
+    }
+}
