@@ -81,7 +81,7 @@ pub enum MountError {
         detail: String,
     },
     /// Data was written and could not be stored before the end.
-    #[error("{} files are not stored as they were left, and what was written to them is lost: {}", .0.len(), listed(.0))]
+    #[error("{} files are not stored as they were left, and their unflushed changes are lost: {}", .0.len(), listed(.0))]
     DataLost(Vec<Unstored>),
     /// The staging folder can't be used.
     #[error(
@@ -89,10 +89,10 @@ pub enum MountError {
     )]
     Staging(String),
     /// What an earlier mount has staged can't be taken over; it stays where it is.
-    #[error("what an earlier mount has staged cannot be stored now: {0}")]
+    #[error("cannot recover the data that an earlier mount staged: {0}")]
     NotResumed(String),
     /// Metrics of the same name are registered.
-    #[error("metrics: {0}")]
+    #[error("cannot register metrics: {0}")]
     Metrics(String),
 }
 
@@ -209,7 +209,7 @@ fn serve(
         .spawn(move || {
             let guard = guard.map(|program| Guard::start(&program, &place));
             if let Some(Err(error)) = &guard {
-                tracing::warn!(%error, "nobody guards the mount: if this process is killed, programs that use it may hang until `heliofs umount --force`");
+                tracing::warn!(%error, "cannot start the mount's guard process: if this process is killed, programs that use the mount may hang until you run `heliofs umount --force`");
             }
             let ended = session.run();
             drop(guard);
@@ -278,7 +278,7 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         if let Err(error) = self.unmount_own(true) {
-            tracing::warn!(%error, "not unmounted");
+            tracing::warn!(%error, "cannot unmount");
         }
     }
 }
@@ -311,7 +311,7 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
 
 /// Looks at the mount point, and detaches a dead mount.
 fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
-    let unseen = |error| refused(mount_point, "look at the mount point", error);
+    let unseen = |error| refused(mount_point, "inspect the mount point", error);
     let mut looked = std::fs::metadata(mount_point);
     // Mounts may be stacked; every dead one is in the way.
     for _ in 0..16 {
@@ -362,7 +362,7 @@ fn set_kernel_read_ahead(mount_point: &Path, kib: u32) {
     };
     let setting = format!("/sys/class/bdi/{}/read_ahead_kb", info.device);
     if let Err(error) = std::fs::write(&setting, kib.to_string()) {
-        tracing::debug!(setting, %error, "the kernel's read-ahead stays as it is");
+        tracing::debug!(setting, %error, "cannot set the kernel's read-ahead");
     }
 }
 

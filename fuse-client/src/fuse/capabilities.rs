@@ -34,13 +34,13 @@ pub(super) fn negotiate(config: &mut KernelConfig) {
     ];
     for flag in wanted {
         if config.add_capabilities(flag).is_err() {
-            tracing::debug!(?flag, "the kernel does not have this");
+            tracing::debug!(?flag, "the kernel lacks this FUSE capability");
         }
     }
     // An error tells the nearest possible value, which is already the default then.
     let _ = config.set_max_write(REQUEST_BYTES_MAX);
     let _ = config.set_max_background(BACKGROUND_MAX);
     if config.kernel_abi() < HAS_SYNCFS_SINCE || config.add_capabilities(HAS_SYNCFS).is_err() {
-        tracing::debug!("the kernel does not pass sync and syncfs to this mount");
+        tracing::debug!("the kernel does not forward sync and syncfs to this mount");
     }
 }

@@ -85,6 +85,6 @@ fn mount_as_root(mount_point: &Path, config: &Config) -> io::Result<Option<Owned
 /// The connection ended. If it broke, the mount is still there and answers nothing: it is detached.
 pub(super) fn clear(mount_point: &Path, broke: bool) {
     if broke && let Err(error) = umount2(mount_point, MntFlags::MNT_DETACH) {
-        tracing::warn!(mount_point = %mount_point.display(), %error, "the dead mount stays");
+        tracing::warn!(mount_point = %mount_point.display(), %error, "cannot remove the dead mount");
     }
 }

@@ -37,7 +37,7 @@ pub(super) async fn finish(
     tokio::select! {
         ended = kernel => match ended {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "the kernel's connection broke"),
+            Ok(Err(error)) => tracing::error!(%error, "the FUSE connection failed"),
             Err(_) => tracing::error!("an event loop panicked"),
         },
         () = orders.leave.cancelled() => {}
@@ -46,7 +46,7 @@ pub(super) async fn finish(
     tracing::info!(
         mount_point = %mount_point.display(),
         files,
-        "unmounted; this process stays until everything is stored"
+        "unmounted; this process keeps running until all data is flushed"
     );
     let in_bucket = || flush_marker.as_deref().is_some_and(Path::exists);
     let finished = shutdown.finish(&in_bucket, &orders.give_up, notifiers);
@@ -103,9 +103,9 @@ impl Mounted {
         let Err(error) = unmount(&self.mount_point, false) else {
             return;
         };
-        tracing::warn!(%error, "the mount ends all the same: programs that use it get errors");
+        tracing::warn!(%error, "stopping the mount anyway: programs that use it will get errors");
         if let Err(error) = unmount(&self.mount_point, true) {
-            tracing::warn!(%error, "the mount point stays, and will answer nothing");
+            tracing::warn!(%error, "cannot detach the mount point; every access to it will fail");
         }
     }
 }

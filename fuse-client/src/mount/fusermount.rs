@@ -31,14 +31,14 @@ pub fn unmount(mount_point: &Path, lazy: bool) -> io::Result<()> {
         None => NAMES
             .iter()
             .find_map(|name| call(name.as_ref(), mount_point, lazy).ok())
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "there is no fusermount3"))?,
+            .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "fusermount3 was not found"))?,
     };
     if output.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
     Err(io::Error::other(match said.trim() {
-        "" => format!("fusermount ended with {}", output.status),
+        "" => format!("fusermount failed ({})", output.status),
         said => said.to_owned(),
     }))
 }

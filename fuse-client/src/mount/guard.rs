@@ -47,7 +47,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         // Before this process ends, which may take long: by then another mount may be in the same place, with the same numbers.
         if let Err(error) = self.0.kill().and_then(|()| self.0.wait()) {
-            tracing::debug!(%error, "the mount's guard had ended");
+            tracing::debug!(%error, "the mount's guard process had already exited");
         }
     }
 }

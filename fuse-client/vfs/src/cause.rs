@@ -66,9 +66,9 @@ impl Cause {
             Self::Removed => "the file is gone",
             Self::CreateRejected => "the cluster rejected the file's creation",
             Self::LockLost => "its lock was lost",
-            Self::NoSpace => "there is no room for it",
+            Self::NoSpace => "there is no free space for it",
             Self::ForcedPromotion => "the volume is in a later epoch",
-            Self::ForcedUnmount => "the mount was forced to end",
+            Self::ForcedUnmount => "the unmount was forced",
             Self::Damaged => "its staged record is damaged",
         }
     }

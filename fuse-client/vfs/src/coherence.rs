@@ -467,7 +467,7 @@ impl Coherence {
         };
         if let Err(error) = of_inode {
             // The kernel has forgotten the inode, or the mount is going.
-            tracing::debug!(ino, %error, "the kernel did not take an invalidation");
+            tracing::debug!(ino, %error, "the kernel rejected an invalidation");
         }
         if !outdated.names.is_empty() {
             self.tell_names(notifier, ino, &outdated.names);

@@ -49,10 +49,10 @@ pub enum CompactError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// The answer makes no sense.
-    #[error("the cluster gave another answer than was asked for")]
+    #[error("the cluster sent an unexpected response")]
     Answer,
     /// Another session has the lease now.
-    #[error("another mount compacts this volume now")]
+    #[error("another mount is compacting this volume")]
     LeaseLost,
 }
 
@@ -241,7 +241,7 @@ impl Compactor<'_> {
         let table = self.store.frame_table(segment).await;
         let table = table.unwrap_or_else(|error| {
             // Its data may be sound all the same: it is copied by ranges.
-            tracing::debug!(segment = segment.0, %error, "no frame table");
+            tracing::debug!(segment = segment.0, %error, "the frame table is missing");
             Vec::new()
         });
         let mut frames: Vec<Frame> = frames
@@ -275,7 +275,7 @@ impl Compactor<'_> {
                 // Page by page there may be more to save.
                 Err(error) => {
                     let frame = frame.number.0;
-                    tracing::warn!(segment = segment.0, frame, %error, "a frame can't be read whole");
+                    tracing::warn!(segment = segment.0, frame, %error, "cannot read a complete frame");
                 }
             }
         }

@@ -270,7 +270,7 @@ impl Changed {
     /// The inode that the change was about, as this mount shows it.
     pub(crate) fn entry(&self, cx: &Context) -> FsResult<Entry> {
         let attr = self.reply.attr.ok_or_else(|| {
-            tracing::error!(reply = ?self.reply, "a reply without attributes");
+            tracing::error!(reply = ?self.reply, "a reply from the cluster lacks attributes");
             Errno::IO
         })?;
         Ok(cx.entry(attr, self.at, self.generation))

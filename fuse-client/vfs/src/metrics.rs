@@ -122,13 +122,16 @@ impl Metrics {
         let seconds = HistogramVec::new(
             HistogramOpts::from(labelled(
                 "heliofs_fuse_op_seconds",
-                "Time from the kernel's request to the answer",
+                "Latency of FUSE requests, by operation",
             ))
             .buckets(prometheus::exponential_buckets(5e-6, 2.0, 22)?),
             &["op"],
         )?;
         let errors = IntCounterVec::new(
-            labelled("heliofs_fuse_errors_total", "Answers that were errors"),
+            labelled(
+                "heliofs_fuse_errors_total",
+                "FUSE requests that returned an error, by operation",
+            ),
             &["op"],
         )?;
         let counter =
@@ -139,7 +142,7 @@ impl Metrics {
         let ops = || Op::ALL.iter().map(|op| [op.name()]);
         let lost = labelled(
             "heliofs_fuse_data_lost_total",
-            "Losses of a file's acknowledged data",
+            "Times that a file's acknowledged data was lost, by reason",
         );
         let lost = registered(registry, IntCounterVec::new(lost, &["reason"])?)?;
         Ok(Self {
@@ -151,28 +154,31 @@ impl Metrics {
             )?,
             seconds: ops().map(|op| seconds.with_label_values(&op)).collect(),
             errors: ops().map(|op| errors.with_label_values(&op)).collect(),
-            read_bytes: counter("heliofs_fuse_read_bytes_total", "Bytes that programs read")?,
+            read_bytes: counter(
+                "heliofs_fuse_read_bytes_total",
+                "Bytes read by applications",
+            )?,
             written_bytes: counter(
                 "heliofs_fuse_written_bytes_total",
-                "Bytes that programs wrote",
+                "Bytes written by applications",
             )?,
             cache_hits: counter(
                 "heliofs_fuse_cache_hits_total",
-                "Questions that the cache answered",
+                "Metadata requests served from the client's cache",
             )?,
             cache_misses: counter(
                 "heliofs_fuse_cache_misses_total",
-                "Questions that took a round trip",
+                "Metadata requests that needed a round trip to the cluster",
             )?,
             flush_failures: counter("heliofs_fuse_flush_failures_total", "Flushes that failed")?,
             buffered_bytes: gauge("heliofs_fuse_buffered_bytes", "Uncommitted bytes in memory")?,
             unsaved_oldest_seconds: gauge(
                 "heliofs_fuse_unsaved_oldest_seconds",
-                "Age of the oldest data that is not stored yet",
+                "Age of the oldest unflushed data",
             )?,
             staged_bytes: gauge(
                 "heliofs_fuse_staged_bytes",
-                "Staged on local disk and not in the bucket yet",
+                "Bytes staged on local disk and not yet uploaded to the bucket",
             )?,
             staged_files: gauge(
                 "heliofs_fuse_staged_files",
@@ -188,15 +194,15 @@ impl Metrics {
             )?,
             ahead_changes: counter(
                 "heliofs_fuse_ahead_changes_total",
-                "Changes answered ahead of the cluster",
+                "Namespace operations acknowledged before commit (deferred operations)",
             )?,
             ahead_batches: counter(
                 "heliofs_fuse_ahead_batches_total",
-                "Batches of changes that were answered ahead",
+                "Batches of deferred operations sent to the cluster",
             )?,
             ahead_lost: counter(
                 "heliofs_fuse_ahead_lost_total",
-                "Changes that were answered ahead and lost",
+                "Deferred operations that were acknowledged and then lost",
             )?,
         })
     }

@@ -160,7 +160,7 @@ impl Outbox {
         let inos: Vec<u64> = attrs.clone().map(|attr| attr.ino).collect();
         // What it changed of leased directories is not known ahead.
         if let Err(error) = self.give_back(&inos).await {
-            tracing::warn!(%error, "a changed directory could not be given back");
+            tracing::warn!(%error, "cannot return the delegation of a changed directory");
         }
         let at = position_of(reply.position);
         for attr in attrs {
@@ -196,7 +196,7 @@ impl Outbox {
     /// Tells the server of files that were opened under a hold of their directory, for as long as it takes.
     pub(crate) async fn tell_opens(&self, which: impl Fn(Ino, Instant) -> bool) {
         while let Err(error) = self.cx.session().tell_opens(&which).await {
-            tracing::warn!(%error, "the cluster does not know yet which files are open");
+            tracing::warn!(%error, "cannot report open files to the cluster yet");
         }
     }
 
@@ -298,6 +298,6 @@ fn taken_names(op: &Op) -> Vec<(u64, Bytes)> {
 fn unsettled(errno: Errno) -> ClientError {
     ClientError::Unavailable {
         waited: WAIT_MAX,
-        detail: format!("what was answered before has not taken effect: {errno}"),
+        detail: format!("earlier deferred operations were not committed: {errno}"),
     }
 }

@@ -101,12 +101,12 @@ impl Shutdown {
             let joined = tokio::task::spawn_blocking(move || {
                 for notifier in notifiers {
                     if notifier.join().is_err() {
-                        tracing::error!("a notifier panicked");
+                        tracing::error!("a kernel notification thread panicked");
                     }
                 }
             });
             if let Err(error) = joined.await {
-                tracing::error!(%error, "notifiers were not joined");
+                tracing::error!(%error, "cannot join the kernel notification threads");
             }
             fs.session().detach().await;
             if lost.is_empty() {
@@ -114,7 +114,7 @@ impl Shutdown {
                 return Ok(());
             }
             for file in &lost {
-                tracing::error!(file = %file, ino = file.ino, bytes = file.bytes, "not stored, and lost with this mount");
+                tracing::error!(file = %file, ino = file.ino, bytes = file.bytes, "a file is not stored, and its unflushed changes are lost");
             }
             Err(lost)
         })
@@ -170,7 +170,7 @@ async fn store(
             () = enough.cancelled() => break,
         };
         let (settled, failed) = attempt.unwrap_or_else(|error| {
-            tracing::error!(%error, "an attempt to store everything broke off");
+            tracing::error!(%error, "an attempt to flush all data was aborted");
             (false, Vec::new())
         });
         let (held, over): (Vec<u64>, Vec<u64>) =

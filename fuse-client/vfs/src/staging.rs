@@ -228,7 +228,7 @@ impl Staging {
         // Perhaps nobody waits any more.
         (self.disk)(Box::new(move || drop(done.send(work(&staging)))));
         let outcome = outcome.await;
-        outcome.map_err(|_| io::Error::other("work on the staging folder was broken off"))
+        outcome.map_err(|_| io::Error::other("an operation on the staging folder was aborted"))
     }
 
     /// Whether what is written is to be staged.
@@ -293,7 +293,7 @@ impl Staging {
         };
         if let Err(error) = write() {
             if let Err(left) = unless_missing(fs::remove_file(&part)) {
-                tracing::warn!(path = %part.display(), error = %left, "not removed");
+                tracing::warn!(path = %part.display(), error = %left, "cannot remove a partial staged record");
             }
             return Err(error);
         }
@@ -343,7 +343,7 @@ impl Staging {
             && record.damage()
         {
             let path = record.path();
-            tracing::error!(ino = record.ino(), path = %path.display(), %error, "staged data can't be read back");
+            tracing::error!(ino = record.ino(), path = %path.display(), %error, "cannot read staged data");
         }
         loaded
     }
@@ -418,12 +418,15 @@ fn new_mount(directory: &Path) -> io::Result<MountId> {
 
 fn read_record(path: &Path, store: &SegmentStore) -> Result<(Header, StagedRecord), String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let number = number_of(&name).ok_or("its name is no record's")?;
+    let number = number_of(&name).ok_or("its file name is not a record number")?;
     let unread = |error: io::Error| error.to_string();
     let mut file = File::open(path).map_err(unread)?;
     let header = Header::read(&mut file)?;
     if header.number != number {
-        return Err(format!("it is record {}", header.number));
+        return Err(format!(
+            "its header has the record number {}",
+            header.number
+        ));
     }
     let base = file.stream_position().map_err(unread)?;
     let mut object = Vec::new();
@@ -450,7 +453,9 @@ fn load(
     let path = record.path();
     let unread =
         |detail: &str| StoreError::Invalid(format!("staged record {}: {detail}", path.display()));
-    let frames = record.frames().ok_or_else(|| unread("it is not written"))?;
+    let frames = record
+        .frames()
+        .ok_or_else(|| unread("it has not been written yet"))?;
     let file = File::open(path).map_err(|error| unread(&error.to_string()))?;
     let end = offset + length as u64;
     let mut at = 0;
@@ -471,7 +476,7 @@ fn load(
         data.extend_from_slice(part.ok_or_else(|| unread("a frame is too short"))?);
     }
     if data.len() != length {
-        return Err(unread("it is shorter than it should be"));
+        return Err(unread("it is truncated"));
     }
     Ok(data.freeze())
 }

@@ -100,7 +100,9 @@ impl Upkeep {
             // A mount that is cut off loses its directories to others, who may remove what it reads.
             match self.cx.session().tell_opens(|_, since| since < began).await {
                 Ok(()) => began = Instant::now(),
-                Err(error) => tracing::debug!(%error, "what is open is not known yet"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot report open files to the cluster yet")
+                }
             }
         }
     }
@@ -122,7 +124,7 @@ impl Upkeep {
             let session = self.cx.session();
             let Some(mut events) = session.events() else {
                 tracing::error!(
-                    "somebody else took the session's events: a lost session will not be renewed"
+                    "the session's event receiver is already taken, so a lost session will not be renewed"
                 );
                 return;
             };
@@ -133,13 +135,13 @@ impl Upkeep {
                 match event {
                     Some(Event::Gone(why)) => break why,
                     Some(Event::Disconnected) => {
-                        tracing::warn!("the metadata leader is away; operations wait")
+                        tracing::warn!("the metadata leader is unreachable; operations are waiting")
                     }
                     Some(Event::Reattached) => {
-                        tracing::info!("attached to a metadata leader again")
+                        tracing::info!("reconnected to a metadata leader")
                     }
                     Some(Event::LeaseLost) => {
-                        tracing::info!("the lease ran out; caches are not used");
+                        tracing::info!("the session lease expired; caches are bypassed");
                         self.clone().forget_if_cut_off();
                     }
                     Some(Event::LeaseRegained | Event::Invalidate(_)) => {}
@@ -149,7 +151,7 @@ impl Upkeep {
             if self.cx.stop.is_cancelled() {
                 return;
             }
-            tracing::error!(%why, "the session is gone; beginning another one");
+            tracing::error!(%why, "the session was lost; starting a new one");
             let mut last = session;
             loop {
                 let Some(renewed) = self.renew(&last).await else {
@@ -158,7 +160,7 @@ impl Upkeep {
                 match self.adopt(&renewed).await {
                     Ok(()) => break,
                     Err(why) => {
-                        tracing::error!(%why, "the new session is gone, too; beginning another one");
+                        tracing::error!(%why, "the new session was lost too; starting another one");
                         last = renewed;
                     }
                 }
@@ -170,7 +172,7 @@ impl Upkeep {
         loop {
             match self.unless_stopped(session.renew()).await? {
                 Ok(session) => return Some(session),
-                Err(error) => tracing::warn!(%error, "no new session yet"),
+                Err(error) => tracing::warn!(%error, "cannot start a new session yet"),
             }
             self.unless_stopped(sleep(RENEW_PAUSE)).await?;
         }

@@ -55,10 +55,10 @@ const GIFTS_MAX: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// The CA's file holds no certificates, say.
-    #[error("cannot ask proxies: {0}")]
+    #[error("cannot create the HTTP client for proxies: {0}")]
     Client(reqwest::Error),
     /// Metrics of the same name are registered.
-    #[error("metrics: {0}")]
+    #[error("cannot register metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }
 
@@ -330,7 +330,7 @@ impl Group {
             match owner.give(&self.client, bearer, object, place, bytes).await {
                 Ok(()) => self.metrics.given_bytes.inc_by(length),
                 Err(refused) => {
-                    tracing::debug!(member = %owner.name, segment = object.segment, %refused, "a member of the proxy group did not keep what was stored");
+                    tracing::debug!(member = %owner.name, segment = object.segment, %refused, "a proxy group member did not cache an uploaded object");
                 }
             }
         }
@@ -388,7 +388,7 @@ impl OfVolume {
                         }
                         let outrun = late.asked.lock().take();
                         if let Some(member) = outrun {
-                            member.failed(&"the bucket answers sooner");
+                            member.failed(&"the bucket responded faster");
                         }
                         return None;
                     }
@@ -398,7 +398,7 @@ impl OfVolume {
         match answer {
             Ok(near) => Some(near),
             Err(refused) => {
-                tracing::debug!(segment = segment.0, %refused, "the bucket is asked instead of the proxy group");
+                tracing::debug!(segment = segment.0, %refused, "reading from the bucket instead of the proxy group");
                 bucket.await;
                 None
             }
@@ -464,7 +464,7 @@ impl Nearby for OfVolume {
     fn accuse(&self, segment: SegmentId, givers: u64) {
         self.group.metrics.wrong.inc();
         for member in self.group.suspects(givers) {
-            tracing::warn!(member = %member.name, segment = segment.0, "a member of the proxy group gave wrong bytes; the bucket is asked instead");
+            tracing::warn!(member = %member.name, segment = segment.0, "a proxy group member returned corrupt data; reading from the bucket instead");
             member.breaker.lock().lied(Instant::now());
             // It may not know: what it has of the segment goes, and is fetched anew.
             let request = self
@@ -476,7 +476,7 @@ impl Nearby for OfVolume {
             tokio::spawn(async move {
                 if let Err(error) = request.send().await {
                     let why = error.without_url();
-                    tracing::debug!(member = %member.name, %why, "it was not told");
+                    tracing::debug!(member = %member.name, %why, "cannot notify a proxy group member");
                 }
             });
         }

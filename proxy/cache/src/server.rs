@@ -304,13 +304,13 @@ impl Server {
         tracing::warn!(
             volume = volume.name,
             segment = segment.0,
-            "a mount found wrong bytes in this segment; it is fetched anew"
+            "a client reported corrupt data in this segment; it will be fetched again"
         );
         let (server, bucket) = (Arc::clone(self), volume.bucket_number());
         let forgotten =
             tokio::task::spawn_blocking(move || server.cache.forget(bucket, segment)).await;
         if let Err(error) = forgotten {
-            tracing::error!(%error, "it was not dropped");
+            tracing::error!(%error, "cannot remove a segment from the cache");
         }
     }
 }
@@ -349,6 +349,6 @@ async fn bring(landing: Landing, volume: Arc<Volume>) {
         }
     });
     if let Err(error) = kept.await {
-        tracing::error!(%error, "a range was not kept");
+        tracing::error!(%error, "cannot cache a range");
     }
 }

@@ -287,7 +287,7 @@ async fn what_a_mount_writes_is_near_for_the_others() {
     for (range, body, why) in [
         ("bytes 0-3/4", "heli", "not the segment's bytes"),
         ("bytes 0-3/9", "heli", "a whole range"),
-        ("bytes 0-3/4", "helio", "another length"),
+        ("bytes 0-3/4", "helio", "does not match Content-Range"),
     ] {
         let put = reqwest::Client::new().put(&url).bearer_auth(SECRET);
         let put = put.header("content-range", range).body(body).send();

@@ -66,7 +66,7 @@ impl Observer {
     ) -> prometheus::Result<Self> {
         let options = HistogramOpts::new(
             "heliofs_gateway_request_seconds",
-            "Until an answer began, by operation and status",
+            "Latency until the start of the response, by operation and status",
         );
         let seconds = HistogramVec::new(options, &["operation", "status"])?;
         registry.register(Box::new(seconds.clone()))?;

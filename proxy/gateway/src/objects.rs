@@ -185,7 +185,7 @@ impl Objects {
     pub async fn make_bucket(&self, bucket: &str) -> Result<(), Error> {
         let path = self
             .base(bucket)
-            .map_err(|_| Error::BadName("a bucket can't have this name"))?;
+            .map_err(|_| Error::BadName("the bucket name is not valid"))?;
         let make = Op::Put(v1::Put {
             directory: Ino::ROOT.0,
             path,
@@ -237,7 +237,9 @@ impl Objects {
         let top = Ino(self.bucket(bucket).await?.ino);
         let mut path = self.base(bucket)?;
         let Some(name) = path.pop() else {
-            return Err(Error::BadName("the root is a bucket here, and stays"));
+            return Err(Error::BadName(
+                "this bucket is the root directory and cannot be deleted",
+            ));
         };
         self.remove_directories(bucket).await?;
         self.remove_uploads(top).await?;

@@ -77,7 +77,7 @@ pub(crate) async fn answer(service: &S3Service, request: Request) -> Response {
             response.map(|body| Body::new(errors::explained(body)))
         }
         Err(error) => {
-            tracing::warn!(error = %s3s::StdError::from(error), "a request was not answered");
+            tracing::warn!(error = %s3s::StdError::from(error), "cannot respond to a request");
             http_status(500).into_response()
         }
     }

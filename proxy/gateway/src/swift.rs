@@ -124,7 +124,7 @@ impl Asking {
             true => Ok(meta),
             false => Err(Refusal(
                 StatusCode::BAD_REQUEST,
-                "metadata with a name that is empty or too long, or too much of it".to_owned(),
+                "a metadata name is empty or too long, or there is too much metadata".to_owned(),
             )),
         }
     }
@@ -208,7 +208,7 @@ impl Swift {
         let unreadable = || {
             Refusal(
                 StatusCode::PRECONDITION_FAILED,
-                "the path is no text".to_owned(),
+                "the path is not valid UTF-8".to_owned(),
             )
         };
         let path = unescape(path).ok_or_else(unreadable)?;
@@ -217,13 +217,13 @@ impl Swift {
         if account.is_empty() {
             return Err(Refusal(
                 StatusCode::PRECONDITION_FAILED,
-                "no account is named".to_owned(),
+                "the path does not name an account".to_owned(),
             ));
         }
         if account != self.account {
             return Err(Refusal(
                 StatusCode::FORBIDDEN,
-                format!("the account here is {}", self.account),
+                format!("this gateway serves only the account {}", self.account),
             ));
         }
         let names = (
@@ -248,7 +248,7 @@ impl Swift {
 fn not_allowed() -> Refusal {
     Refusal(
         StatusCode::METHOD_NOT_ALLOWED,
-        "there is no such method here".to_owned(),
+        "this method is not supported".to_owned(),
     )
 }
 

@@ -90,7 +90,7 @@ impl Coherence {
         );
         self.dentries.lock().end_notifying(parent);
         told.inspect_err(
-            |error| tracing::debug!(parent, %error, "the kernel did not take an invalidation"),
+            |error| tracing::debug!(parent, %error, "the kernel rejected an invalidation"),
         )
         .is_ok()
     }

@@ -79,7 +79,7 @@ impl Context {
             }
         };
         if tokio::time::timeout(NAMING, answers).await.is_err() {
-            tracing::debug!("the cluster does not tell all names in time");
+            tracing::debug!("timed out while resolving the paths of inodes");
         }
         let found = climbed.into_iter().filter_map(|(ino, (top, below))| {
             let path = format!("{}{below}", tops.get(&top)?);

@@ -200,7 +200,7 @@ impl Kernel {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(
                         path,
-                        "a write fails: the buffer is full, and nothing can be stored"
+                        "a write failed because the buffer is full and nothing can be stored"
                     );
                 });
                 return Err(Errno::IO);

@@ -287,7 +287,7 @@ impl Names {
             // The kernel asks for it anew within a second. Told to forget the file now, it would not take the length that it may be
             // asking for.
             if let Err(error) = names.set_attr(ino, change, Caller::default()).await {
-                tracing::debug!(ino, %error, "access time not updated");
+                tracing::debug!(ino, %error, "cannot update the access time");
             }
         });
     }

@@ -111,7 +111,7 @@ impl Names {
                     next_cookie(&page)
                 }
                 Err(error) => {
-                    tracing::debug!(parent, %error, "a directory could not be fetched ahead");
+                    tracing::debug!(parent, %error, "cannot prefetch a directory");
                     None
                 }
             };

@@ -83,7 +83,7 @@ impl Outbox {
             }
             if let Err(error) = self.hold_directory(ino).await {
                 // The change meets the same trouble, and tells its program.
-                tracing::debug!(ino, %error, "a directory could not be asked for");
+                tracing::debug!(ino, %error, "cannot request a directory delegation");
             }
         }
     }
@@ -128,7 +128,7 @@ impl Outbox {
             cache.listed(generation, ino, listing);
             self.undeferred.lock().insert(ino, true);
         } else if is_current && state.held(session.id(), pages) {
-            tracing::debug!(ino, entries, "a directory is private again");
+            tracing::debug!(ino, entries, "acquired a directory delegation");
             ahead.work.notify_one();
         }
         Ok(())

@@ -69,7 +69,7 @@ impl Outbox {
                 self.cx.coherence.ahead.lock().reserved(session.id(), inos);
             }
             Err(error) => {
-                tracing::warn!(%error, "no inode numbers could be reserved: changes wait for the cluster");
+                tracing::warn!(%error, "cannot reserve inode numbers, so namespace operations wait for their commit");
                 self.cx.coherence.ahead.lock().forget_inos();
                 self.cx.coherence.ahead.suspend();
             }
@@ -271,7 +271,7 @@ impl Outbox {
                     Some(name) => format!("{}/{}", path.trim_end_matches('/'), String::from_utf8_lossy(&name)),
                     None => path.to_owned(),
                 };
-                tracing::error!(path, change, %errno, "a change that was answered did not take effect");
+                tracing::error!(path, change, %errno, "a deferred operation was acknowledged but did not take effect");
             });
         }
         self.cx.coherence.forget_all();

@@ -29,7 +29,7 @@ impl Staging {
         self.unlist(record.number());
         self.leaving.lock().insert(record.number(), leaving);
         if let Err(error) = self.clear_away() {
-            tracing::error!(%error, "a staged record was not removed");
+            tracing::error!(%error, "cannot remove a staged record");
         }
     }
 
@@ -101,7 +101,7 @@ impl Staging {
     /// if this one can't.
     pub fn put_aside(&self, path: &Path, why: &str) {
         if let Err(error) = self.move_aside(path, why) {
-            tracing::error!(path = %path.display(), why, %error, "staged data was not stored; it stays where it is");
+            tracing::error!(path = %path.display(), why, %error, "staged data was not stored and could not be moved to staging/conflicts");
         }
         if let Some(number) = number_of(&path.file_name().unwrap_or_default().to_string_lossy()) {
             self.unlist(number);
@@ -112,7 +112,7 @@ impl Staging {
         let aside = self.options.directory.join(ASIDE);
         let kept = aside.join(path.file_name().unwrap_or_default());
         fs::create_dir_all(&aside).and_then(|()| fs::rename(path, &kept))?;
-        tracing::error!(path = %kept.display(), why, "staged data was not stored; it is kept aside");
+        tracing::error!(path = %kept.display(), why, "staged data was not stored; it is kept aside in staging/conflicts");
         Ok(())
     }
 }

@@ -191,7 +191,7 @@ impl Header {
 
     /// Reads it from the beginning of a record. Any bytes are allowed. Errors: what is wrong.
     pub fn read(from: &mut impl Read) -> Result<Self, String> {
-        let cut = |error: std::io::Error| format!("the header is cut off: {error}");
+        let cut = |error: std::io::Error| format!("the header is truncated: {error}");
         let mut prefix = [0; PREFIX_BYTES];
         from.read_exact(&mut prefix).map_err(cut)?;
         let (magic, mut prefix) = prefix.split_at(MAGIC.len());
@@ -200,7 +200,7 @@ impl Header {
         }
         let (length, sum) = (prefix.get_u32_le() as usize, prefix.get_u32_le());
         if !(FIXED_BYTES..=HEADER_BYTES_MAX).contains(&length) {
-            return Err(format!("a header of {length} bytes"));
+            return Err(format!("invalid header length of {length} bytes"));
         }
         let mut body = vec![0; length];
         from.read_exact(&mut body).map_err(cut)?;
@@ -211,7 +211,7 @@ impl Header {
         let (version, _zero, volume) = (body.get_u16_le(), body.get_u16_le(), body.get_u32_le());
         if version != VERSION {
             return Err(format!(
-                "version {version}, which this release does not know"
+                "this release does not support record version {version}"
             ));
         }
         let [epoch, ino, number, base_seq] = std::array::from_fn(|_| body.get_u64_le());
@@ -226,7 +226,7 @@ impl Header {
             length > 0 && offset.saturating_add(length) <= i64::MAX as u64
         };
         if !ranges.iter().all(sane) {
-            return Err("an impossible range".to_owned());
+            return Err("the header has an invalid range".to_owned());
         }
         Ok(Self {
             volume,

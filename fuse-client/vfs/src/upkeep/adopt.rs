@@ -85,7 +85,7 @@ impl Upkeep {
         for (inode, _) in &lost {
             self.data.settle(inode);
         }
-        tracing::info!("a new session goes on");
+        tracing::info!("resumed with a new session");
         self.data.unprotected.notify_one();
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Upkeep {
                 Err(error @ ClientError::SessionGone(_)) => return Err(error),
                 Err(error) if self.cx.stop.is_cancelled() => return Err(error),
                 Err(error) => self.cx.log_of(ino, move |path| {
-                    tracing::warn!(path, %error, "an open file could not be opened again yet");
+                    tracing::warn!(path, %error, "cannot reopen an open file in the new session yet");
                 }),
             }
             tokio::time::sleep(RENEW_PAUSE).await;

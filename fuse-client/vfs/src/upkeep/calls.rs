@@ -24,7 +24,7 @@ impl Upkeep {
     /// Stores all that programs were told is written. How much of it can't be stored, and why.
     async fn store_for_call(self: &Arc<Self>) -> (u64, String) {
         if let Err(errno) = self.outbox.settled_all(None).await {
-            return (1, format!("names: {errno}"));
+            return (1, format!("namespace operations: {errno}"));
         }
         let mut failed = self.data.flush_all().await;
         let why = {

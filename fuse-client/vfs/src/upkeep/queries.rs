@@ -28,7 +28,9 @@ impl Upkeep {
     /// Handles the session's [`HolderNotice`]s until the mount ends.
     pub(super) async fn run_holder_notices(self: Arc<Self>) {
         let Some(mut receiver) = self.cx.coherence.holder_notices() else {
-            tracing::error!("attribute queries are not answered: their receiver is taken");
+            tracing::error!(
+                "the receiver of attribute queries is already taken, so they will get no response"
+            );
             return;
         };
         let overdue = Arc::new(AtomicUsize::new(0));

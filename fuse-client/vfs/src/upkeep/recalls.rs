@@ -31,7 +31,9 @@ impl Upkeep {
     pub(super) async fn run_recalls(self: Arc<Self>) {
         let ahead = &self.cx.coherence.ahead;
         let Some(mut recalls) = self.cx.coherence.recalls() else {
-            tracing::error!("somebody else took the recalls: leases are not returned");
+            tracing::error!(
+                "the receiver of recalls is already taken, so delegations will not be returned"
+            );
             return;
         };
         loop {
@@ -114,7 +116,7 @@ impl Upkeep {
             }
             for inode in inodes {
                 self.cx.log_of(inode.ino, |path| {
-                    tracing::warn!(path, "--recall-wait has expired, so a write lease is returned without its data: others see what was stored before");
+                    tracing::warn!(path, "--recall-wait has expired, so a write delegation is returned without its data: other clients see the last committed version");
                 });
                 inode.lock().let_others_in();
                 give_back(inode.ino);

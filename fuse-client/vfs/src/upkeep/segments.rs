@@ -84,7 +84,7 @@ impl Upkeep {
             let (taken, epoch) = match session.take_deletions(DELETIONS, &done, uuid).await {
                 Ok(taken) => taken,
                 Err(error) => {
-                    tracing::debug!(%error, "no dead segments to be had");
+                    tracing::debug!(%error, "cannot lease dead segments for deletion");
                     pause = DELETION_PAUSE_MAX;
                     continue;
                 }
@@ -100,7 +100,7 @@ impl Upkeep {
             }
             if let Err(error) = store.check_epoch(epoch).await {
                 // Leased again later.
-                tracing::warn!(%error, "dead segments are left alone");
+                tracing::warn!(%error, "skipping the deletion of dead segments");
                 pause = DELETION_PAUSE_MAX;
                 continue;
             }

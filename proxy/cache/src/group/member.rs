@@ -29,10 +29,10 @@ const SILENT_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
     /// Nothing is wrong with it: it has no room, or the object is not there.
-    #[error("it said {0}")]
+    #[error("it responded with {0}")]
     Declined(StatusCode),
     /// It may not be asked, or not for this volume.
-    #[error("it said {status}: {said}")]
+    #[error("it responded with {status}: {said}")]
     Unwilling { status: StatusCode, said: String },
     #[error("{0}")]
     Broken(String),
@@ -103,7 +103,7 @@ impl Member {
     /// It failed, or was slower than the bucket.
     pub(super) fn failed(&self, why: &dyn std::fmt::Display) {
         if self.breaker.lock().failed(Instant::now()) {
-            tracing::warn!(member = %self.name, %why, "a member of the proxy group does not serve; the bucket is asked instead");
+            tracing::warn!(member = %self.name, %why, "a proxy group member is unavailable; reading from the bucket instead");
             self.went_out.notify_waiters();
         }
     }
@@ -137,7 +137,7 @@ impl Member {
         let answer = tokio::select! {
             begun = timeout(HEAD_WITHIN, begun) => match begun {
                 Ok(begun) => begun.map_err(broken),
-                Err(_) => Err(Refused::Broken("no answer in time".to_owned())),
+                Err(_) => Err(Refused::Broken("the request timed out".to_owned())),
             },
             () = out => Err(Refused::Out),
         };
@@ -191,7 +191,7 @@ impl Member {
     pub(super) fn takes_nothing(&self, why: &dyn std::fmt::Display) {
         let (mut takes, now) = (self.takes.lock(), Instant::now());
         if takes.looks(now) == Admission::Asked {
-            tracing::warn!(member = %self.name, %why, "a member of the proxy group takes no writes; others or the bucket do");
+            tracing::warn!(member = %self.name, %why, "a proxy group member does not accept writes; writing to other members or the bucket");
         }
         takes.lied(now);
     }
@@ -272,7 +272,7 @@ async fn read(mut answer: Response, asked: &Asked) -> Result<Got, Refused> {
         | StatusCode::SERVICE_UNAVAILABLE) => return Err(Refused::Declined(status)),
         _ => return Err(unwilling(answer).await),
     }
-    let other = || Refused::Broken("it sends other bytes than were asked for".to_owned());
+    let other = || Refused::Broken("it returned a different range than requested".to_owned());
     let (range, object_bytes) = content_range(&answer).ok_or_else(other)?;
     if range != asked.of(object_bytes) {
         return Err(other());
@@ -281,11 +281,11 @@ async fn read(mut answer: Response, asked: &Asked) -> Result<Got, Refused> {
     let mut bytes = BytesMut::with_capacity(length);
     while bytes.len() < length {
         let piece = timeout(SILENT_MAX, answer.chunk()).await;
-        let piece = piece.map_err(|_| Refused::Broken("it fell silent".to_owned()))?;
+        let piece = piece.map_err(|_| Refused::Broken("its response stalled".to_owned()))?;
         match piece.map_err(broken)? {
             Some(piece) if piece.len() <= length - bytes.len() => bytes.extend_from_slice(&piece),
             Some(_) => return Err(other()),
-            None => return Err(Refused::Broken("its answer ended early".to_owned())),
+            None => return Err(Refused::Broken("its response was truncated".to_owned())),
         }
     }
     Ok(Got {

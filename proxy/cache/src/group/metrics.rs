@@ -48,36 +48,39 @@ impl Metrics {
         };
         let round_trip = opts(
             "round_trip_seconds",
-            "To the group that serves and back, by its name and why it is this one",
+            "Round-trip time to the proxy group in use, by group name and the reason it was chosen",
         );
         let round_trip_seconds = GaugeVec::new(round_trip, &["group", "why"])?;
         registry.register(Box::new(round_trip_seconds.clone()))?;
         Ok(Self {
             round_trip_seconds,
-            gets: counter("gets_total", "Parts of objects that the group gave")?,
-            get_bytes: counter("get_bytes_total", "Bytes that the group gave")?,
+            gets: counter("gets_total", "Object ranges read from the proxy group")?,
+            get_bytes: counter("get_bytes_total", "Bytes read from the proxy group")?,
             given_bytes: counter(
                 "given_bytes_total",
-                "Bytes that were stored in the bucket, and handed over to the group",
+                "Bytes sent to the proxy group's cache after their upload to the bucket",
             )?,
             handed_bytes: counter(
                 "writeback_bytes_total",
-                "Bytes that two members took instead of the bucket",
+                "Bytes written to two group members instead of the bucket (writeback)",
             )?,
             passed_by: counter(
                 "passed_by_total",
-                "Parts of objects that the bucket gave instead",
+                "Object ranges read from the bucket instead of the proxy group",
             )?,
             hedged: counter(
                 "hedged_total",
-                "Parts asked for at the bucket, too, since a member was late",
+                "Hedged reads: ranges also requested from the bucket because a member was slow",
             )?,
             wrong: counter(
                 "wrong_total",
-                "Parts from the group that failed verification",
+                "Ranges from the proxy group that failed verification",
             )?,
-            members: gauge("members", "Members of the group")?,
-            members_out: gauge("members_out", "Members that are not asked at the moment")?,
+            members: gauge("members", "Members of the proxy group")?,
+            members_out: gauge(
+                "members_out",
+                "Members that currently receive no requests because they failed",
+            )?,
         })
     }
 }

@@ -35,7 +35,7 @@ impl From<NamedProxyGroup> for NamedGroup {
             let member = address.parse();
             // Written by a later release, perhaps.
             member
-                .inspect_err(|error| tracing::warn!(address, %error, "a proxy is left out"))
+                .inspect_err(|error| tracing::warn!(address, %error, "ignoring a proxy with an invalid address"))
                 .ok()
         });
         Self {
@@ -91,10 +91,12 @@ impl Group {
                 tracing::info!(answered = ?round, "reads go through the proxy group {name}, the nearest that answers");
             }
             None if groups.is_empty() => {
-                tracing::debug!("the volume has no proxy group: all is read from the bucket");
+                tracing::debug!("the volume has no proxy group; reading from the bucket");
             }
             None => {
-                tracing::info!("no proxy group of the volume answers: all is read from the bucket");
+                tracing::info!(
+                    "none of the volume's proxy groups responds; reading from the bucket"
+                );
             }
         }
         let members = found.map_or_else(Vec::new, |group| group.members.clone());
@@ -112,7 +114,7 @@ impl Group {
             match self.ask_often(member).await {
                 Ok(took) => return Some(took),
                 Err(error) => {
-                    tracing::debug!(%member, error = %error.without_url(), "a proxy does not answer")
+                    tracing::debug!(%member, error = %error.without_url(), "a proxy does not respond")
                 }
             }
         }

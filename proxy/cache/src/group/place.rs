@@ -25,14 +25,16 @@ impl FromStr for MemberName {
             (!host.is_empty() && host.bytes().all(plain)) && port.parse::<u16>().is_ok()
         });
         if port != Some(true) {
-            return Err(format!("`{address}` is no HOST:PORT"));
+            return Err(format!("`{address}` is not in the form HOST:PORT"));
         }
         match weight.parse::<f64>() {
             Ok(weight) if weight > 0.0 && weight.is_finite() => Ok(Self {
                 address: address.to_owned(),
                 weight,
             }),
-            _ => Err(format!("the weight `{weight}` is no number above 0")),
+            _ => Err(format!(
+                "the weight `{weight}` must be a number greater than 0"
+            )),
         }
     }
 }

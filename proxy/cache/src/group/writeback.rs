@@ -87,7 +87,7 @@ impl Group {
         let said = match dirty::ask_for(&region, SegmentId(object.segment)).await {
             Ok(said) => said,
             Err(error) => {
-                tracing::warn!(segment = object.segment, %error, "cannot tell whether proxies have what the bucket did not give");
+                tracing::warn!(segment = object.segment, %error, "cannot check whether proxies have a segment that the bucket did not return");
                 return Dirty::Never;
             }
         };
@@ -136,7 +136,7 @@ impl Group {
             {
                 Ok(got) => return Ok(got.bytes),
                 Err(refused) => {
-                    tracing::debug!(member = %member.name, %refused, "it does not give a dirty segment")
+                    tracing::debug!(member = %member.name, %refused, "a proxy did not return a dirty segment")
                 }
             }
         }

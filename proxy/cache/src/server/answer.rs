@@ -67,14 +67,14 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
         Some(true) => {}
         Some(false) => {
             server.metrics.refused.inc();
-            let why = "a token is needed: the proxy's own, or one of the volume\n";
+            let why = "an access token is required: the proxy's own, or one for the volume\n";
             let ask = [(WWW_AUTHENTICATE, "Bearer")];
             return (StatusCode::UNAUTHORIZED, ask, why).into_response();
         }
         None => {
             return refuse(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "the volume's cluster can't be asked now whether the token is good",
+                "cannot reach the volume's cluster to verify the access token",
             );
         }
     }
@@ -87,7 +87,7 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
     let Ok(segment) = u64::from_str_radix(segment, 16).map(SegmentId) else {
         return refuse(
             StatusCode::BAD_REQUEST,
-            "ask for /VOLUME/SEGMENT, the segment in hex",
+            "the path must be /VOLUME/SEGMENT, with the segment ID in hexadecimal",
         );
     };
     let Some((volume, right)) = volume else {
@@ -110,7 +110,7 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
         }
         // Checksums don't tell who wrote the bytes that others would be given.
         Method::PUT if right != Right::Write => {
-            refuse(StatusCode::FORBIDDEN, "this token only reads")
+            refuse(StatusCode::FORBIDDEN, "this access token is read-only")
         }
         Method::PUT if head.headers.contains_key(dirty::ROLE) => match name == volume.own.uuid() {
             true => hold(server, volume, segment, (&head.headers, body)).await,
@@ -124,7 +124,7 @@ pub(super) async fn answer(State(server): State<Arc<Server>>, request: Request) 
             .unwrap_or_else(|error| failed(&error)),
         _ => refuse(
             StatusCode::METHOD_NOT_ALLOWED,
-            "GET, PUT and DELETE are known",
+            "only GET, PUT and DELETE are supported",
         ),
     }
 }
@@ -158,7 +158,7 @@ async fn put(
     let Some(bytes) = bytes.ok().filter(|bytes| bytes.len() == length) else {
         return Ok(refuse(
             StatusCode::BAD_REQUEST,
-            "the body has another length than Content-Range says",
+            "the length of the body does not match Content-Range",
         ));
     };
     let taken = server.take(volume, (segment, range), bytes, object_bytes);
@@ -186,7 +186,7 @@ async fn hold(
         is_first: said(dirty::ROLE) == dirty::SECOND,
     };
     let Ok(object) = axum::body::to_bytes(body, OBJECT_BYTES_MAX).await else {
-        return refuse(StatusCode::BAD_REQUEST, "the body is cut off, or too long");
+        return refuse(StatusCode::BAD_REQUEST, "the body is truncated or too long");
     };
     let holder = [(dirty::HOLDER, server.holder.to_string())];
     let taken =
@@ -257,7 +257,7 @@ async fn get(
     let Some(object_bytes) = held.object_bytes().await? else {
         return Ok(refuse(
             StatusCode::RANGE_NOT_SATISFIABLE,
-            "the object ends before",
+            "the range starts beyond the end of the object",
         ));
     };
     let bytes = wanted.of_object(object_bytes);

@@ -218,13 +218,13 @@ impl Cache {
         let opened = File::open(key.path(&self.directory, entry.object_bytes)).and_then(|file| {
             match file.metadata()?.len() == entry.file_bytes {
                 true => Ok(file),
-                false => Err(io::Error::other("it has another length")),
+                false => Err(io::Error::other("it has an unexpected length")),
             }
         });
         match opened {
             Ok(file) => Some((file, entry.object_bytes)),
             Err(error) => {
-                tracing::warn!(?key, %error, "a cached file can't be read; it is fetched anew");
+                tracing::warn!(?key, %error, "cannot read a cached file; fetching it again");
                 self.remove(key);
                 None
             }
@@ -241,9 +241,9 @@ impl Cache {
         if let Err(error) = kept
             && !self.full.swap(full, Ordering::Relaxed)
         {
-            tracing::warn!(directory = %self.directory.display(), %error, "nothing more can be kept on this disk; what is asked for is passed on");
+            tracing::warn!(directory = %self.directory.display(), %error, "the cache disk accepts no more data; requests are served without caching");
         } else if !full && self.full.swap(false, Ordering::Relaxed) {
-            tracing::info!(directory = %self.directory.display(), "the disk takes what is fetched again");
+            tracing::info!(directory = %self.directory.display(), "the cache disk accepts data again");
         }
         self.metrics.disk_full.set(i64::from(full));
         self.show();

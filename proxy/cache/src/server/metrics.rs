@@ -38,44 +38,47 @@ impl Metrics {
         let fetch_seconds = Histogram::with_opts(
             HistogramOpts::new(
                 "heliofs_proxy_fetch_seconds",
-                "Time until a range was there as a whole",
+                "Time to fetch a complete range from the bucket",
             )
             .buckets(prometheus::exponential_buckets(0.005, 2.0, 14)?),
         )?;
         registry.register(Box::new(fetch_seconds.clone()))?;
         let writeback = Opts::new(
             "heliofs_proxy_writeback_bool",
-            "1: it takes writes instead of the bucket",
+            "1 if the proxy accepts writes for the volume before they reach the bucket (writeback)",
         );
         let writeback = IntGaugeVec::new(writeback, &["volume"])?;
         registry.register(Box::new(writeback.clone()))?;
         Ok(Self {
             writeback,
-            dirty_bytes: gauge("dirty_bytes", "Bytes on disk that the bucket may lack")?,
-            dirty_seconds: gauge(
-                "dirty_oldest_seconds",
-                "For how long the oldest of them has been here",
+            dirty_bytes: gauge(
+                "dirty_bytes",
+                "Dirty bytes on disk that may not be in the bucket yet",
             )?,
+            dirty_seconds: gauge("dirty_oldest_seconds", "Age of the oldest dirty segment")?,
             uploaded_bytes: counter(
                 "uploaded_bytes_total",
-                "Bytes of dirty segments that it uploaded",
+                "Bytes of dirty segments uploaded to the bucket",
             )?,
-            hit_bytes: counter("hit_bytes_total", "Bytes answered from disk")?,
+            hit_bytes: counter("hit_bytes_total", "Bytes served from the disk cache")?,
             passed_bytes: counter(
                 "passed_bytes_total",
-                "Bytes answered while they came from the bucket",
+                "Bytes served while they were being fetched from the bucket",
             )?,
             requests: counter("requests_total", "Requests for objects")?,
-            refused: counter("refused_total", "Requests without the secret")?,
-            fetches: counter("fetches_total", "Ranges asked for at buckets")?,
+            refused: counter(
+                "refused_total",
+                "Requests rejected for lack of a valid access token",
+            )?,
+            fetches: counter("fetches_total", "Ranges requested from buckets")?,
             fetch_seconds,
             unsound: counter(
                 "unsound_total",
                 "Ranges from buckets that failed verification",
             )?,
-            evictions: counter("evictions_total", "Ranges that gave way to others")?,
-            disk_bytes: gauge("disk_bytes", "Bytes kept on disk")?,
-            disk_full: gauge("disk_full", "1: the disk takes nothing more")?,
+            evictions: counter("evictions_total", "Ranges evicted from the disk cache")?,
+            disk_bytes: gauge("disk_bytes", "Bytes in the disk cache")?,
+            disk_full: gauge("disk_full", "1 if the cache disk accepts no more data")?,
         })
     }
 }

@@ -26,9 +26,9 @@ pub(super) enum ReadError {
     Bucket(#[from] StoreError),
     #[error(transparent)]
     Disk(#[from] io::Error),
-    #[error("too much is on its way from the bucket")]
+    #[error("too many fetches from the bucket are in progress")]
     Busy(#[from] Busy),
-    #[error("the object ends early")]
+    #[error("the object is shorter than expected")]
     Short,
 }
 
@@ -89,7 +89,7 @@ impl Reading {
             Ok(piece) => self.next += piece.len() as u64,
             // An answer that breaks off is all that the reader sees.
             Err(error) => {
-                tracing::warn!(volume = self.volume.name, segment = self.segment.0, %error, "an answer breaks off");
+                tracing::warn!(volume = self.volume.name, segment = self.segment.0, %error, "a response was aborted");
                 self.next = self.end;
             }
         }

@@ -58,7 +58,7 @@ const UPLOADED_MAX: NonZeroUsize = NonZeroUsize::new(1 << 14).expect("above 0");
 enum Failed {
     #[error(transparent)]
     Bucket(#[from] StoreError),
-    #[error("the disk folder: {0}")]
+    #[error("cannot use the disk folder: {0}")]
     Disk(#[from] io::Error),
 }
 
@@ -132,7 +132,7 @@ impl Uploader {
             }
             if !matches!(timeout(REPORT_IDLE, self.report()).await, Ok(Ok(_))) {
                 tracing::debug!(
-                    "the last uploads are not reported; others find them in the bucket"
+                    "cannot report the last uploads to the cluster; other proxies will find them in the bucket"
                 );
             }
         })
@@ -176,7 +176,7 @@ impl Uploader {
             match done {
                 Ok(()) if was_failing => tracing::info!(
                     volume = self.volume.name,
-                    "dirty segments are uploaded again"
+                    "uploads of dirty segments have resumed"
                 ),
                 Ok(()) => {}
                 Err(_) if was_failing => sleep(RETRY).await,
@@ -196,7 +196,7 @@ impl Uploader {
         partners.retain(|address| self.members.lock().contains(address));
         let answers = partners.into_iter().map(|address| async move {
             let promised = self.ask_partner(&address).await.unwrap_or_else(|error| {
-                tracing::debug!(address, why = %error.without_url(), "a partner promises nothing");
+                tracing::debug!(address, why = %error.without_url(), "a partner proxy did not confirm which segments it will upload");
                 HashSet::new()
             });
             (address, promised)
@@ -254,7 +254,7 @@ impl Uploader {
             let (name, checksum) = (segment.object_name(), crc32fast::hash(&object));
             match own.put_new(&name, object.clone().into(), checksum).await {
                 Err(error) if error.kind() == Kind::AlreadyExists => {
-                    let why = "the bucket has other bytes under its name";
+                    let why = "the bucket has a different object with the same name";
                     return Ok(self.server.spool.set_aside((bucket, segment), why)?);
                 }
                 stored => stored?,
@@ -293,14 +293,14 @@ impl Uploader {
         let mut is_writable = None;
         loop {
             let (welcome, is_busy) = self.report().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "the cluster does not say which segments are dirty");
+                tracing::debug!(%error, "cannot get the list of dirty segments from the cluster");
                 (false, false)
             });
             let delay = self.delay.filter(|_| welcome);
             if delay.is_some() && is_writable != Some(true) {
                 let tried = self.volume.own.check_writes().await;
                 if let (Err(error), None) = (&tried, is_writable) {
-                    tracing::warn!(volume = self.volume.name, %error, "no writes are taken while this proxy can't write to the bucket");
+                    tracing::warn!(volume = self.volume.name, %error, "this proxy rejects writes while it cannot write to the bucket");
                 }
                 is_writable = Some(tried.is_ok());
             }
@@ -351,7 +351,7 @@ impl Uploader {
                 continue;
             }
             if let Err(error) = dirty::settle_uploaded(&self.region, &self.volume.own).await {
-                tracing::debug!(%error, "the cluster does not say which segments are dirty");
+                tracing::debug!(%error, "cannot get the list of dirty segments from the cluster");
             }
         }
     }

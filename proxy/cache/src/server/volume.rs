@@ -73,7 +73,7 @@ impl Volume {
     ) -> bool {
         let checked = check_part(bytes, start_of(range), object_bytes, self.id, segment);
         if let Err(fault) = &checked {
-            tracing::warn!(volume = self.name, segment = segment.0, range, %fault, "this range fails verification and is not kept");
+            tracing::warn!(volume = self.name, segment = segment.0, range, %fault, "a range failed verification and is not cached");
         }
         checked.is_ok()
     }

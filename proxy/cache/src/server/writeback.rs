@@ -31,15 +31,15 @@ pub(super) struct Uploads {
 pub(super) enum NotTaken {
     #[error("writeback is off here, or a mount of an earlier release uses the volume")]
     Off,
-    #[error("it is stopping")]
+    #[error("the proxy is stopping")]
     Stopping,
-    #[error("its uploads are overdue")]
+    #[error("the proxy's uploads are overdue")]
     Overdue,
-    #[error("it has no room")]
+    #[error("the proxy has no free space")]
     Full,
     #[error("these are not the segment's bytes")]
     Unsound,
-    #[error("its disk fails: {0}")]
+    #[error("the proxy's disk failed: {0}")]
     Disk(#[from] io::Error),
 }
 

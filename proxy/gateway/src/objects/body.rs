@@ -99,7 +99,7 @@ impl Objects {
         let segment_bytes = self.session().storage().segment_bytes;
         let (mut written, mut md5) = (Written::default(), Md5::new());
         let (mut frame, mut storing, mut turn) = (Frame::default(), VecDeque::new(), None);
-        let silent = |_| Error::Broken("the client sends nothing".to_owned());
+        let silent = |_| Error::Broken("the client stopped sending".to_owned());
         while let Some(piece) = timeout(SILENCE_MAX, body.next()).await.map_err(silent)? {
             let mut piece = piece?;
             written.length += piece.len() as u64;

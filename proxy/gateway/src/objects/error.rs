@@ -8,58 +8,58 @@ use meta_client::ClientError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// No directory stands for it.
-    #[error("there is no such bucket")]
+    #[error("the bucket does not exist")]
     NoBucket,
     /// It was to be made.
-    #[error("there is a bucket of this name")]
+    #[error("the bucket already exists")]
     BucketExists,
     /// It was to be removed.
     #[error("the bucket is not empty")]
     BucketNotEmpty,
     /// No file has this key.
-    #[error("there is no such object")]
+    #[error("the object does not exist")]
     NotFound,
     /// No file can have this key.
     #[error("{0}")]
     BadName(&'static str),
     /// `a/b` can't be where `a` is an object.
-    #[error("a part of the key is an object")]
+    #[error("a parent directory of the key is an existing object")]
     ParentIsObject,
     /// `a` can't be where `a/b` is.
     #[error("there are objects below this key")]
     IsDirectory,
     /// A condition does not hold.
-    #[error("what is there is not what was expected")]
+    #[error("the object does not match the request's precondition")]
     NotAsExpected,
     /// It was completed or given up, or never began.
-    #[error("there is no such upload")]
+    #[error("the multipart upload does not exist")]
     NoUpload,
     /// A part that was not uploaded, or not so.
-    #[error("part {0} was not uploaded, or has another ETag")]
+    #[error("part {0} was not uploaded, or has a different ETag")]
     NoPart(u32),
     /// Only the last part may be small.
     #[error("part {0} is too small")]
     SmallPart(u32),
     /// One command can't name all the places where its bytes are.
-    #[error("the object lies in too many places")]
+    #[error("the object has too many extents")]
     TooManyParts,
     /// More than one request may bring.
-    #[error("a request brings 5 GiB at most: upload larger objects in parts")]
+    #[error("a request can carry at most 5 GiB: use a multipart upload for larger objects")]
     TooLarge,
     /// Too many transfers are under way.
-    #[error("the gateway has too many transfers under way: try again")]
+    #[error("the gateway has too many transfers in progress: try again")]
     Busy,
     /// The body ended early.
     #[error("the body ended early: {0}")]
     Broken(String),
     /// The volume takes no changes.
-    #[error("the volume is read-only here")]
+    #[error("the volume is read-only on this gateway")]
     ReadOnly,
     /// A limit of the volume.
-    #[error("there is no room: {0}")]
+    #[error("not enough free space: {0}")]
     NoRoom(&'static str),
     /// The cluster or the bucket is away. May be tried again.
-    #[error("not now: {0}")]
+    #[error("temporarily unavailable: {0}")]
     Unavailable(String),
     /// It should not happen.
     #[error("{0}")]
@@ -76,10 +76,10 @@ impl From<FsError> for Error {
             FsError::NameTooLong => Self::BadName("a part of the key is longer than 255 bytes"),
             FsError::ReadOnly | FsError::NotPermitted => Self::ReadOnly,
             FsError::NoSpace => Self::NoRoom("the volume is full"),
-            FsError::QuotaExceeded => Self::NoRoom("a quota is used up"),
+            FsError::QuotaExceeded => Self::NoRoom("a quota is exceeded"),
             // Ids of a session that is over: what was stored under them is lost, and the client has it still.
             FsError::SegmentFenced | FsError::Busy => {
-                Self::Unavailable("the cluster asks to try again".to_owned())
+                Self::Unavailable("the cluster requested a retry".to_owned())
             }
             other => Self::Failed(other.as_str_name().to_owned()),
         }
@@ -101,7 +101,7 @@ impl From<Errno> for Error {
         match errno {
             Errno::NOSPC => Self::NoRoom("the volume is full"),
             Errno::ROFS => Self::ReadOnly,
-            _ => Self::Unavailable(format!("the bucket takes nothing: {errno}")),
+            _ => Self::Unavailable(format!("cannot write to the volume's bucket: {errno}")),
         }
     }
 }

@@ -117,7 +117,7 @@ impl Objects {
         match now.data_seq == source.data_seq {
             true => Ok(()),
             false => Err(Error::Unavailable(
-                "the source changes while it is copied".to_owned(),
+                "the source changed during the copy".to_owned(),
             )),
         }
     }

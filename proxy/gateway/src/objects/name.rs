@@ -28,7 +28,7 @@ impl Key {
     /// Errors: `BadName`, which says why.
     pub fn parse(key: &str) -> Result<Self, Error> {
         if key.len() > KEY_BYTES_MAX {
-            return Err(Error::BadName("a key has 1024 bytes at most"));
+            return Err(Error::BadName("a key can have at most 1024 bytes"));
         }
         let path = key.strip_suffix('/');
         let names = path.unwrap_or(key).split('/');
@@ -36,20 +36,26 @@ impl Key {
         for name in &names {
             match *name {
                 "" => {
+                    return Err(Error::BadName("a key cannot have an empty path component"));
+                }
+                "." | ".." => {
                     return Err(Error::BadName(
-                        "a key has a name before and behind each slash",
+                        "a key cannot have . or .. as a path component",
                     ));
                 }
-                "." | ".." => return Err(Error::BadName("no part of a key is . or ..")),
                 name if name.len() > 255 => {
                     return Err(Error::BadName("a part of the key is longer than 255 bytes"));
                 }
-                name if name.contains('\0') => return Err(Error::BadName("a key has no NUL")),
+                name if name.contains('\0') => {
+                    return Err(Error::BadName("a key cannot contain a NUL character"));
+                }
                 _ => {}
             }
         }
         if names[0] == UPLOADS {
-            return Err(Error::BadName("this name is taken by uploads"));
+            return Err(Error::BadName(
+                "this name is reserved for multipart uploads",
+            ));
         }
         Ok(Self {
             names: names

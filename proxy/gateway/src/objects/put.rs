@@ -12,7 +12,7 @@ use super::{Error, Key, Object, Objects, Written};
 const TRIES: usize = 100;
 
 pub(super) const NO_BYTES: Error =
-    Error::BadName("a key that ends with a slash is a directory, which has no bytes");
+    Error::BadName("a key that ends with a slash is a directory and cannot have content");
 
 /// Whether it may be put over what is there, if anything is.
 pub type Condition<'a> = &'a (dyn Fn(Option<&Object>) -> bool + Send + Sync);
@@ -120,11 +120,11 @@ impl Objects {
         };
         if put.path.len() > PUT_NAMES_MAX {
             return Err(
-                Error::BadName("a key lies at most 59 directories deep in its volume").into(),
+                Error::BadName("a key can be at most 59 directories deep in its volume").into(),
             );
         }
         if put.xattrs.len().max(put.dropped_xattrs.len()) > PUT_XATTRS_MAX {
-            return Err(Error::BadName("an object has 50 items of metadata at most").into());
+            return Err(Error::BadName("an object can have at most 50 metadata entries").into());
         }
         let mut refused = None;
         for _ in 0..TRIES {
@@ -149,14 +149,14 @@ impl Objects {
                 ClientError::Verdict(FsError::NotFound) => return Err(Error::NoBucket.into()),
                 ClientError::Verdict(FsError::Changed | FsError::Stale) => {
                     return Err(Error::Unavailable(
-                        "the source changes while it is copied".to_owned(),
+                        "the source changed during the copy".to_owned(),
                     )
                     .into());
                 }
                 error => return Err(error.into()),
             }
         }
-        Err(Error::Unavailable("others keep changing the object".to_owned()).into())
+        Err(Error::Unavailable("other clients keep changing the object".to_owned()).into())
     }
 
     async fn expect(

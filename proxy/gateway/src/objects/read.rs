@@ -143,9 +143,9 @@ impl Reader {
         }
         let mut map = ExtentMap::default();
         map.insert_page(from..page.complete_to, &page.extents);
-        let parts = map.plan(range).map_err(|at| {
-            Error::Failed(format!("nothing says where the bytes from {at} on are"))
-        })?;
+        let parts = map
+            .plan(range)
+            .map_err(|at| Error::Failed(format!("no extent is known for offset {at}")))?;
         let fs = &self.fs;
         let fetch = |part: Part| async move {
             match part.source {
@@ -167,7 +167,7 @@ impl Reader {
                 Ok(()) => {}
                 Err(SendTimeoutError::Closed(_)) => return Err(Stop::Unwanted),
                 Err(SendTimeoutError::Timeout(_)) => {
-                    return Err(Error::Broken("the client takes nothing".to_owned()).into());
+                    return Err(Error::Broken("the client stopped reading".to_owned()).into());
                 }
             }
         }
@@ -179,7 +179,7 @@ impl Reader {
 fn changed(error: ClientError) -> Error {
     match error {
         ClientError::Verdict(FsError::Stale | FsError::NotFound | FsError::Changed) => {
-            Error::Unavailable("the object changes while it is read".to_owned())
+            Error::Unavailable("the object changed during the read".to_owned())
         }
         error => error.into(),
     }

@@ -68,7 +68,7 @@ pub(super) async fn check_deletion(request: Request) -> S3Result<Request> {
     let (head, body) = request.into_parts();
     let keys = axum::body::to_bytes(body, DELETION_BYTES_MAX).await;
     let keys =
-        keys.map_err(|error| s3_error!(MalformedXML, "the list of keys was not read: {error}"))?;
+        keys.map_err(|error| s3_error!(MalformedXML, "cannot read the list of keys: {error}"))?;
     let md5 = head
         .headers
         .get("content-md5")
@@ -85,7 +85,7 @@ fn check_length(said: Option<i64>, came: u64) -> S3Result<()> {
     match said {
         Some(said) if u64::try_from(said) != Ok(came) => Err(s3_error!(
             IncompleteBody,
-            "{came} bytes came, and the request says {said}"
+            "received {came} bytes, but the request declares {said}"
         )),
         _ => Ok(()),
     }

@@ -29,7 +29,12 @@ impl Reading {
     /// Errors: `PreconditionFailed`; what `unchanged` says, if the client has the object already. RFC 9110, 13.2.2.
     pub(super) fn check(&self, object: &Object, unchanged: fn(&Object) -> S3Error) -> S3Result<()> {
         let modified = headers::time(object.attr.mtime);
-        let failed = || s3_error!(PreconditionFailed, "the object is another one");
+        let failed = || {
+            s3_error!(
+                PreconditionFailed,
+                "the object does not match the request's precondition"
+            )
+        };
         match (&self.if_match, &self.if_unmodified_since) {
             (Some(condition), _) if !names(condition, object) => return Err(failed()),
             (None, Some(since)) if modified > *since => return Err(failed()),
@@ -54,14 +59,14 @@ impl Writing {
     pub(super) fn of(headers: &HeaderMap) -> S3Result<Self> {
         if headers.contains_key("if-modified-since") || headers.contains_key("if-unmodified-since")
         {
-            return Err(unsupported("conditions on the time of what is replaced"));
+            return Err(unsupported("time-based conditions on writes"));
         }
         let condition = |name: &str| {
             let said = headers
                 .get(name)
                 .map(|said| ETagCondition::parse_http_header(said.as_bytes()));
             said.transpose()
-                .map_err(|_| s3_error!(InvalidArgument, "{name} is an ETag, or *"))
+                .map_err(|_| s3_error!(InvalidArgument, "{name} must be an ETag or *"))
         };
         Ok(Self {
             if_match: condition("if-match")?,

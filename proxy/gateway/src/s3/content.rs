@@ -30,7 +30,7 @@ fn not_modified(object: &Object) -> S3Error {
 fn failed(_: &Object) -> S3Error {
     s3_error!(
         PreconditionFailed,
-        "the source is the object that the request does not want"
+        "the source object does not match the request's precondition"
     )
 }
 
@@ -40,7 +40,7 @@ pub(super) fn check_version(version: Option<&str>) -> S3Result<()> {
         None | Some("" | "null") => Ok(()),
         Some(_) => Err(s3_error!(
             NoSuchVersion,
-            "objects have one version here, called null"
+            "versioning is not supported: the only version ID is null"
         )),
     }
 }
@@ -286,7 +286,10 @@ impl Answers {
         let is_replaced = |directive: Option<&str>| match directive {
             None | Some("COPY") => Ok(false),
             Some("REPLACE") => Ok(true),
-            Some(_) => Err(s3_error!(InvalidArgument, "a directive is COPY or REPLACE")),
+            Some(_) => Err(s3_error!(
+                InvalidArgument,
+                "a directive must be COPY or REPLACE"
+            )),
         };
         let replaces = is_replaced(ask.metadata_directive.as_ref().map(|it| it.as_str()))?;
         let retags = is_replaced(ask.tagging_directive.as_ref().map(|it| it.as_str()))?;
@@ -296,7 +299,7 @@ impl Answers {
         if is_itself && !replaces {
             return Err(s3_error!(
                 InvalidRequest,
-                "a copy onto itself changes something: x-amz-metadata-directive: REPLACE"
+                "copying an object onto itself requires x-amz-metadata-directive: REPLACE"
             ));
         }
         let of_request = |name: &str| match name {
@@ -356,7 +359,10 @@ impl Answers {
     pub(super) async fn delete_many(&self, ask: DeleteObjectsInput) -> Answer<DeleteObjectsOutput> {
         let Delete { objects, quiet } = ask.delete;
         if !(1..=1000).contains(&objects.len()) {
-            return Err(s3_error!(MalformedXML, "name 1 to 1000 keys"));
+            return Err(s3_error!(
+                MalformedXML,
+                "the request must name 1 to 1000 keys"
+            ));
         }
         self.look_at_bucket(&ask.bucket).await?;
         let bucket = &ask.bucket;

@@ -68,7 +68,7 @@ pub(super) fn refusal(error: Error) -> S3Error {
 
 /// What the volume has no such thing of.
 pub(super) fn unsupported(what: &str) -> S3Error {
-    s3_error!(NotImplemented, "{what}: there is no such thing here")
+    s3_error!(NotImplemented, "this gateway does not support {what}")
 }
 
 /// Gives a refusal of the library that has only a code a message: clients show "Unknown" otherwise.

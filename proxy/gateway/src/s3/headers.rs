@@ -65,11 +65,11 @@ macro_rules! given {
             storage_class: $input.storage_class.take(),
             refused: [
                 (
-                    "encryption by the server",
+                    "server-side encryption",
                     $input.server_side_encryption.is_some(),
                 ),
                 (
-                    "encryption with a key of the client",
+                    "server-side encryption with customer-provided keys",
                     $input.sse_customer_algorithm.is_some(),
                 ),
                 ("object locks", $input.object_lock_mode.is_some()),
@@ -111,7 +111,10 @@ impl Given {
         }
         let usual = |class: &StorageClass| class.as_str() == StorageClass::STANDARD;
         if self.storage_class.is_some_and(|class| !usual(&class)) {
-            return Err(s3_error!(InvalidStorageClass, "there is STANDARD only"));
+            return Err(s3_error!(
+                InvalidStorageClass,
+                "the only supported storage class is STANDARD"
+            ));
         }
         // How a body is sent is not what it is.
         let encoding = self.content_encoding.map(|codings| {
@@ -234,7 +237,7 @@ fn parse_tags(text: &str) -> S3Result<TagSet> {
         unescape(key).zip(unescape(value))
     });
     let pairs: Option<Vec<_>> = pairs.collect();
-    let pairs = pairs.ok_or_else(|| s3_error!(InvalidTag, "tags are text in UTF-8"))?;
+    let pairs = pairs.ok_or_else(|| s3_error!(InvalidTag, "tags must be valid UTF-8"))?;
     check_tags(&pairs)?;
     let tag = |(key, value)| Tag {
         key: Some(key),
@@ -245,7 +248,7 @@ fn parse_tags(text: &str) -> S3Result<TagSet> {
 
 fn check_tags(pairs: &[(String, String)]) -> S3Result<()> {
     if pairs.len() > 10 {
-        return Err(s3_error!(InvalidTag, "an object has 10 tags at most"));
+        return Err(s3_error!(InvalidTag, "an object can have at most 10 tags"));
     }
     let keys: std::collections::BTreeSet<&String> = pairs.iter().map(|(key, _)| key).collect();
     let fits = pairs.iter().all(|(key, value)| {
@@ -255,7 +258,7 @@ fn check_tags(pairs: &[(String, String)]) -> S3Result<()> {
         true => Ok(()),
         false => Err(s3_error!(
             InvalidTag,
-            "a tag has a key of 1 to 128 characters, once, and a value of at most 256"
+            "a tag needs a unique key of 1 to 128 characters and a value of at most 256 characters"
         )),
     }
 }

@@ -21,7 +21,7 @@ impl S3Auth for Guard {
             Some(holder) => Ok(SecretKey::from(holder.secret)),
             None => Err(s3_error!(
                 InvalidAccessKeyId,
-                "there is no token of this name"
+                "no access token has this name"
             )),
         }
     }
@@ -42,19 +42,25 @@ impl S3Access for Guard {
                 .query()
                 .is_some_and(|query| query.contains("AWSAccessKeyId="));
         if is_old {
-            return Err(s3_error!(InvalidRequest, "sign with AWS4-HMAC-SHA256"));
+            return Err(s3_error!(
+                InvalidRequest,
+                "requests must be signed with AWS4-HMAC-SHA256"
+            ));
         }
         let Some(credentials) = context.credentials() else {
             return Err(s3_error!(AccessDenied, "requests must be signed"));
         };
         let Some(holder) = self.0.find(&credentials.access_key) else {
-            return Err(s3_error!(InvalidAccessKeyId, "the token was just deleted"));
+            return Err(s3_error!(
+                InvalidAccessKeyId,
+                "the access token has been deleted"
+            ));
         };
         let query: Vec<_> = parameters(context.uri().query().unwrap_or_default()).collect();
         signed_headers::check(&operation, &query, context.headers())?;
         operations::check(&operation, &query, context.headers())?;
         match holder.read_only && !operations::is_read(&operation) {
-            true => Err(s3_error!(AccessDenied, "this key changes nothing")),
+            true => Err(s3_error!(AccessDenied, "these credentials are read-only")),
             false => Ok(()),
         }
     }

@@ -23,7 +23,7 @@ impl Encoding {
             Some(EncodingType::URL) => Ok(Self(true)),
             Some(_) => Err(s3_error!(
                 InvalidArgument,
-                "keys are encoded as url, or not at all"
+                "the only supported encoding-type is url"
             )),
         }
     }
@@ -70,7 +70,7 @@ fn size(entry: &Entry) -> i64 {
 fn max_keys(given: Option<i32>) -> S3Result<i32> {
     match given {
         None => Ok(KEYS_MAX),
-        Some(max) if max < 0 => Err(s3_error!(InvalidArgument, "max-keys is 0 or more")),
+        Some(max) if max < 0 => Err(s3_error!(InvalidArgument, "max-keys must not be negative")),
         Some(max) => Ok(max),
     }
 }
@@ -117,7 +117,7 @@ impl Answers {
 
     pub(super) async fn list_v2(&self, ask: ListObjectsV2Input) -> Answer<ListObjectsV2Output> {
         let (encoding, max) = (Encoding::of(&ask.encoding_type)?, max_keys(ask.max_keys)?);
-        let foreign = || s3_error!(InvalidArgument, "the continuation token is not one of ours");
+        let foreign = || s3_error!(InvalidArgument, "the continuation token is not valid");
         let after = match ask.continuation_token.as_deref() {
             None | Some("") => ask.start_after.clone(),
             Some(token) => Some(unescape(token).ok_or_else(foreign)?),

@@ -47,7 +47,7 @@ fn hasher(name: &str) -> ChecksumHasher {
 fn unknown(name: &str) -> S3Error {
     s3_error!(
         InvalidRequest,
-        "{name} is none of the checksums that are checked here: {}",
+        "{name} is not one of the supported checksums: {}",
         NAMES.join(", ")
     )
 }

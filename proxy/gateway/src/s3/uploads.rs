@@ -81,7 +81,7 @@ impl Answers {
                 let wrong = || {
                     s3_error!(
                         InvalidArgument,
-                        "x-amz-copy-source-range is bytes=FIRST-LAST, within the source"
+                        "x-amz-copy-source-range must be bytes=FIRST-LAST, within the source object"
                     )
                 };
                 let range = Range::parse(text).map_err(|_| wrong())?;
@@ -157,7 +157,7 @@ impl Answers {
             .and_then(|upload| upload.parts)
             .unwrap_or_default();
         if wanted.is_empty() {
-            return Err(s3_error!(MalformedXML, "no part is named"));
+            return Err(s3_error!(MalformedXML, "the request lists no parts"));
         }
         let of_each = wanted
             .iter()
@@ -203,7 +203,7 @@ impl Answers {
         {
             return Err(s3_error!(
                 InvalidRequest,
-                "the parts have {size} bytes, and the request says otherwise"
+                "the parts total {size} bytes, but the request declares a different size"
             ));
         }
         let allows = |there: Option<&Object>| writing.allows(there);

@@ -15,7 +15,7 @@ pub(super) fn limit(asking: &Asking) -> Result<usize, Refusal> {
             Ok(limit @ 0..=LIST_MAX) => Ok(limit),
             Ok(_) => Err(Refusal(
                 StatusCode::PRECONDITION_FAILED,
-                format!("limit is at most {LIST_MAX}"),
+                format!("limit must be at most {LIST_MAX}"),
             )),
             Err(_) => Ok(LIST_MAX),
         },

@@ -33,7 +33,7 @@ fn check(asking: &Asking) -> Result<(), Refusal> {
     {
         Some(name) => Err(Refusal(
             StatusCode::NOT_IMPLEMENTED,
-            format!("{name}: there is no such thing here"),
+            format!("this gateway does not support {name}"),
         )),
         None => Ok(()),
     }

@@ -42,7 +42,7 @@ pub(super) fn kept(asking: &Asking) -> Result<Vec<(String, Bytes)>, Refusal> {
     if let Some(name) = UNKNOWN.iter().find(|name| asking.header(name).is_some()) {
         return refused(
             StatusCode::NOT_IMPLEMENTED,
-            &format!("{name}: there is no such thing here"),
+            &format!("this gateway does not support {name}"),
         );
     }
     let headers = KEPT.iter().filter_map(|(header, name)| {
@@ -80,7 +80,10 @@ fn range(text: Option<&str>, size: u64) -> Result<Option<Range<u64>>, Refusal> {
         _ => return Ok(None),
     };
     match range.is_empty() {
-        true => refused(StatusCode::RANGE_NOT_SATISFIABLE, "nothing lies there"),
+        true => refused(
+            StatusCode::RANGE_NOT_SATISFIABLE,
+            "the range is outside the object",
+        ),
         false => Ok(Some(range)),
     }
 }
@@ -114,7 +117,7 @@ impl Swift {
                     let Some(source) = source.trim_start_matches('/').split_once('/') else {
                         return refused(
                             StatusCode::PRECONDITION_FAILED,
-                            "X-Copy-From is CONTAINER/OBJECT",
+                            "X-Copy-From must be CONTAINER/OBJECT",
                         );
                     };
                     self.copy(asking, source, (container, name)).await
@@ -127,7 +130,7 @@ impl Swift {
                 let Some((to, as_name)) = target.trim_start_matches('/').split_once('/') else {
                     return refused(
                         StatusCode::PRECONDITION_FAILED,
-                        "Destination is CONTAINER/OBJECT",
+                        "Destination must be CONTAINER/OBJECT",
                     );
                 };
                 self.copy(asking, (container, name), (to, as_name)).await
@@ -279,7 +282,7 @@ impl Swift {
         if expected.is_some_and(|expected| expected != written.etag()) {
             return refused(
                 StatusCode::UNPROCESSABLE_ENTITY,
-                "the body has another MD5 than ETag says",
+                "the MD5 of the body does not match the ETag header",
             );
         }
         let key = match is_directory && written.length == 0 {
@@ -380,7 +383,7 @@ pub(super) fn condition(asking: &Asking) -> Result<Option<Condition<'static>>, R
         Some("*") => Ok(Some(&|there: Option<&Object>| there.is_none())),
         Some(_) => refused(
             StatusCode::BAD_REQUEST,
-            "If-None-Match is * for what is put",
+            "If-None-Match must be * in a PUT request",
         ),
     }
 }

@@ -40,7 +40,7 @@ impl Format {
         let refused = || {
             Refusal(
                 StatusCode::NOT_ACCEPTABLE,
-                "lists are text, JSON or XML".to_owned(),
+                "listings are available as text, JSON or XML".to_owned(),
             )
         };
         first.ok_or_else(refused)

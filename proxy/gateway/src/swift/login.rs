@@ -82,7 +82,7 @@ impl Swift {
             .header("x-auth-token")
             .or(asking.header("x-storage-token"));
         let given = given.ok_or_else(|| refused("X-Auth-Token is missing"))?;
-        let wrong = || refused("the token is not good any more");
+        let wrong = || refused("the token is invalid or has expired");
         let mut parts = given.strip_prefix(PREFIX).ok_or_else(wrong)?.splitn(3, '.');
         let until = parts
             .next()
@@ -97,7 +97,7 @@ impl Swift {
         match holder.read_only && !reads {
             true => Err(Refusal(
                 StatusCode::FORBIDDEN,
-                "this key changes nothing".to_owned(),
+                "these credentials are read-only".to_owned(),
             )),
             false => Ok(name.to_owned()),
         }

@@ -59,12 +59,12 @@ impl Swift {
     ) -> Answer {
         let meta = kept(asking)?;
         let body = axum::body::to_bytes(body, BYTES_MAX).await;
-        let body = body.map_err(|error| wrong(format!("the manifest was not read: {error}")))?;
+        let body = body.map_err(|error| wrong(format!("cannot read the manifest: {error}")))?;
         let segments: Vec<Segment> = serde_json::from_slice(&body)
-            .map_err(|error| wrong(format!("the manifest is no list of segments: {error}")))?;
+            .map_err(|error| wrong(format!("the manifest is not a list of segments: {error}")))?;
         if segments.is_empty() || segments.len() > SEGMENTS_MAX {
             return Err(wrong(format!(
-                "a manifest has 1 to {SEGMENTS_MAX} segments"
+                "a manifest must have 1 to {SEGMENTS_MAX} segments"
             )));
         }
         let found = futures::stream::iter(segments).map(|segment| self.segment(segment));
@@ -79,7 +79,7 @@ impl Swift {
         if asking.header("etag").is_some_and(|said| plain(said) != sum) {
             return Err(Refusal(
                 StatusCode::UNPROCESSABLE_ENTITY,
-                "the segments have other ETags than ETag says".to_owned(),
+                "the ETags of the segments do not match the ETag header".to_owned(),
             ));
         }
         let new = New {
@@ -103,7 +103,7 @@ impl Swift {
         let path = segment.path.trim_start_matches('/');
         let (container, name) = path
             .split_once('/')
-            .ok_or_else(|| wrong(format!("{path} is no CONTAINER/OBJECT")))?;
+            .ok_or_else(|| wrong(format!("{path} is not in the form CONTAINER/OBJECT")))?;
         if segment.range.is_some() {
             return Err(wrong("ranges of segments are not supported".to_owned()));
         }
@@ -119,7 +119,7 @@ impl Swift {
         match has_size && has_etag {
             true => Ok(object),
             false => Err(wrong(format!(
-                "{path} has another size or ETag than the manifest says"
+                "the size or ETag of {path} does not match the manifest"
             ))),
         }
     }

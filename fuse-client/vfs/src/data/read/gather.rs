@@ -143,7 +143,7 @@ impl Data {
             tracing::error!(
                 path,
                 offset,
-                "a read fails: the file's extents keep changing"
+                "read failed because the file's extents keep changing"
             );
         });
         Err(Errno::IO)

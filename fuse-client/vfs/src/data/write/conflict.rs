@@ -95,7 +95,7 @@ impl Data {
                 ino,
                 bytes,
                 staged,
-                "a file was removed elsewhere, and with it what was written here and not stored yet"
+                "another client removed a file, so the data that was not stored yet is discarded"
             );
             if let Some(staging) = &self.staging {
                 staging.remove(&Vec::from(records));

@@ -249,7 +249,7 @@ impl Data {
                 self.cx.log_of(inode.ino, |path| {
                     tracing::error!(
                         path,
-                        "a file is not stored: its commits were refused again and again"
+                        "a file is not stored because its commits were rejected repeatedly"
                     );
                 });
                 inode.lock().set_failure(Some(Errno::IO));
@@ -367,7 +367,9 @@ impl Data {
                     Some(file) if file.error() == FsError::None => {
                         inode.lock().quota_room = file.quota_room.unwrap_or(u64::MAX);
                         file.attr.map(|attr| (attr, *position)).ok_or_else(|| {
-                            ClientError::Invalid("a committed file without attributes".to_owned())
+                            ClientError::Invalid(
+                                "the reply to a commit lacks a file's attributes".to_owned(),
+                            )
                         })
                     }
                     Some(file) => Err(ClientError::Verdict(file.error())),
@@ -486,7 +488,7 @@ impl Data {
                 let errno = Errno::from(error.clone());
                 let why = error.clone();
                 self.cx.log_of(inode.ino, move |path| {
-                    tracing::warn!(path, error = %why, "a file's data is in the bucket, and the metadata does not take it yet");
+                    tracing::warn!(path, error = %why, "a file's data is uploaded, but its commit has not succeeded yet");
                 });
                 // A verdict (no space, say) is for programs to know; the rest passes.
                 if matches!(error, ClientError::Verdict(_))

@@ -200,7 +200,7 @@ impl Data {
             });
             state.retry = Some((Instant::now() + pause, pause));
             self.cx.log_of(inode.ino, move |path| {
-                tracing::warn!(path, %error, ?pause, "a file could not be stored yet; trying again after the pause");
+                tracing::warn!(path, %error, ?pause, "cannot flush a file; retrying after a pause");
             });
         }
     }
@@ -248,7 +248,7 @@ impl Data {
             tracing::warn!(
                 files = staged,
                 directory = %staging.directory().display(),
-                "the bucket has not taken everything; the next mount with this cache directory stores the rest"
+                "some staged data is not in the bucket yet; the next mount with this cache directory will upload it"
             );
         }
         // What the flusher has stored meanwhile can't be staged.
@@ -258,7 +258,7 @@ impl Data {
 
     pub(crate) async fn flush_all(self: &Arc<Self>) -> Vec<u64> {
         if let Err(error) = self.outbox.settled_all(None).await {
-            tracing::error!(%error, "changes that were answered are not known to have taken effect");
+            tracing::error!(%error, "cannot confirm that all deferred operations were committed");
         }
         let mut failed = self.flush_files(self.all_dirty()).await;
         // Their programs have been told, and nothing but free space would end a wait for them.
@@ -273,7 +273,7 @@ impl Data {
         let settled = self.outbox.settled_all(None).await;
         if settled.is_err() {
             tracing::warn!(
-                "changes of names under a lock have not taken effect: its next holder may miss them"
+                "namespace operations made under a lock are not committed, so the lock's next holder may not see them"
             );
         }
         self.lock_ends();
@@ -298,7 +298,7 @@ impl Data {
             Some(Ok(failed)) if failed.is_empty() => settled,
             _ => {
                 tracing::warn!(
-                    "what was closed under a lock is not stored: its next holder may miss it"
+                    "a file closed under a lock is not stored, so the lock's next holder may not see its data"
                 );
                 Err(Errno::IO)
             }

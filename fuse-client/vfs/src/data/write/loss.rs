@@ -212,7 +212,7 @@ impl Loss {
             tracing::error!(
                 ino,
                 path,
-                "what was stored of this open file is lost: the volume goes on without it"
+                "committed data of this open file was lost in a forced promotion"
             );
         } else {
             tracing::error!(

@@ -58,7 +58,7 @@ impl Data {
         let (attr, at) = self.judge(state.base, epoch, found)?;
         let bytes = state.pieces.bytes();
         self.cx.log_of(inode.ino, move |path| {
-            tracing::info!(path, bytes, "what was written to a file is uploaded again");
+            tracing::info!(path, bytes, "uploading a file's unflushed data again");
         });
         state.batches.clear();
         state.pieces.unsend_all();
@@ -100,7 +100,7 @@ impl Data {
                 let read = staging
                     .read(&path, &store)
                     .and_then(|read| match read.0.volume {
-                        other if other != volume => Err(format!("it is volume {other}'s")),
+                        other if other != volume => Err(format!("it belongs to volume {other}")),
                         _ => Ok(read),
                     });
                 read.map_err(|why| {
@@ -127,7 +127,7 @@ impl Data {
         if count > 0 {
             tracing::info!(
                 files = count,
-                "staged data of an earlier mount is taken over"
+                "recovering data that an earlier mount staged"
             );
         }
         Ok(())

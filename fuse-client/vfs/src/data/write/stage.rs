@@ -153,7 +153,7 @@ impl Data {
                                 tracing::warn!(
                                     path,
                                     why,
-                                    "a file is not staged: the bucket has to take it"
+                                    "a file is not staged and must be uploaded to the bucket instead"
                                 );
                             });
                             state.pieces.unassign(&record);

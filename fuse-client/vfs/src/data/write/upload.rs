@@ -116,7 +116,7 @@ impl Data {
         self.load_frames(&mut frames).await?;
         let session = self.cx.session();
         let id = self.segment_ids.next(&session).await.map_err(|error| {
-            tracing::warn!(%error, "nothing can be uploaded now: the cluster gives no numbers for segments");
+            tracing::warn!(%error, "cannot upload because the cluster has not allocated segment IDs");
             Errno::from(error)
         })?;
         let leads: Vec<u32> = frames.iter().map(Frame::lead).collect();

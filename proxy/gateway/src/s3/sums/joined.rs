@@ -34,7 +34,7 @@ pub(crate) fn wanted(
         _ => {
             return Err(s3_error!(
                 InvalidRequest,
-                "{name} has no such type of checksum"
+                "{name} does not support this checksum type"
             ));
         }
     };
@@ -92,11 +92,11 @@ pub(crate) fn check(
         Some(found) if found == said || found.split('-').next() == Some(&said) => Ok(found),
         Some(_) => Err(s3_error!(
             BadDigest,
-            "the parts together have another {name}"
+            "the {name} of the combined parts does not match"
         )),
         None => Err(s3_error!(
             InvalidRequest,
-            "to check the {name} of the whole, send it with each part"
+            "to verify the {name} of the whole object, send that checksum with each part"
         )),
     }
 }
