@@ -1,1 +1,622 @@
 //! Copies new and changed objects between buckets or local directories.
+//!
+//! [`Job::prepare`] checks both ends, and [`Job::run`] copies. Both listings are read side by side
+//! in key order, so memory use does not grow with the number of objects.
+
+mod checkpoint;
+mod copy;
+mod filter;
+mod local;
+mod place;
+mod plan;
+mod summary;
+
+use std::cmp::Ordering;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::StoreOptions;
+use blockstore::object::{From, PlainObject, RateLimit};
+use futures::stream::{FuturesUnordered, StreamExt};
+use heliofs_sdk::{Error, Result};
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use self::checkpoint::{Checkpoint, State};
+use self::copy::{Copier, Done};
+use self::filter::Filters;
+use self::place::{Ignored, Listing, Place, Role, Trouble};
+pub use self::plan::Rules;
+use self::plan::{Pair, Progress, Step, first};
+use self::summary::Tally;
+pub use self::summary::{FailedObject, Summary};
+use crate::progress;
+
+/// How often the checkpoint is written.
+const SAVE_EVERY: Duration = Duration::from_secs(1);
+
+/// So many failures without one success: it is not about single objects.
+const HOPELESS: u64 = 100;
+
+/// The source or the destination.
+#[derive(Clone, Default)]
+pub struct Endpoint {
+    /// A path, `file:///PATH`, `s3://BUCKET[/PREFIX]` or `http[s]://HOST[:PORT]/BUCKET[/PREFIX]`.
+    /// Without a trailing slash it names a single file or object, if one of that name exists.
+    pub url: String,
+    /// The bucket's access key and secret key. `None` uses the AWS SDK's default credentials.
+    pub credentials: Option<(String, String)>,
+    /// The bucket's region. It may be empty if the URL includes it.
+    pub region: String,
+}
+
+/// What to copy, and how.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Which objects are copied, compared and deleted.
+    pub rules: Rules,
+    /// Patterns in the style of rsync, each with `true` to include or `false` to exclude. The first
+    /// pattern that matches decides.
+    pub patterns: Vec<(bool, String)>,
+    /// Report what would be done, and change nothing.
+    pub dry_run: bool,
+    /// Read each copy back and compare it with what was written.
+    pub check_new: bool,
+    /// How many objects are processed concurrently. Each uses up to 24 MiB of memory.
+    pub concurrency: usize,
+    /// The most bytes per second to read from the source, or 0 for no limit.
+    pub bytes_per_second: u64,
+    /// Stop after this many source objects.
+    pub limit: Option<u64>,
+    /// The first key, relative to the source.
+    pub start: Option<String>,
+    /// The last key, relative to the source.
+    pub end: Option<String>,
+    /// A file that records progress, so that the same job can resume. A complete run removes it.
+    pub checkpoint: Option<PathBuf>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            rules: Rules::default(),
+            patterns: Vec::new(),
+            dry_run: false,
+            check_new: false,
+            concurrency: 10,
+            bytes_per_second: 0,
+            limit: None,
+            start: None,
+            end: None,
+            checkpoint: None,
+        }
+    }
+}
+
+impl Options {
+    fn validate(&self) -> Result<()> {
+        let why = if self.concurrency == 0 {
+            "the concurrency must be at least 1"
+        } else if self.dry_run && self.checkpoint.is_some() {
+            // The checkpoint would make the real run skip what the dry run only listed.
+            "a dry run cannot use a checkpoint"
+        } else if self.rules.delete_src && self.rules.delete_dst {
+            // A second run would delete at the destination what the first one moved there.
+            "a sync cannot delete at both the source and the destination"
+        } else {
+            return Ok(());
+        };
+        Err(Error::usage(why))
+    }
+}
+
+/// What a dry run would do with an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Copy it to the destination.
+    Copy,
+    /// Compare its content at both ends.
+    Compare,
+    /// Delete it at the destination.
+    Delete,
+}
+
+/// How a run ended, and what it did until then.
+#[derive(Debug)]
+pub struct Report {
+    /// The counters. Single objects can fail in a run that finishes.
+    pub summary: Summary,
+    /// An error if a listing failed, the checkpoint could not be written, or the first 100 objects
+    /// all failed.
+    pub end: Result<End>,
+}
+
+/// Why a run stopped without an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum End {
+    /// It reached the last key, or [`Options::limit`].
+    Finished,
+    /// It was cancelled. The checkpoint, if there is one, is up to date.
+    Cancelled,
+}
+
+/// Both listings, merged.
+struct Plan {
+    source: Listing,
+    destination: Listing,
+    source_head: Option<PlainObject>,
+    destination_head: Option<PlainObject>,
+    source_ended: bool,
+    destination_ended: bool,
+    /// The last key of all.
+    end: Option<String>,
+}
+
+impl Plan {
+    /// The next key in order and where it lies. Nothing is lost when it is dropped while it waits.
+    async fn next(&mut self) -> Result<Option<Pair>> {
+        let end = self.end.as_deref();
+        advance(
+            &mut self.source,
+            &mut self.source_head,
+            &mut self.source_ended,
+            end,
+        )
+        .await?;
+        advance(
+            &mut self.destination,
+            &mut self.destination_head,
+            &mut self.destination_ended,
+            end,
+        )
+        .await?;
+        fn key(head: &Option<PlainObject>) -> Option<&str> {
+            head.as_ref().map(|object| object.key.as_str())
+        }
+        let order = first(key(&self.source_head), key(&self.destination_head));
+        let pair = match order {
+            None => None,
+            Some(Ordering::Less) => self.source_head.take().map(Pair::Source),
+            Some(Ordering::Greater) => self.destination_head.take().map(Pair::Destination),
+            Some(Ordering::Equal) => self
+                .source_head
+                .take()
+                .zip(self.destination_head.take())
+                .map(|(source, destination)| Pair::Both(source, destination)),
+        };
+        Ok(pair)
+    }
+}
+
+async fn advance(
+    listing: &mut Listing,
+    head: &mut Option<PlainObject>,
+    ended: &mut bool,
+    end: Option<&str>,
+) -> Result<()> {
+    if head.is_some() || *ended {
+        return Ok(());
+    }
+    match listing.recv().await.transpose()? {
+        Some(object) if end.is_none_or(|end| object.key.as_str() <= end) => *head = Some(object),
+        _ => *ended = true,
+    }
+    Ok(())
+}
+
+fn store_options(options: &Options) -> StoreOptions {
+    StoreOptions {
+        memory_cache_bytes: 0,
+        uploads_max: options.concurrency,
+        downloads_max: options.concurrency,
+        ..StoreOptions::default()
+    }
+}
+
+/// A sync whose source and destination were checked.
+pub struct Job {
+    options: Options,
+    source: Place,
+    destination: Place,
+    filters: Filters,
+    checkpoint: Option<Checkpoint>,
+    /// The plan, if the source is a single object.
+    single: Option<Plan>,
+}
+
+impl Job {
+    /// Checks both ends and opens the checkpoint. Unless this is a dry run, it creates the
+    /// destination's bucket or directory.
+    ///
+    /// # Errors
+    ///
+    /// An option, URL or pattern is invalid, the ends overlap or cannot be reached, the checkpoint
+    /// belongs to another job, or the source is empty where that suggests a mistake.
+    pub async fn prepare(from: &Endpoint, to: &Endpoint, options: Options) -> Result<Self> {
+        options.validate()?;
+        let store_options = store_options(&options);
+        let filters = Filters::parse(&options.patterns)?;
+        let source = Place::parse(Role::Source, from, &store_options)?;
+        let mut destination = Place::parse(Role::Destination, to, &store_options)?;
+        let checkpoint = match &options.checkpoint {
+            Some(path) => Some(Checkpoint::open(path, state(from, to, &options))?),
+            None => None,
+        };
+        let single = source.is_single().await?;
+        if single {
+            destination = destination.for_single(&source)?;
+        }
+        if source.overlaps(&destination) {
+            return Err(Error::usage(format!(
+                "{} and {} overlap: one contains the other",
+                source.shown(),
+                destination.shown()
+            )));
+        }
+        if !single {
+            check_source(&source, &destination, &options).await?;
+        }
+        // A local directory above a single file is made when the file is.
+        if !options.dry_run && (destination.is_bucket() || !single) {
+            destination.create(to, &store_options).await?;
+        }
+        let single = match single {
+            true => Some(single_plan(&source, &destination).await?),
+            false => None,
+        };
+        Ok(Self {
+            options,
+            source,
+            destination,
+            filters,
+            checkpoint,
+            single,
+        })
+    }
+
+    /// Copies until the job is done or `cancel` is cancelled.
+    ///
+    /// `progress` gets one stage that counts objects, one that counts copied bytes, and a note for
+    /// each object that fails or is ignored. A dry run calls `planned` with each action and key, and
+    /// stops if that fails.
+    pub async fn run(
+        self,
+        progress: Arc<dyn progress::Progress>,
+        planned: impl FnMut(Action, &str) -> Result<()>,
+        cancel: &CancellationToken,
+    ) -> Report {
+        let Self {
+            options,
+            source,
+            destination,
+            filters,
+            checkpoint,
+            single,
+        } = self;
+        let summary = Arc::new(Tally::new(&source, &destination, options.dry_run, progress));
+        let resumed = checkpoint.as_ref().and_then(Checkpoint::done);
+        let resumed = resumed.map(str::to_owned);
+        let plan = single.unwrap_or_else(|| {
+            plan(
+                &options,
+                &source,
+                &destination,
+                &filters,
+                &resumed,
+                &summary,
+            )
+        });
+        let copier = Copier {
+            source,
+            destination,
+            limit: RateLimit::new(options.bytes_per_second),
+            check_new: options.check_new,
+            delete_src: options.rules.delete_src,
+        };
+        let work = Work {
+            rules: options.rules,
+            threads: options.concurrency,
+            limit: options.limit,
+            dry_run: options.dry_run,
+            plan,
+            copier,
+            summary: Arc::clone(&summary),
+            progress: Progress::new(resumed),
+            checkpoint,
+        };
+        let end = work.run(planned, cancel).await;
+        Report {
+            summary: summary.summary(),
+            end,
+        }
+    }
+}
+
+/// What a checkpoint belongs to.
+fn state(from: &Endpoint, to: &Endpoint, options: &Options) -> State {
+    State {
+        format: 1,
+        source: from.url.clone(),
+        destination: to.url.clone(),
+        rules: options.rules.clone(),
+        filters: options.patterns.clone(),
+        start: options.start.clone(),
+        end: options.end.clone(),
+        done: None,
+    }
+}
+
+/// Fails where nothing can be meant: a prefix that is not there, or an empty place that the destination would be made equal to.
+async fn check_source(source: &Place, destination: &Place, options: &Options) -> Result<()> {
+    let nobody: Ignored = Arc::new(|_, _| {});
+    let mut listing = source.list(None, &Filters::default(), false, nobody);
+    if listing.recv().await.transpose()?.is_some() {
+        return Ok(());
+    }
+    if source.is_prefix() {
+        return Err(
+            Error::new(format!("there are no objects under {}", source.shown()))
+                .hint("check that SRC is correct"),
+        );
+    }
+    if options.rules.delete_dst {
+        return Err(Error::new(format!(
+            "{} is empty, and --delete-dst would delete everything in {}",
+            source.shown(),
+            destination.shown()
+        ))
+        .hint("check that SRC is correct and mounted"));
+    }
+    Ok(())
+}
+
+fn plan(
+    options: &Options,
+    source: &Place,
+    destination: &Place,
+    filters: &Filters,
+    resumed: &Option<String>,
+    summary: &Arc<Tally>,
+) -> Plan {
+    let from = match (resumed, &options.start) {
+        (Some(done), _) => Some(From {
+            key: done.clone(),
+            inclusive: false,
+        }),
+        (None, Some(start)) => Some(From {
+            key: start.clone(),
+            inclusive: true,
+        }),
+        (None, None) => None,
+    };
+    let ignored: Ignored = {
+        let summary = Arc::clone(summary);
+        Arc::new(move |key, why| summary.ignored(key, why))
+    };
+    let nobody: Ignored = Arc::new(|_, _| {});
+    let clean = !options.dry_run;
+    Plan {
+        source: source.list(from.clone(), filters, false, ignored),
+        destination: destination.list(from, filters, clean, nobody),
+        source_head: None,
+        destination_head: None,
+        source_ended: false,
+        destination_ended: false,
+        end: options.end.clone(),
+    }
+}
+
+/// Of one object, or one file.
+async fn single_plan(source: &Place, destination: &Place) -> Result<Plan> {
+    let (_, nothing) = tokio::sync::mpsc::channel(1);
+    let (_, nothing_either) = tokio::sync::mpsc::channel(1);
+    Ok(Plan {
+        source: nothing,
+        destination: nothing_either,
+        source_head: source.single().await?,
+        destination_head: destination.single().await?,
+        source_ended: true,
+        destination_ended: true,
+        end: None,
+    })
+}
+
+/// A run.
+struct Work {
+    rules: Rules,
+    threads: usize,
+    limit: Option<u64>,
+    dry_run: bool,
+    plan: Plan,
+    copier: Copier,
+    summary: Arc<Tally>,
+    progress: Progress,
+    checkpoint: Option<Checkpoint>,
+}
+
+/// One object that is worked on ended.
+struct Ended {
+    number: u64,
+    key: String,
+    outcome: Result<Done, Trouble>,
+}
+
+impl Work {
+    /// Goes through the plan, several objects at once. Single objects may fail; an error ends all.
+    async fn run(
+        mut self,
+        mut planned: impl FnMut(Action, &str) -> Result<()>,
+        cancel: &CancellationToken,
+    ) -> Result<End> {
+        let mut save = tokio::time::interval(SAVE_EVERY);
+        save.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut planning = true;
+        let Self {
+            rules,
+            threads,
+            limit,
+            dry_run,
+            plan,
+            copier,
+            summary,
+            progress,
+            checkpoint,
+        } = &mut self;
+        let copier = &*copier;
+        let mut running = FuturesUnordered::new();
+        let mut limited = false;
+        let ended = loop {
+            if !planning && running.is_empty() {
+                break Ok(End::Finished);
+            }
+            tokio::select! {
+                () = cancel.cancelled() => break Ok(End::Cancelled),
+                _ = save.tick() => {
+                    if let Some(checkpoint) = checkpoint
+                        && let Err(failure) = checkpoint.save(progress.done())
+                    {
+                        break Err(failure);
+                    }
+                }
+                Some(ended) = running.next(), if !running.is_empty() => {
+                    let Ended { number, key, outcome } = ended;
+                    progress.end(number, outcome.is_ok());
+                    summary.ended(copier.source.name(&key), outcome);
+                    if summary.failed_only(HOPELESS) {
+                        break Err(Error::new(format!("{HOPELESS} objects failed, and none succeeded")));
+                    }
+                }
+                next = plan.next(), if planning && running.len() < *threads => {
+                    let pair = match next {
+                        Err(failure) => break Err(failure),
+                        Ok(None) => {
+                            planning = false;
+                            continue;
+                        }
+                        Ok(Some(pair)) => pair,
+                    };
+                    let step = rules.decide(&pair);
+                    let (object, at_source) = match pair {
+                        Pair::Source(object) | Pair::Both(object, _) => (object, true),
+                        Pair::Destination(object) => (object, false),
+                    };
+                    if at_source && limit.is_some_and(|limit| summary.found() >= limit) {
+                        (planning, limited) = (false, true);
+                        continue;
+                    }
+                    if at_source {
+                        summary.one_found();
+                    }
+                    if step == Step::Skip {
+                        progress.pass(&object.key);
+                        if at_source {
+                            summary.skipped();
+                        }
+                    } else if *dry_run {
+                        if let Some(action) = summary.would(step, object.bytes)
+                            && let Err(failure) = planned(action, copier.source.name(&object.key))
+                        {
+                            break Err(failure);
+                        }
+                    } else {
+                        if !at_source {
+                            summary.one_more();
+                        }
+                        let number = progress.begin(&object.key);
+                        running.push(async move {
+                            let outcome = copier.run(step, &object).await;
+                            Ended { number, key: object.key, outcome }
+                        });
+                    }
+                }
+            }
+        };
+        drop(running);
+        let done = self.progress.done().map(str::to_owned);
+        match self.checkpoint {
+            None => {}
+            Some(checkpoint)
+                if matches!(ended, Ok(End::Finished))
+                    && !limited
+                    && !self.summary.has_failures() =>
+            {
+                checkpoint.remove()?;
+            }
+            Some(mut checkpoint) => checkpoint.save(done.as_deref())?,
+        }
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+    use crate::progress::Silent;
+
+    async fn prepare(root: &Path, options: Options) -> Result<Job> {
+        let [from, to] = ["from", "to"].map(|name| Endpoint {
+            url: root.join(name).display().to_string(),
+            ..Endpoint::default()
+        });
+        fs::create_dir_all(&from.url).unwrap();
+        fs::write(root.join("from/file"), "content").unwrap();
+        Job::prepare(&from, &to, options).await
+    }
+
+    #[tokio::test]
+    async fn a_dry_run_names_what_the_real_run_copies() {
+        let root = tempfile::tempdir().unwrap();
+        for dry_run in [true, false] {
+            let options = Options {
+                dry_run,
+                ..Options::default()
+            };
+            let job = prepare(root.path(), options).await.unwrap();
+            let mut actions = Vec::new();
+            let planned = |action, key: &str| {
+                actions.push((action, key.to_owned()));
+                Ok(())
+            };
+            let report = job
+                .run(Arc::new(Silent), planned, &CancellationToken::new())
+                .await;
+            assert_eq!(report.end.unwrap(), End::Finished);
+            assert_eq!((report.summary.copied, report.summary.copied_bytes), (1, 7));
+            assert_eq!(actions == [(Action::Copy, "file".to_owned())], dry_run);
+            assert_eq!(root.path().join("to/file").exists(), !dry_run);
+        }
+    }
+
+    #[tokio::test]
+    async fn contradictory_options_are_rejected_before_anything_is_created() {
+        let root = tempfile::tempdir().unwrap();
+        let checkpoint = Some(root.path().join("checkpoint"));
+        let rules = Rules {
+            delete_src: true,
+            delete_dst: true,
+            ..Rules::default()
+        };
+        for options in [
+            Options {
+                concurrency: 0,
+                ..Options::default()
+            },
+            Options {
+                dry_run: true,
+                checkpoint,
+                ..Options::default()
+            },
+            Options {
+                rules,
+                ..Options::default()
+            },
+        ] {
+            assert!(prepare(root.path(), options).await.is_err());
+            assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+        }
+    }
+}

@@ -3,65 +3,67 @@
 mod recover;
 
 use clap::Subcommand;
+use heliofs_admin::cluster::nodes::{self, ask_all};
 use heliofs_proto::ids::{NodeId, Position};
 use indicatif::ProgressBar;
 use meta_client::Cluster;
 use meta_client::url::parse_peer;
 use serde_json::json;
 
-use crate::show::cluster::{nodes_json, print_nodes};
+use crate::show::cluster::print_nodes;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, progress, units};
 use crate::target::connect::{Access, Target};
 use crate::target::lookup;
-use crate::target::nodes::{Place, ask_all};
+use crate::target::nodes::Place;
 
 /// What to do with the cluster's nodes.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Shows every node as it sees itself.
+    /// Show the Raft state of every node.
     Status(Place),
-    /// Forms a cluster of the one node at META-URL; further nodes are added.
+    /// Form a new cluster from the single node at META-URL. Add the other nodes afterwards.
     Init(Place),
-    /// Adds a running node: it catches up, then votes.
+    /// Add a running node. It becomes a voter once it has caught up.
     Add {
         #[command(flatten)]
         place: Place,
-        /// The id it was started with.
+        /// The id that the node was started with.
         id: u64,
-        /// host:port where the others and the clients reach it.
+        /// The host:port at which other nodes and clients reach it.
         address: String,
     },
-    /// Has the cluster, its mounts and its mirrors reach a node at another address, where it runs already.
+    /// Change a node's address for the cluster, its mounts and its mirrors. The node must already
+    /// be running there.
     Move {
         #[command(flatten)]
         place: Place,
         /// The node's id.
         id: u64,
-        /// host:port where the others and the clients reach it now.
+        /// The new host:port at which other nodes and clients reach it.
         address: String,
     },
-    /// Removes a node for good: its id can't be used again.
+    /// Remove a node permanently. Its id cannot be used again.
     Remove {
         #[command(flatten)]
         place: Place,
         /// The node's id.
         id: u64,
     },
-    /// Makes another node the leader.
+    /// Transfer leadership to another node.
     Transfer {
         #[command(flatten)]
         place: Place,
-        /// The node that shall lead.
+        /// The id of the new leader.
         id: u64,
     },
-    /// Takes a snapshot on the first node of META-URL that answers.
+    /// Take a Raft snapshot on the first node of META-URL that responds.
     Snapshot(Place),
-    /// Flushes and compacts the state of every node, one after the other.
+    /// Flush and compact the state database of every node, one node at a time.
     Compact(Place),
-    /// Makes a new cluster of one node that is left, when the disks of a majority are lost for good.
+    /// Form a new cluster from one surviving node after a majority of the disks is permanently lost.
     Recover(recover::Options),
-    /// Compares the digests of a volume's records on all nodes.
+    /// Compare the digests of a volume's metadata on all nodes.
     Digest {
         #[command(flatten)]
         access: Access,
@@ -86,7 +88,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Init(place) => {
             let connected = place.access.connect(&place.url)?;
             if connected.url.peers.len() != 1 {
-                return Err(Failure::usage("a cluster is formed of one node").hint(format!(
+                return Err(Failure::usage("`raft init` takes the address of a single node").hint(format!(
                     "heliofs raft init helio://{}, then heliofs raft add for each of the others",
                     connected.url.peers[0]
                 )));
@@ -94,7 +96,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
             let id = connected.cluster.init_cluster().await?;
             done(
                 format!(
-                    "formed cluster {id:08x} of the node at {}",
+                    "formed cluster {id:08x} from the node at {}",
                     connected.url.peers[0]
                 ),
                 json!({ "cluster_id": id }),
@@ -118,7 +120,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
             cluster.move_node(NodeId(id), &address, told).await?;
             bar.finish_and_clear();
             done(
-                format!("node {id} is reached at {address}"),
+                format!("node {id} is now at {address}"),
                 json!({ "node": id, "address": address }),
             )
         }
@@ -131,7 +133,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         }
         Command::Transfer { place, id } => {
             place.cluster()?.transfer(NodeId(id)).await?;
-            done(format!("node {id} leads"), json!({ "leader": id }))
+            done(format!("node {id} is the leader"), json!({ "leader": id }))
         }
         Command::Digest { access, url, name } => {
             digest(&access.target(&url, name.as_deref())?, json).await
@@ -186,11 +188,11 @@ async fn compact(cluster: &Cluster, json: bool) -> Outcome {
 }
 
 async fn status(cluster: &Cluster, json: bool) -> Outcome {
-    let answers = ask_all(cluster).await?;
+    let nodes = nodes::status(cluster).await?;
     if json {
-        output::print_json(&nodes_json(&answers))
+        output::print_json(&json!(nodes))
     } else {
-        print_nodes(&answers)
+        print_nodes(&nodes)
     }
 }
 
@@ -211,7 +213,7 @@ async fn digest(target: &Target, json: bool) -> Outcome {
                 "node": node,
                 "address": address,
                 "position": Position::from(found.position.unwrap_or_default()).to_string(),
-                "digest": units::hex(&found.digest),
+                "digest": hex::encode(&found.digest),
                 "diverged": found.diverged.map(|position| Position::from(position).to_string()),
             }),
             Err(error) => json!({ "node": node, "address": address, "error": error.to_string() }),

@@ -1,6 +1,7 @@
 //! `heliofs status`: nodes, volumes and mounts of a cluster.
 
 use clap::Args;
+use heliofs_admin::cluster::nodes::Nodes;
 use heliofs_proto::v1::{ProxyUse, SessionStatus, Volume};
 use serde_json::json;
 
@@ -52,7 +53,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         .filter(|session| wanted.is_none() || volumes.iter().any(|v| v.id == session.volume))
         .collect();
     if json {
-        let mut value = cluster::nodes_json(&answers);
+        let mut value = json!(Nodes::from_answers(&answers));
         value["volumes"] = volumes.iter().map(volume_json).collect();
         value["mounts"] = sessions
             .iter()
@@ -60,7 +61,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
             .collect();
         return output::print_json(&value);
     }
-    cluster::print_nodes(&answers)?;
+    cluster::print_nodes(&Nodes::from_answers(&answers))?;
     output::line("")?;
     print_volumes(&volumes)?;
     if !sessions.is_empty() {

@@ -1,212 +1,180 @@
-//! `heliofs sync`: copies what one bucket, prefix or local path lacks of another.
-//!
-//! Both listings are read in the order of their keys, side by side: memory does not grow with them.
-//!
-//! - [`options`]: the flags; [`filter`]: `--include` and `--exclude`; [`plan`]: what is done about a key, and how far all is done
-//! - [`place`]: a source or destination; [`local`]: a directory as one; [`copy`]: single objects
-//! - [`checkpoint`]: the file by which an interrupted run goes on; [`summary`]: what came of it
+//! `heliofs sync`: copies new and changed objects between buckets or local directories.
 
-mod checkpoint;
-mod copy;
-mod filter;
-mod local;
-mod options;
-mod place;
-mod plan;
-mod summary;
-
-use std::cmp::Ordering;
+use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use blockstore::StoreOptions;
-use blockstore::object::{From, PlainObject, RateLimit};
-use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::time::MissedTickBehavior;
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use heliofs_admin::progress::{Progress, Stage, Unit};
+use heliofs_admin::sync::{self, Action, End, Endpoint, Job, Rules, Summary};
+use indicatif::ProgressBar;
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
-pub(crate) use options::Options;
-
-use self::checkpoint::{Checkpoint, State};
-use self::copy::{Copier, Done};
-use self::filter::Filters;
-use self::place::{Ignored, Listing, Place, Role, Trouble};
-use self::plan::{Pair, Progress, Rules, Step, first};
-use self::summary::Summary;
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
-use crate::show::output;
-use crate::target::buckets::find_keys;
+use crate::show::units::{self, show_size};
+use crate::show::{output, progress};
+use crate::target::buckets::{find_keys, region};
 
-/// How often the checkpoint is written.
-const SAVE_EVERY: Duration = Duration::from_secs(1);
-
-/// So many failures without one success: it is not about single objects.
-const HOPELESS: u64 = 100;
-
-/// Both listings, merged.
-struct Plan {
-    source: Listing,
-    destination: Listing,
-    source_head: Option<PlainObject>,
-    destination_head: Option<PlainObject>,
-    source_ended: bool,
-    destination_ended: bool,
-    /// The last key of all.
+/// The source, the destination and what to copy.
+#[derive(Args)]
+pub(crate) struct Options {
+    /// A path, file:///PATH, s3://BUCKET[/PREFIX] or http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Everything
+    /// under it is copied. Without a trailing slash it names a single file or object, if one exists.
+    #[arg(value_name = "SRC")]
+    source: String,
+    /// The destination, in the same form. A missing bucket or directory is created.
+    #[arg(value_name = "DST")]
+    destination: String,
+    /// SRC's access key, or HELIOFS_ACCESS_KEY. Read-only credentials are sufficient.
+    #[arg(long, value_name = "KEY")]
+    access_key: Option<String>,
+    /// SRC's secret key. Prefer HELIOFS_SECRET_KEY, because other users can read the process list.
+    #[arg(long, value_name = "KEY")]
+    secret_key: Option<String>,
+    /// DST's access key, or HELIOFS_ACCESS_KEY2 [default: SRC's, if SRC is on the same server or is
+    /// not a bucket].
+    #[arg(long, value_name = "KEY")]
+    access_key2: Option<String>,
+    /// DST's secret key. Prefer HELIOFS_SECRET_KEY2.
+    #[arg(long, value_name = "KEY")]
+    secret_key2: Option<String>,
+    /// The region of SRC's bucket, if its URL does not include it.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    region: String,
+    /// The region of DST's bucket, if its URL does not include it.
+    #[arg(
+        long,
+        default_value = "",
+        value_name = "REGION",
+        hide_default_value = true
+    )]
+    region2: String,
+    #[command(flatten)]
+    patterns: Patterns,
+    /// Show what would be done, and change nothing.
+    #[arg(long, alias = "dry", conflicts_with = "checkpoint")]
+    dry_run: bool,
+    /// Copy objects that are newer at SRC, and keep those that are newer at DST.
+    #[arg(short, long)]
+    update: bool,
+    /// Copy all objects, even if they look equal.
+    #[arg(short, long)]
+    force_update: bool,
+    /// Copy only objects that already exist at DST.
+    #[arg(long, alias = "ignore-non-existing")]
+    existing: bool,
+    /// Copy only objects that do not exist at DST.
+    #[arg(long)]
+    ignore_existing: bool,
+    /// Delete each object from SRC after it was copied or found identical at DST.
+    #[arg(long)]
+    delete_src: bool,
+    /// Delete objects from DST that do not exist at SRC. Excluded objects are kept.
+    #[arg(long, conflicts_with = "delete_src")]
+    delete_dst: bool,
+    /// Compare the content of objects that exist on both sides, and copy those that differ.
+    #[arg(long)]
+    check_all: bool,
+    /// Read each copied object back and verify it.
+    #[arg(long)]
+    check_new: bool,
+    /// How many objects to copy concurrently. Each uses up to 24 MiB of memory.
+    #[arg(short = 'p', long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
+    threads: u16,
+    /// The most bytes per second to read from SRC. 0 means no limit.
+    #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
+    bwlimit: u64,
+    /// Stop after this many objects of SRC.
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// The first key to process, relative to SRC.
+    #[arg(short, long, value_name = "KEY")]
+    start: Option<String>,
+    /// The last key to process, relative to SRC.
+    #[arg(short, long, value_name = "KEY")]
     end: Option<String>,
-}
-
-impl Plan {
-    /// The next key in order and where it lies. Nothing is lost when it is dropped while it waits.
-    async fn next(&mut self) -> Outcome<Option<Pair>> {
-        let end = self.end.as_deref();
-        advance(
-            &mut self.source,
-            &mut self.source_head,
-            &mut self.source_ended,
-            end,
-        )
-        .await?;
-        advance(
-            &mut self.destination,
-            &mut self.destination_head,
-            &mut self.destination_ended,
-            end,
-        )
-        .await?;
-        fn key(head: &Option<PlainObject>) -> Option<&str> {
-            head.as_ref().map(|object| object.key.as_str())
-        }
-        let order = first(key(&self.source_head), key(&self.destination_head));
-        let pair = match order {
-            None => None,
-            Some(Ordering::Less) => self.source_head.take().map(Pair::Source),
-            Some(Ordering::Greater) => self.destination_head.take().map(Pair::Destination),
-            Some(Ordering::Equal) => self
-                .source_head
-                .take()
-                .zip(self.destination_head.take())
-                .map(|(source, destination)| Pair::Both(source, destination)),
-        };
-        Ok(pair)
-    }
-}
-
-async fn advance(
-    listing: &mut Listing,
-    head: &mut Option<PlainObject>,
-    ended: &mut bool,
-    end: Option<&str>,
-) -> Outcome {
-    if head.is_some() || *ended {
-        return Ok(());
-    }
-    match listing.recv().await.transpose()? {
-        Some(object) if end.is_none_or(|end| object.key.as_str() <= end) => *head = Some(object),
-        _ => *ended = true,
-    }
-    Ok(())
-}
-
-fn store_options(options: &Options) -> StoreOptions {
-    StoreOptions {
-        memory_cache_bytes: 0,
-        uploads_max: options.threads(),
-        downloads_max: options.threads(),
-        ..StoreOptions::default()
-    }
+    /// Record progress in this file, so that the same command resumes after an interruption. A
+    /// complete run removes the file.
+    #[arg(long, value_name = "FILE")]
+    checkpoint: Option<PathBuf>,
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let store_options = store_options(&options);
-    let filters = Filters::parse(&options.patterns.0)?;
-    let (keys, keys2) = keys(&options)?;
-    let source = Place::parse(
-        Role::Source,
-        &options.source,
-        keys,
-        &options.region,
-        &store_options,
-    )?;
-    let mut destination = Place::parse(
-        Role::Destination,
-        &options.destination,
-        keys2.clone(),
-        &options.region2,
-        &store_options,
-    )?;
-    let checkpoint = match &options.checkpoint {
-        Some(path) => Some(Checkpoint::open(path, state(&options))?),
-        None => None,
+    let (source_keys, destination_keys) = keys(&options)?;
+    let source = Endpoint {
+        region: region(&options.source, &options.region),
+        url: options.source,
+        credentials: source_keys,
     };
-    let single = source.is_single().await?;
-    if single {
-        destination = destination.for_single(&source)?;
-    }
-    if source.overlaps(&destination) {
-        return Err(Failure::usage(format!(
-            "{} and {} lie in each other",
-            source.shown(),
-            destination.shown()
-        )));
-    }
-    if !single {
-        check_source(&source, &options).await?;
-    }
-    // A local directory above a single file is made when the file is.
-    if !options.dry_run && (destination.is_bucket() || !single) {
-        destination
-            .create(keys2, &options.region2, &store_options)
-            .await?;
-    }
-    let summary = Arc::new(Summary::new(&source, &destination, options.dry_run, json));
-    let resumed = checkpoint.as_ref().and_then(Checkpoint::done);
-    let resumed = resumed.map(str::to_owned);
-    let plan = match single {
-        true => single_plan(&source, &destination).await?,
-        false => plan(
-            &options,
-            &source,
-            &destination,
-            &filters,
-            &resumed,
-            &summary,
-        ),
+    let destination = Endpoint {
+        region: region(&options.destination, &options.region2),
+        url: options.destination,
+        credentials: destination_keys,
     };
-    let copier = Copier {
-        source,
-        destination,
-        limit: RateLimit::new(options.bwlimit),
-        check_new: options.check_new,
-        delete_src: options.rules().delete_src,
+    let again = match options.checkpoint {
+        Some(_) => "run the same command to resume from the checkpoint",
+        None => "run the same command to copy the remaining objects",
     };
-    let work = Work {
-        rules: options.rules(),
-        threads: options.threads(),
-        limit: options.limit,
+    let settings = sync::Options {
+        rules: Rules {
+            update: options.update,
+            force_update: options.force_update,
+            existing: options.existing,
+            ignore_existing: options.ignore_existing,
+            check_all: options.check_all,
+            delete_src: options.delete_src,
+            delete_dst: options.delete_dst,
+        },
+        patterns: options.patterns.0,
         dry_run: options.dry_run,
-        plan,
-        copier,
-        summary: Arc::clone(&summary),
-        progress: Progress::new(resumed),
-        checkpoint,
+        check_new: options.check_new,
+        concurrency: options.threads.into(),
+        bytes_per_second: options.bwlimit,
+        limit: options.limit,
+        start: options.start,
+        end: options.end,
+        checkpoint: options.checkpoint,
     };
-    let ended = work.run().await;
-    summary.show()?;
-    ended?;
-    summary.outcome()
-}
+    let job = Job::prepare(&source, &destination, settings).await?;
 
-/// What a checkpoint belongs to.
-fn state(options: &Options) -> State {
-    State {
-        format: 1,
-        source: options.source.clone(),
-        destination: options.destination.clone(),
-        rules: options.rules(),
-        filters: options.patterns.0.clone(),
-        start: options.start.clone(),
-        end: options.end.clone(),
-        done: None,
+    // A dry run prints lines of its own.
+    let bar = progress::bar("sync", 0, false, json || options.dry_run);
+    let shown = Arc::new(SyncBar {
+        bar: bar.clone(),
+        json,
+    });
+    let planned = |action, key: &str| match action {
+        _ if json => Ok(()),
+        Action::Copy => output::line(format_args!("copy {key}")),
+        Action::Compare => output::line(format_args!("compare {key}")),
+        Action::Delete => output::line(format_args!("delete at DST {key}")),
+    };
+    let (mut stop, cancel) = (Stop::catch()?, CancellationToken::new());
+    let mut running = pin!(job.run(shown, planned, &cancel));
+    let (report, signal) = tokio::select! {
+        report = &mut running => (report, None),
+        signal = stop.wait() => {
+            cancel.cancel();
+            (running.await, Some(signal))
+        }
+    };
+    bar.finish_and_clear();
+    match json {
+        true => output::print_json(&json!(report.summary))?,
+        false => output::line(describe(&report.summary))?,
+    }
+    if let (End::Cancelled, Some(signal)) = (report.end?, signal) {
+        return Err(Failure::new(format!("stopped by {signal}")).hint(again));
+    }
+    match report.summary.failed {
+        0 => Ok(()),
+        failed => Err(
+            Failure::new(format!("{failed} objects could not be synchronised"))
+                .hint("run the same command to retry them"),
+        ),
     }
 }
 
@@ -234,211 +202,123 @@ fn keys(options: &Options) -> Outcome<(Keys, Keys)> {
     })
 }
 
-/// Fails where nothing can be meant: a prefix that is not there, or an empty place that the destination would be made equal to.
-async fn check_source(source: &Place, options: &Options) -> Outcome {
-    let nobody: Ignored = Arc::new(|_, _| {});
-    let mut listing = source.list(None, &Filters::default(), false, nobody);
-    if listing.recv().await.transpose()?.is_some() {
-        return Ok(());
-    }
-    if source.is_prefix() {
-        return Err(
-            Failure::new(format!("nothing lies below {}", source.shown())).hint("is SRC right?"),
-        );
-    }
-    if options.rules().delete_dst {
-        return Err(Failure::new(format!(
-            "{} is empty, and --delete-dst would empty {}, too",
-            source.shown(),
-            options.destination
-        ))
-        .hint("is SRC right, and mounted?"));
-    }
-    Ok(())
-}
-
-fn plan(
-    options: &Options,
-    source: &Place,
-    destination: &Place,
-    filters: &Filters,
-    resumed: &Option<String>,
-    summary: &Arc<Summary>,
-) -> Plan {
-    let from = match (resumed, &options.start) {
-        (Some(done), _) => Some(From {
-            key: done.clone(),
-            inclusive: false,
-        }),
-        (None, Some(start)) => Some(From {
-            key: start.clone(),
-            inclusive: true,
-        }),
-        (None, None) => None,
-    };
-    let ignored: Ignored = {
-        let summary = Arc::clone(summary);
-        Arc::new(move |key, why| summary.ignored(key, why))
-    };
-    let nobody: Ignored = Arc::new(|_, _| {});
-    let clean = !options.dry_run;
-    Plan {
-        source: source.list(from.clone(), filters, false, ignored),
-        destination: destination.list(from, filters, clean, nobody),
-        source_head: None,
-        destination_head: None,
-        source_ended: false,
-        destination_ended: false,
-        end: options.end.clone(),
-    }
-}
-
-/// Of one object, or one file.
-async fn single_plan(source: &Place, destination: &Place) -> Outcome<Plan> {
-    let (_, nothing) = tokio::sync::mpsc::channel(1);
-    let (_, nothing_either) = tokio::sync::mpsc::channel(1);
-    Ok(Plan {
-        source: nothing,
-        destination: nothing_either,
-        source_head: source.single().await?,
-        destination_head: destination.single().await?,
-        source_ended: true,
-        destination_ended: true,
-        end: None,
-    })
-}
-
-/// A run.
-struct Work {
-    rules: Rules,
-    threads: usize,
-    limit: Option<u64>,
-    dry_run: bool,
-    plan: Plan,
-    copier: Copier,
-    summary: Arc<Summary>,
-    progress: Progress,
-    checkpoint: Option<Checkpoint>,
-}
-
-/// One object that is worked on ended.
-struct Ended {
-    number: u64,
-    key: String,
-    outcome: Result<Done, Trouble>,
-}
-
-impl Work {
-    /// Goes through the plan, several objects at once. Single objects may fail; an error ends all.
-    async fn run(mut self) -> Outcome {
-        let mut stop = Stop::catch()?;
-        let mut save = tokio::time::interval(SAVE_EVERY);
-        save.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut planning = true;
-        let Self {
-            rules,
-            threads,
-            limit,
-            dry_run,
-            plan,
-            copier,
-            summary,
-            progress,
-            checkpoint,
-        } = &mut self;
-        let copier = &*copier;
-        let mut running = FuturesUnordered::new();
-        let mut limited = false;
-        let ended = loop {
-            if !planning && running.is_empty() {
-                break Ok(());
-            }
-            tokio::select! {
-                signal = stop.wait() => {
-                    break Err(Failure::new(format!("stopped by {signal}")).hint(
-                        match checkpoint {
-                            Some(_) => "the same command goes on where it was",
-                            None => "the same command copies what is missing",
-                        },
-                    ));
-                }
-                _ = save.tick() => {
-                    if let Some(checkpoint) = checkpoint
-                        && let Err(failure) = checkpoint.save(progress.done())
-                    {
-                        break Err(failure);
-                    }
-                }
-                Some(ended) = running.next(), if !running.is_empty() => {
-                    let Ended { number, key, outcome } = ended;
-                    progress.end(number, outcome.is_ok());
-                    summary.ended(copier.source.name(&key), outcome);
-                    if summary.failed_only(HOPELESS) {
-                        break Err(Failure::new(format!("{HOPELESS} objects failed, and none succeeded")));
-                    }
-                }
-                next = plan.next(), if planning && running.len() < *threads => {
-                    let pair = match next {
-                        Err(failure) => break Err(failure),
-                        Ok(None) => {
-                            planning = false;
-                            continue;
-                        }
-                        Ok(Some(pair)) => pair,
-                    };
-                    let step = rules.decide(&pair);
-                    let (object, at_source) = match pair {
-                        Pair::Source(object) | Pair::Both(object, _) => (object, true),
-                        Pair::Destination(object) => (object, false),
-                    };
-                    if at_source && limit.is_some_and(|limit| summary.found() >= limit) {
-                        (planning, limited) = (false, true);
-                        continue;
-                    }
-                    if at_source {
-                        summary.one_found();
-                    }
-                    if step == Step::Skip {
-                        progress.pass(&object.key);
-                        if at_source {
-                            summary.skipped();
-                        }
-                    } else if *dry_run {
-                        if let Err(failure) = summary.would(step, copier.source.name(&object.key), object.bytes) {
-                            break Err(failure);
-                        }
-                    } else {
-                        if !at_source {
-                            summary.one_more();
-                        }
-                        let number = progress.begin(&object.key);
-                        running.push(async move {
-                            let outcome = copier.run(step, &object).await;
-                            Ended { number, key: object.key, outcome }
-                        });
-                    }
-                }
-            }
-        };
-        drop(running);
-        let done = self.progress.done().map(str::to_owned);
-        match self.checkpoint {
-            None => {}
-            Some(checkpoint) if ended.is_ok() && !limited && !self.summary.has_failures() => {
-                checkpoint.remove()?;
-            }
-            Some(mut checkpoint) => checkpoint.save(done.as_deref())?,
+fn describe(summary: &Summary) -> String {
+    let mut text = format!(
+        "{}copied {} of {} objects ({}), skipped {}",
+        if summary.dry_run { "dry run: " } else { "" },
+        summary.copied,
+        summary.found,
+        show_size(summary.copied_bytes),
+        summary.skipped,
+    );
+    for (name, count) in [
+        ("checked", summary.checked),
+        ("deleted", summary.deleted),
+        ("gone before they were copied", summary.lost),
+        ("ignored", summary.ignored),
+        ("failed", summary.failed),
+    ] {
+        if count > 0 {
+            text.push_str(&format!(", {name} {count}"));
         }
-        ended
+    }
+    text
+}
+
+/// Shows both stages of a sync in one bar: objects as its position, and bytes in its label.
+struct SyncBar {
+    bar: ProgressBar,
+    json: bool,
+}
+
+impl Progress for SyncBar {
+    fn stage(&self, _name: &str, _total: u64, unit: Unit) -> Box<dyn Stage> {
+        match unit {
+            Unit::Items => Box::new(Objects(self.bar.clone())),
+            Unit::Bytes => Box::new(CopiedBytes(self.bar.clone(), AtomicU64::new(0))),
+        }
+    }
+
+    fn note(&self, text: &str) {
+        if !self.json {
+            self.bar.suspend(|| eprintln!("{text}"));
+        }
     }
 }
 
-/// A line of a dry run.
-fn dry(step: Step, key: &str) -> Outcome {
-    match step {
-        Step::Skip => Ok(()),
-        Step::Copy => output::line(format_args!("copy {key}")),
-        Step::Check | Step::Compare => output::line(format_args!("compare {key}")),
-        Step::DeleteDestination => output::line(format_args!("delete at DST {key}")),
+struct Objects(ProgressBar);
+
+impl Stage for Objects {
+    fn advance(&self, amount: u64) {
+        self.0.inc(amount);
+    }
+
+    fn extend(&self, amount: u64) {
+        self.0.inc_length(amount);
+    }
+}
+
+struct CopiedBytes(ProgressBar, AtomicU64);
+
+impl Stage for CopiedBytes {
+    fn advance(&self, amount: u64) {
+        let total = self.1.fetch_add(amount, Ordering::Relaxed) + amount;
+        self.0.set_message(format!("sync {}", show_size(total)));
+    }
+
+    fn extend(&self, _amount: u64) {}
+}
+
+/// `--include` (true) and `--exclude` in the order in which they were typed, which `#[derive(Args)]` loses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Patterns(Vec<(bool, String)>);
+
+impl FromArgMatches for Patterns {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut patterns = Vec::new();
+        for (id, include) in [("include", true), ("exclude", false)] {
+            let given = matches.get_many::<String>(id).into_iter().flatten();
+            let places = matches.indices_of(id).into_iter().flatten();
+            patterns.extend(
+                places
+                    .zip(given)
+                    .map(|(at, text)| (at, include, text.clone())),
+            );
+        }
+        patterns.sort();
+        let patterns = patterns.into_iter();
+        Ok(Self(
+            patterns.map(|(_, include, text)| (include, text)).collect(),
+        ))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for Patterns {
+    fn augment_args(command: Command) -> Command {
+        let pattern = |name: &'static str, help: &'static str| {
+            Arg::new(name)
+                .long(name)
+                .value_name("PATTERN")
+                .action(ArgAction::Append)
+                .help(help)
+        };
+        command
+            .arg(pattern(
+                "include",
+                "Include matching keys, even if a later pattern excludes them. Can be repeated; the first match decides",
+            ))
+            .arg(pattern(
+                "exclude",
+                "Exclude matching keys: NAME, *.tmp, dir/ (at any depth), /from/the/top, a/**/b. Can be repeated",
+            ))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
     }
 }

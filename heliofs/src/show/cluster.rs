@@ -1,125 +1,69 @@
 //! Nodes and volumes of a cluster, as several commands show them.
 
+use heliofs_admin::cluster::nodes::{Node, Nodes};
 use heliofs_proto::v1::Volume;
 use serde_json::json;
 
 use crate::show::failure::Outcome;
 use crate::show::{output, units};
-use crate::target::nodes::{NodeAnswer, leader};
-
-/// For `--json`, of `raft status` and of `status`.
-pub(crate) fn nodes_json(answers: &[NodeAnswer]) -> serde_json::Value {
-    let leader = leader(answers);
-    let nodes: Vec<_> = answers
-        .iter()
-        .map(|(address, answer)| match answer {
-            Ok(status) => {
-                let seen =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.node == status.node));
-                json!({
-                    "node": status.node,
-                    "address": address,
-                    "role": status.role,
-                    "voter": seen.map(|seen| seen.voter),
-                    "term": status.term,
-                    "last_log_index": status.last_log_index,
-                    "committed_index": status.committed_index,
-                    "applied_index": status.applied_index,
-                    "flushed_index": status.flushed_index,
-                    "snapshot_index": status.snapshot_index,
-                    "purged_index": status.purged_index,
-                    "matched_index": seen.map(|seen| seen.matched_index),
-                    "heard_ms_ago": seen.and_then(|seen| seen.heard_ms_ago),
-                    "store_uuid": units::hex(&status.store_uuid),
-                    "build": status.build,
-                    "short_of_room": status.short_of_room,
-                    "fatal": (!status.fatal.is_empty()).then_some(&status.fatal),
-                })
-            }
-            Err(error) => json!({ "address": address, "error": error.to_string() }),
-        })
-        .collect();
-    json!({
-        "cluster_id": answers.iter().filter_map(|(_, a)| a.as_ref().ok()).map(|s| s.cluster_id).find(|id| *id != 0),
-        "leader": leader.map(|leader| leader.node),
-        "leader_address": leader.map(|leader| &leader.leader_address),
-        "term": leader.map(|leader| leader.term),
-        "nodes": nodes,
-    })
-}
 
 /// The table of nodes.
-pub(crate) fn print_nodes(answers: &[NodeAnswer]) -> Outcome {
-    let leader = leader(answers);
+pub(crate) fn print_nodes(nodes: &Nodes) -> Outcome {
     let mut table = output::table([
         "node", "address", "role", "term", "log", "applied", "snapshot", "behind", "heard",
     ]);
-    for (address, answer) in answers {
-        match answer {
-            Ok(status) => {
-                let seen =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.node == status.node));
-                let role = match (&status.fatal, seen) {
-                    (fatal, _) if !fatal.is_empty() => format!("stopped: {fatal}"),
-                    _ if status.short_of_room => format!("{}, disk nearly full", status.role),
-                    (_, Some(seen)) if !seen.voter => "learner".to_owned(),
-                    _ => status.role.clone(),
+    for node in &nodes.nodes {
+        match node {
+            Node::Responding(state) => {
+                let role = match (&state.fatal, state.voter) {
+                    (Some(fatal), _) => format!("stopped: {fatal}"),
+                    _ if state.short_of_room => format!("{}, disk nearly full", state.role),
+                    (_, Some(false)) => "learner".to_owned(),
+                    _ => state.role.clone(),
                 };
-                let behind = leader.map_or("-".to_owned(), |leader| {
-                    leader
-                        .committed_index
-                        .saturating_sub(status.applied_index)
-                        .to_string()
-                });
-                let heard = match seen.and_then(|seen| seen.heard_ms_ago) {
+                let heard = match state.heard_ms_ago {
                     // The leader does not write to itself.
-                    Some(millis) if status.role != "leader" => {
+                    Some(millis) if state.role != "leader" => {
                         format!("{} ago", units::show_millis(millis))
                     }
                     _ => "-".to_owned(),
                 };
                 table.add_row([
-                    status.node.to_string(),
-                    address.clone(),
+                    state.node.to_string(),
+                    state.address.clone(),
                     role,
-                    status.term.to_string(),
-                    status.last_log_index.to_string(),
-                    status.applied_index.to_string(),
-                    status.snapshot_index.to_string(),
-                    behind,
+                    state.term.to_string(),
+                    state.last_log_index.to_string(),
+                    state.applied_index.to_string(),
+                    state.snapshot_index.to_string(),
+                    state
+                        .entries_behind
+                        .map_or("-".to_owned(), |it| it.to_string()),
                     heard,
                 ]);
             }
-            Err(error) => {
-                let known =
-                    leader.and_then(|leader| leader.nodes.iter().find(|n| n.address == *address));
-                let id = known.map_or("?".to_owned(), |node| node.node.to_string());
-                let why = match error {
-                    meta_client::ClusterError::NoNode { detail, .. } => detail.clone(),
-                    other => other.to_string(),
-                };
-                table.add_row([id, address.clone(), format!("unreachable: {why}")]);
+            Node::Unreachable {
+                address,
+                cause,
+                node,
+                ..
+            } => {
+                let id = node.map_or("?".to_owned(), |id| id.to_string());
+                table.add_row([id, address.clone(), format!("unreachable: {cause}")]);
             }
         }
     }
     output::print_table(&table)?;
-    if leader.is_none() {
-        let unformed = answers.iter().any(|(_, answer)| {
-            answer
-                .as_ref()
-                .is_ok_and(|status| status.role == "unformed")
-        });
-        output::line(if unformed {
-            "no cluster yet: `heliofs raft init` forms one, `heliofs raft add` adds nodes"
-        } else {
-            "no leader"
+    if nodes.leader.is_none() {
+        output::line(match nodes.responding().any(|it| it.role == "unformed") {
+            true => "no cluster yet: `heliofs raft init` forms one, `heliofs raft add` adds nodes",
+            false => "no leader",
         })?;
     }
-    let running = answers.iter().filter(|(_, answer)| answer.is_ok()).count();
-    if running * 2 <= answers.len() {
+    let (running, all) = (nodes.responding().count(), nodes.nodes.len());
+    if running * 2 <= all {
         eprintln!(
-            "only {running} of {} nodes answer: start the others; if their disks are lost for good, see `heliofs raft recover --help`",
-            answers.len()
+            "only {running} of {all} nodes answer: start the others; if their disks are permanently lost, see `heliofs raft recover --help`"
         );
     }
     Ok(())

@@ -10,8 +10,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 
-use crate::show::units;
-
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 const TEMPORARY: &str = ".heliofs-sync.";
 
@@ -193,7 +191,7 @@ impl Tree {
                     // A tree of links may have no end.
                     Ok(target) if target.is_dir() => ignore("a symbolic link to a directory"),
                     Ok(_) => ignore("a symbolic link to a special file"),
-                    Err(_) => ignore("a symbolic link to nothing"),
+                    Err(_) => ignore("a dangling symbolic link"),
                 }
             } else {
                 ignore("a special file");
@@ -227,7 +225,7 @@ impl Tree {
         blocking(move || {
             let directory = path.parent().unwrap_or(Path::new("/"));
             create_directory(directory)?;
-            let temporary = directory.join(format!("{TEMPORARY}{}", units::random_hex()));
+            let temporary = directory.join(format!("{TEMPORARY}{:032x}", rand::random::<u128>()));
             let file = File::create_new(&temporary)?;
             let writer = Writer {
                 file: Arc::new(file),
@@ -260,7 +258,7 @@ fn remove_left(path: &Path) {
     });
     match removed.flatten() {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), %error, "a temporary file of a killed sync stays");
+            tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file of an interrupted sync");
         }
         _ => {}
     }

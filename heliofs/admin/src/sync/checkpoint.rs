@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::plan::Rules;
-use crate::show::failure::{Failure, Outcome, While};
-use crate::whole_file::write;
+use heliofs_sdk::internal::While;
+use heliofs_sdk::internal::whole_file::write;
+use heliofs_sdk::{Error, Result};
 
 /// What the file holds, as JSON. All but `done` says whose it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +37,7 @@ impl Checkpoint {
     /// Takes over what an interrupted run left at `path`, if anything; `state` is what this run is.
     ///
     /// Errors: the file is another run's, or cannot be read.
-    pub(crate) fn open(path: &Path, state: State) -> Outcome<Self> {
+    pub(crate) fn open(path: &Path, state: State) -> Result<Self> {
         let path = path.to_owned();
         let shown = path.display();
         let text = match fs::read(&path) {
@@ -51,17 +52,19 @@ impl Checkpoint {
         };
         let found: State = serde_json::from_slice(&text)
             .while_(format_args!("use {shown} as a checkpoint"))
-            .map_err(|failure| failure.hint("it is no file of `heliofs sync`; name another"))?;
+            .map_err(|failure| {
+                failure.hint("`heliofs sync` did not write this file; choose another path")
+            })?;
         let same = State {
             done: state.done.clone(),
             ..found.clone()
         } == state;
         if !same {
-            return Err(Failure::usage(format!(
+            return Err(Error::usage(format!(
                 "{shown} is the checkpoint of another run: from {} to {}, or with other flags",
                 found.source, found.destination
             ))
-            .hint("give what was given then, or remove the file to begin anew"));
+            .hint("repeat the arguments of that run, or remove the file to start over"));
         }
         Ok(Self { path, state: found })
     }
@@ -74,7 +77,7 @@ impl Checkpoint {
     /// Everything up to `done` is done.
     ///
     /// Errors: the file cannot be written.
-    pub(crate) fn save(&mut self, done: Option<&str>) -> Outcome {
+    pub(crate) fn save(&mut self, done: Option<&str>) -> Result<()> {
         if self.state.done.as_deref() == done {
             return Ok(());
         }
@@ -82,13 +85,13 @@ impl Checkpoint {
         self.write()
     }
 
-    fn write(&self) -> Outcome {
+    fn write(&self) -> Result<()> {
         let text = serde_json::to_vec(&self.state).while_("encode the checkpoint")?;
         write(&self.path, &text, 0o666)
     }
 
     /// Nothing is left to do.
-    pub(crate) fn remove(self) -> Outcome {
+    pub(crate) fn remove(self) -> Result<()> {
         fs::remove_file(&self.path).while_(format_args!(
             "remove the checkpoint {}",
             self.path.display()

@@ -3,7 +3,7 @@
 use blockstore::object::marker::is_about_the_bucket;
 use glob::{MatchOptions, Pattern};
 
-use crate::show::failure::{Failure, Outcome};
+use heliofs_sdk::{Error, Result};
 
 /// `*` and `?` stop at slashes; `**` does not.
 const OPTIONS: MatchOptions = MatchOptions {
@@ -34,7 +34,7 @@ impl Filters {
     /// `/***` a directory and all below it.
     ///
     /// Errors: usage, for a pattern that makes no sense.
-    pub(crate) fn parse(rules: &[(bool, String)]) -> Outcome<Self> {
+    pub(crate) fn parse(rules: &[(bool, String)]) -> Result<Self> {
         let mut parsed = Vec::new();
         for (include, text) in rules {
             let (include, text) = (*include, text.as_str());
@@ -77,9 +77,10 @@ impl Filters {
 }
 
 impl Rule {
-    fn parse(include: bool, text: &str) -> Outcome<Self> {
+    fn parse(include: bool, text: &str) -> Result<Self> {
         let flag = if include { "include" } else { "exclude" };
-        let wrong = |why: &str| Failure::usage(format!("--{flag} `{text}` is no pattern: {why}"));
+        let wrong =
+            |why: &str| Error::usage(format!("--{flag} `{text}` is not a valid pattern: {why}"));
         let body = text.strip_suffix('/').unwrap_or(text);
         let (anchored, body) = match body.strip_prefix('/') {
             Some(rest) => (true, rest),
@@ -95,7 +96,7 @@ impl Rule {
         let patterns = texts
             .iter()
             .map(|text| Pattern::new(text).map_err(|error| wrong(error.msg)))
-            .collect::<Outcome<_>>()?;
+            .collect::<Result<_>>()?;
         Ok(Self {
             include,
             directory_only: text.ends_with('/'),

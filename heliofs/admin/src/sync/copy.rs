@@ -130,7 +130,7 @@ impl Copier {
                 Ok((bytes, sum)) if self.check_new => match self.holds(object, bytes, sum).await? {
                     true => Ok(bytes),
                     false => Err(Trouble::Failed(
-                        "the copy is not what was written, again and again".to_owned(),
+                        "the copy differs from what was written, even after retries".to_owned(),
                     )),
                 },
                 Ok((bytes, _)) => Ok(bytes),
@@ -150,7 +150,7 @@ impl Copier {
     /// Whether the destination has these bytes.
     async fn holds(&self, object: &PlainObject, bytes: u64, sum: u32) -> Result<bool, Trouble> {
         let missing = |trouble| match trouble {
-            Trouble::Gone => Trouble::Failed("the copy is not there".to_owned()),
+            Trouble::Gone => Trouble::Failed("the copy is missing".to_owned()),
             other => other,
         };
         let opened = self.destination.open(&object.key, bytes, None).await;
@@ -213,7 +213,7 @@ async fn put(
     };
     if let Err(trouble) = finished {
         if let Err(error) = bucket.abort(&upload).await {
-            tracing::warn!(key = object.key, %error, "parts of an upload stay in the bucket");
+            tracing::warn!(key = object.key, %error, "cannot abort a multipart upload, so its parts remain in the bucket");
         }
         return Err(trouble);
     }

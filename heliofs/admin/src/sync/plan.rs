@@ -6,16 +6,24 @@ use std::collections::BTreeMap;
 use blockstore::object::PlainObject;
 use serde::{Deserialize, Serialize};
 
-/// What the flags say.
+/// Which objects are copied, compared and deleted. By default an object is copied if the
+/// destination lacks it or has it with a different size.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Rules {
-    pub(crate) update: bool,
-    pub(crate) force_update: bool,
-    pub(crate) existing: bool,
-    pub(crate) ignore_existing: bool,
-    pub(crate) check_all: bool,
-    pub(crate) delete_src: bool,
-    pub(crate) delete_dst: bool,
+pub struct Rules {
+    /// Copy objects that are newer at the source, and keep those that are newer at the destination.
+    pub update: bool,
+    /// Copy objects even if they look equal.
+    pub force_update: bool,
+    /// Copy only objects that the destination already has.
+    pub existing: bool,
+    /// Copy only objects that the destination lacks.
+    pub ignore_existing: bool,
+    /// Compare the content of objects that both ends have, and copy those that differ.
+    pub check_all: bool,
+    /// Delete each source object once the destination is known to have it.
+    pub delete_src: bool,
+    /// Delete destination objects that the source lacks, unless a pattern excludes them.
+    pub delete_dst: bool,
 }
 
 /// A key and where it lies.

@@ -11,9 +11,11 @@ use futures::StreamExt;
 use heliofs_proto::v1::StorageConfig;
 use tokio::sync::mpsc;
 
+use super::Endpoint;
 use super::filter::Filters;
 use super::local::{self, Seen, Tree};
-use crate::show::failure::{Failure, Outcome, While};
+use heliofs_sdk::internal::While;
+use heliofs_sdk::{Error, Result};
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;
@@ -74,8 +76,8 @@ pub(crate) enum Trouble {
 impl fmt::Display for Trouble {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Gone => f.write_str("it is no longer there"),
-            Self::Changed => f.write_str("it changes while it is copied"),
+            Self::Gone => f.write_str("it no longer exists"),
+            Self::Changed => f.write_str("it changed while it was being copied"),
             Self::Failed(why) => f.write_str(why),
         }
     }
@@ -105,51 +107,45 @@ impl std::convert::From<std::io::Error> for Trouble {
 pub(crate) type Ignored = Arc<dyn Fn(&str, &str) + Send + Sync>;
 
 /// A listing, in order; an error is its last item.
-pub(crate) type Listing = mpsc::Receiver<Outcome<PlainObject>>;
+pub(crate) type Listing = mpsc::Receiver<Result<PlainObject>>;
+
+fn storage(endpoint: &Endpoint) -> StorageConfig {
+    let (access_key, secret_key) = endpoint.credentials.clone().unwrap_or_default();
+    StorageConfig {
+        storage: "s3".to_owned(),
+        bucket: endpoint.url.clone(),
+        access_key,
+        secret_key,
+        region: endpoint.region.clone(),
+        ..StorageConfig::default()
+    }
+}
 
 impl Place {
-    /// Understands a path, `file:///…`, `s3://BUCKET[/PREFIX]` and `http[s]://HOST[:PORT]/BUCKET[/PREFIX]`. `keys`: access key
-    /// and secret key; without them those of the environment that S3's own tools know.
-    ///
     /// Errors: usage.
-    pub(crate) fn parse(
-        role: Role,
-        text: &str,
-        keys: Option<(String, String)>,
-        region: &str,
-        options: &StoreOptions,
-    ) -> Outcome<Self> {
-        let region = crate::target::buckets::region(text, region);
+    pub(crate) fn parse(role: Role, endpoint: &Endpoint, options: &StoreOptions) -> Result<Self> {
+        let text = endpoint.url.as_str();
         let kind = match text.split_once("://") {
             None | Some(("file", _)) => {
                 let path = text.strip_prefix("file://").unwrap_or(text);
                 if path.is_empty() {
-                    return Err(Failure::usage(format!("{} is empty", role.name())));
+                    return Err(Error::usage(format!("{} is empty", role.name())));
                 }
                 let path = std::path::absolute(path).while_(format_args!("use {path}"))?;
                 Kinds::Local(Tree::new(path))
             }
             Some(("s3" | "http" | "https", _)) => {
-                let (access_key, secret_key) = keys.unwrap_or_default();
-                let config = StorageConfig {
-                    storage: "s3".to_owned(),
-                    bucket: text.to_owned(),
-                    access_key,
-                    secret_key,
-                    region,
-                    ..StorageConfig::default()
-                };
-                let bucket = PlainBucket::open(&config, options)
-                    .map_err(|error| Failure::usage(format!("{}: {error}", role.name())))?;
+                let bucket = PlainBucket::open(&storage(endpoint), options)
+                    .map_err(|error| Error::usage(format!("{}: {error}", role.name())))?;
                 Kinds::Bucket(bucket)
             }
             Some((scheme, _)) => {
-                return Err(Failure::usage(format!(
-                    "{} `{text}`: nothing is known of {scheme}://",
+                return Err(Error::usage(format!(
+                    "{} `{text}`: {scheme}:// is not supported",
                     role.name()
                 ))
                 .hint(
-                    "write a path, file:///PATH, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
+                    "use a path, file:///PATH, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
                 ));
             }
         };
@@ -211,7 +207,7 @@ impl Place {
     /// it exists and no slash follows it.
     ///
     /// Errors: a local path that does not exist; a bucket that does not answer.
-    pub(crate) async fn is_single(&self) -> Outcome<bool> {
+    pub(crate) async fn is_single(&self) -> Result<bool> {
         match &self.kind {
             Kinds::Local(tree) => {
                 let metadata = std::fs::metadata(tree.root()).while_(format_args!(
@@ -220,14 +216,14 @@ impl Place {
                     self.shown
                 ))?;
                 if metadata.is_file() && self.shown.ends_with('/') {
-                    return Err(Failure::usage(format!("{} is a file", self.shown)));
+                    return Err(Error::usage(format!("{} is a file", self.shown)));
                 }
                 Ok(metadata.is_file())
             }
             Kinds::Bucket(bucket) if self.is_prefix() && !self.shown.ends_with('/') => {
                 let found = bucket.head("").await;
                 Ok(found
-                    .map_err(|error| self.failure("look at", &error))?
+                    .map_err(|error| self.failure("access", &error))?
                     .is_some())
             }
             Kinds::Bucket(_) => Ok(false),
@@ -235,10 +231,10 @@ impl Place {
     }
 
     /// For a single object: the place of this name, when the place is a directory or the whole bucket.
-    pub(crate) fn for_single(mut self, source: &Self) -> Outcome<Self> {
+    pub(crate) fn for_single(mut self, source: &Self) -> Result<Self> {
         let name = source.base();
         let name = name.file_name().and_then(|name| name.to_str());
-        let name = name.ok_or_else(|| Failure::usage(format!("{} has no name", source.shown)))?;
+        let name = name.ok_or_else(|| Error::usage(format!("{} has no name", source.shown)))?;
         match &mut self.kind {
             Kinds::Local(tree) if self.shown.ends_with('/') || tree.root().is_dir() => {
                 *tree = Tree::new(tree.root().join(name));
@@ -255,7 +251,7 @@ impl Place {
     }
 
     /// What lies under the place's own name; for single objects.
-    pub(crate) async fn single(&self) -> Outcome<Option<PlainObject>> {
+    pub(crate) async fn single(&self) -> Result<Option<PlainObject>> {
         match &self.kind {
             Kinds::Local(tree) => match tree.open("").await {
                 Ok(reader) => Ok(Some(PlainObject {
@@ -268,7 +264,7 @@ impl Place {
             },
             Kinds::Bucket(bucket) => {
                 let found = bucket.head("").await;
-                found.map_err(|error| self.failure("look at", &error))
+                found.map_err(|error| self.failure("access", &error))
             }
         }
     }
@@ -305,12 +301,12 @@ impl Place {
                         },
                     );
                     if let Err((path, error)) = walked {
-                        let failed = Failure::new(format!(
+                        let failed = Error::new(format!(
                             "cannot read {}: {error}",
                             path.display()
                         ))
                         .hint(
-                            "nothing is copied past what cannot be listed; --exclude leaves it out",
+                            "the sync stops at a directory that it cannot list; use --exclude to skip it",
                         );
                         let _ = send.blocking_send(Err(failed));
                     }
@@ -320,7 +316,7 @@ impl Place {
                 let kept = filters.clone();
                 let mut listed = bucket.list(from, move |key| {
                     if kept.keeps(key) {
-                        ignored(key, "no file can have this name");
+                        ignored(key, "it is not a valid file name");
                     }
                 });
                 tokio::spawn(async move {
@@ -341,16 +337,16 @@ impl Place {
     }
 
     /// An error of the bucket as a user meets it.
-    pub(crate) fn failure(&self, doing: &str, error: &StoreError) -> Failure {
+    pub(crate) fn failure(&self, doing: &str, error: &StoreError) -> Error {
         let (name, suffix) = (self.role.name(), self.role.suffix());
-        let failure = Failure::new(format!("cannot {doing} {name} {}: {error}", self.shown));
+        let failure = Error::new(format!("cannot {doing} {name} {}: {error}", self.shown));
         match error.kind() {
             Kind::Denied => failure.hint(format!(
-                "is the bucket there? keys of {name} come from --access-key{suffix} and --secret-key{suffix}, or \
+                "check that the bucket exists; the credentials of {name} come from --access-key{suffix} and --secret-key{suffix}, or \
                  HELIOFS_ACCESS_KEY{suffix} and HELIOFS_SECRET_KEY{suffix}"
             )),
             Kind::Unavailable | Kind::Retry => {
-                failure.hint("is the object store running, and is its address right?")
+                failure.hint("check that the object store is running and that its address is correct")
             }
             _ => failure,
         }
@@ -359,26 +355,12 @@ impl Place {
     /// Makes the bucket or the directory, unless it exists.
     ///
     /// Errors: as they are for the user.
-    pub(crate) async fn create(
-        &self,
-        keys: Option<(String, String)>,
-        region: &str,
-        options: &StoreOptions,
-    ) -> Outcome {
+    pub(crate) async fn create(&self, endpoint: &Endpoint, options: &StoreOptions) -> Result<()> {
         match &self.kind {
             Kinds::Local(tree) => std::fs::create_dir_all(tree.root())
                 .while_(format_args!("create {}", tree.root().display())),
             Kinds::Bucket(_) => {
-                let (access_key, secret_key) = keys.unwrap_or_default();
-                let config = StorageConfig {
-                    storage: "s3".to_owned(),
-                    bucket: self.shown.clone(),
-                    access_key,
-                    secret_key,
-                    region: crate::target::buckets::region(&self.shown, region),
-                    ..StorageConfig::default()
-                };
-                let made = blockstore::object::create_bucket(&config, options).await;
+                let made = blockstore::object::create_bucket(&storage(endpoint), options).await;
                 made.map_err(|error| self.failure("use", &error))
             }
         }
