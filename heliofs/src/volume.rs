@@ -1,6 +1,5 @@
 //! Flags and conversions that several commands on a volume share.
 
-pub(crate) mod comparison;
 pub(crate) mod create;
 pub(crate) mod fencing;
 pub(crate) mod gateway_keys;
@@ -8,10 +7,9 @@ pub(crate) mod read_only_credentials;
 
 use blockstore::KeyOpener;
 use heliofs_admin::volume::{ClusterAccess, Lazy};
-pub(crate) use heliofs_admin::volume::{dump_file, extents, guard, holders, segments, unstored};
+pub(crate) use heliofs_admin::volume::{extents, guard, holders, segments};
 use serde::Serialize;
 
-pub(crate) use crate::commands::config as configure;
 use crate::show::failure::{Outcome, While};
 use crate::show::output;
 use crate::target::connect::Access;

@@ -1,7 +1,6 @@
 //! `heliofs admin`: what operators make, by kind: create, list, show, update, delete.
 
 mod apply;
-mod enclosure;
 mod groups;
 mod meta_stores;
 mod stores;
@@ -10,104 +9,106 @@ mod token;
 use std::path::Path;
 
 use clap::{Args, Subcommand, ValueEnum};
-use heliofs_proto::v1::{AdminObject, PlacedVolume, PutObjectResponse, admin_object::Is};
-use meta_client::Cluster;
+use heliofs_admin::cluster::objects;
 
-use crate::show::failure::{Failure, Outcome};
+use super::{config, format};
+use crate::show::failure::Outcome;
 use crate::show::output;
-use crate::target::deployment;
+use crate::show::progress::Bars;
 use crate::target::nodes::Place;
-use crate::volume::{configure, create};
 
 /// What to do.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes something.
+    /// Create an object.
     #[command(subcommand)]
     Create(Create),
-    /// Lists what there is of a kind.
+    /// List the objects of one kind.
     List {
-        /// Of what.
+        /// The kind of object.
         kind: Kind,
         #[command(flatten)]
         place: Place,
     },
-    /// Shows one thing, and who uses it.
+    /// Show one object and what uses it.
     Show(Named),
-    /// Changes something; what is not named stays as it is.
+    /// Change an object. Settings that you omit stay as they are.
     #[command(subcommand)]
     Update(Update),
-    /// Deletes something. A token is revoked: whoever uses it is cut off within seconds.
+    /// Delete an object. Deleting an access token revokes it and disconnects its clients within seconds.
     Delete(Named),
-    /// Creates and changes what a file says, but tokens. Applied again, it changes nothing.
+    /// Create and update the objects that a file describes, except access tokens. Applying the same
+    /// file again changes nothing.
     Apply(apply::Apply),
-    /// Writes what there is, but tokens and secret keys, as a file for `apply`.
+    /// Print all objects as a file for `apply`, without access tokens and secret keys.
     Export(Place),
 }
 
 /// What can be made.
 #[derive(Subcommand)]
 pub(crate) enum Create {
-    /// A token for one volume, or one for a purpose (--for). Prints its text, which nobody can see again.
+    /// An access token for one volume, or for another purpose (--for). Its secret is printed only once.
     Token(token::Create),
     /// A provider of regions.
     Provider(groups::Provider),
-    /// A region, where buckets and proxies may be.
+    /// A region, which contains buckets and proxies.
     Region(groups::Region),
-    /// A bucket with its keys, in which `heliofs format --block-store` makes volumes.
+    /// A bucket with its credentials, in which `heliofs format --block-store` creates volumes.
     BlockStore(stores::Create),
-    /// A further Raft group, in which `heliofs format --meta-store` makes volumes. Its nodes have the token of this one's.
+    /// An additional Raft group, in which `heliofs format --meta-store` creates volumes. Its nodes
+    /// must use the same token as this cluster's nodes.
     MetaStore(meta_stores::Create),
     /// A volume, as `heliofs format` does.
-    Volume(Box<create::Options>),
+    Volume(Box<format::Options>),
     /// A group of proxies (`heliofs proxy`).
     ProxyGroup(groups::ProxyGroup),
-    /// Has a volume's mounts read from a group when it is their nearest.
+    /// An assignment of a proxy group to a volume. Each mount reads from the nearest assigned group.
     VolumeProxyGroup(groups::VolumeProxyGroup),
 }
 
 /// What can be changed.
 #[derive(Subcommand)]
 pub(crate) enum Update {
-    /// A token. Mounts heed it within seconds; one that was read-only stays so until it is mounted again.
+    /// An access token. Mounts apply the change within seconds, but a read-only mount stays read-only
+    /// until it is remounted.
     Token(token::Update),
-    /// A bucket's address or keys. Its volumes have them at once, and mounts take them up within seconds.
+    /// A bucket's address or credentials. They apply to its volumes at once, and to mounts within seconds.
     BlockStore(stores::Update),
     /// A group of proxies; mounts follow without a remount.
     ProxyGroup(groups::UpdateProxyGroup),
-    /// Whether a group takes a volume's writes.
+    /// Whether a volume uses writeback through a proxy group.
     VolumeProxyGroup(groups::UpdateVolumeProxyGroup),
-    /// Where the nodes of a meta store are.
+    /// The addresses of a meta store's nodes.
     MetaStore(meta_stores::Update),
     /// A volume, as `heliofs config` does.
-    Volume(Box<configure::Options>),
+    Volume(Box<config::Options>),
 }
 
 /// Kinds of things.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
-    /// What a call is let in with.
+    /// Access tokens.
     Token,
-    /// Who has data centres.
+    /// Cloud or data centre providers.
     Provider,
-    /// Where machines are near to each other.
+    /// Regions of a provider.
     Region,
-    /// Buckets that volumes are made in.
+    /// Buckets in which volumes are created.
     BlockStore,
-    /// Raft groups beside the first one.
+    /// Raft groups in addition to the first one.
     MetaStore,
     /// Volumes of all meta stores.
     Volume,
-    /// Proxies that share what they keep.
+    /// Groups of proxies that share a cache.
     ProxyGroup,
-    /// Which volumes' mounts read from which groups; named VOLUME/GROUP.
+    /// Assignments of proxy groups to volumes, named VOLUME/GROUP.
     VolumeProxyGroup,
 }
 
 /// One thing.
 #[derive(Args)]
 pub(crate) struct Named {
-    /// Of what kind.
+    /// The kind of object.
     kind: Kind,
     #[command(flatten)]
     place: Place,
@@ -115,17 +116,17 @@ pub(crate) struct Named {
     name: String,
 }
 
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Token => "token",
-            Self::Provider => "provider",
-            Self::Region => "region",
-            Self::BlockStore => "block-store",
-            Self::MetaStore => "meta-store",
-            Self::Volume => "volume",
-            Self::ProxyGroup => "proxy-group",
-            Self::VolumeProxyGroup => "volume-proxy-group",
+impl From<Kind> for objects::Kind {
+    fn from(kind: Kind) -> Self {
+        match kind {
+            Kind::Token => Self::Token,
+            Kind::Provider => Self::Provider,
+            Kind::Region => Self::Region,
+            Kind::BlockStore => Self::BlockStore,
+            Kind::MetaStore => Self::MetaStore,
+            Kind::Volume => Self::Volume,
+            Kind::ProxyGroup => Self::ProxyGroup,
+            Kind::VolumeProxyGroup => Self::VolumeProxyGroup,
         }
     }
 }
@@ -135,60 +136,6 @@ fn input(file: &Path) -> &Path {
     match file == Path::new("-") {
         true => Path::new("/dev/stdin"),
         false => file,
-    }
-}
-
-/// All objects of a kind.
-async fn all(cluster: &Cluster, kind: Kind) -> Outcome<Vec<AdminObject>> {
-    if kind != Kind::Volume {
-        return Ok(cluster.list_objects(kind.name(), None).await?);
-    }
-    let volumes = deployment::volumes_in_stores(cluster).await?.into_iter();
-    let volumes = volumes.map(|(volume, meta_store)| AdminObject {
-        name: volume.name,
-        is: Some(volume_in(volume.block_store, meta_store)),
-        ..AdminObject::default()
-    });
-    Ok(volumes.collect())
-}
-
-/// What operators say of a volume here.
-fn volume_in(block_store: String, meta_store: String) -> Is {
-    Is::Volume(PlacedVolume {
-        block_store,
-        meta_store,
-        ..PlacedVolume::default()
-    })
-}
-
-async fn find(cluster: &Cluster, kind: Kind, name: &str) -> Outcome<AdminObject> {
-    let found = all(cluster, kind)
-        .await?
-        .into_iter()
-        .find(|it| it.name == name);
-    let kind = kind.name();
-    found.ok_or_else(|| {
-        Failure::new(format!("there is no {kind} `{name}`"))
-            .hint(format!("`heliofs admin list {kind}` shows them"))
-    })
-}
-
-/// Stores an object in the place of revision `replaces` of it.
-async fn store(
-    cluster: &Cluster,
-    object: AdminObject,
-    replaces: u64,
-) -> Outcome<PutObjectResponse> {
-    let stored = cluster.put_object(object, replaces).await?;
-    warn_of(&stored.unaware);
-    Ok(stored)
-}
-
-fn warn_of(unaware: &[String]) {
-    for store in unaware {
-        eprintln!(
-            "warning: the meta store {store} goes on without this change until it is reached"
-        );
     }
 }
 
@@ -204,38 +151,28 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Update(Update::BlockStore(store)) => store.update(json).await,
         Command::Update(Update::ProxyGroup(group)) => group.update(json).await,
         Command::Create(Create::MetaStore(store)) => store.create(json).await,
-        Command::Create(Create::Volume(options)) => create::run(*options, json).await,
+        Command::Create(Create::Volume(options)) => format::run(*options, json).await,
         Command::Update(Update::VolumeProxyGroup(of)) => of.update(json).await,
         Command::Update(Update::MetaStore(store)) => store.update(json).await,
-        Command::Update(Update::Volume(options)) => configure::run(*options, json).await,
+        Command::Update(Update::Volume(options)) => config::run(*options, json).await,
         Command::Apply(apply) => apply.run(json).await,
         Command::Export(place) => apply::export(&place.cluster()?, json).await,
         Command::List {
             kind: Kind::Token,
             place,
         } => token::list(&place.cluster()?, json).await,
-        Command::List { kind, place } => groups::list(&place.cluster()?, kind, json).await,
+        Command::List { kind, place } => groups::list(&place.cluster()?, kind.into(), json).await,
         Command::Show(Named {
             kind: Kind::Token,
             place,
             name,
         }) => token::show(&place.cluster()?, &name, json).await,
         Command::Show(Named { kind, place, name }) => {
-            groups::show(&place.cluster()?, kind, &name, json).await
+            groups::show(&place.cluster()?, kind.into(), &name, json).await
         }
         Command::Delete(Named { kind, place, name }) => {
-            let cluster = place.cluster()?;
-            if kind == Kind::Volume
-                && cluster
-                    .list_volumes()
-                    .await?
-                    .iter()
-                    .any(|it| it.name == name)
-            {
-                return Err(Failure::new(format!("the volume `{name}` may hold files"))
-                    .hint("`heliofs destroy` removes a volume and its data"));
-            }
-            warn_of(&cluster.delete_object(kind.name(), &name).await?.unaware);
+            let kind = kind.into();
+            objects::delete(&place.cluster()?, kind, &name, &Bars { json }).await?;
             match json {
                 true => output::print_json(&serde_json::json!({ "deleted": name })),
                 false => output::line(format_args!("the {} {name} is deleted", kind.name())),

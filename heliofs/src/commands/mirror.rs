@@ -6,19 +6,16 @@
 //!   record
 
 mod bucket;
-mod handover;
-mod incomplete;
 mod promote;
-mod promoted;
 mod rejoin;
 mod show;
 mod slots;
-mod tail_paths;
 mod token;
 mod verify;
 mod worker;
 
 use clap::{Args, Subcommand};
+use heliofs_admin::mirror::slots::Change;
 
 use crate::show::failure::Outcome;
 use crate::target::connect::Access;
@@ -31,40 +28,40 @@ pub(crate) struct At {
     /// helio://HOST[:PORT][,HOST[:PORT]…][/VOLUME]
     #[arg(value_name = "META-URL")]
     url: String,
-    /// The volume; all, where that makes sense.
+    /// The volume. Commands that list things show all volumes without it.
     name: Option<String>,
 }
 
 /// What to do about mirrors.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Makes a slot at the source: from now on log and segments are kept for the mirror.
+    /// Create a replication slot at the source, which retains the changelog and segments for a mirror.
     Create(slots::Create),
-    /// Lists slots at the source.
+    /// List the replication slots at the source.
     List(At),
-    /// Stops a mirror for a while, at the source; log and segments are kept within the slot's cap.
+    /// Pause a mirror (run at the source). The changelog and segments are retained up to the slot's cap.
     Pause(slots::Named),
-    /// Lets a paused mirror go on.
+    /// Resume a paused mirror (run at the source).
     Resume(slots::Named),
-    /// Deletes a slot at the source; a mirror that still runs makes another and loads anew.
+    /// Delete a replication slot at the source. A mirror that is still running creates a new one and reloads.
     Delete(slots::Named),
-    /// Shows how far mirrors are, at the mirror.
+    /// Show the state and replication lag of mirrors (run at the mirror).
     Status(show::Options),
-    /// Prints a volume's position: at the source, everything that was acknowledged so far.
+    /// Print a consistency token, the volume's current position. At the source it covers every acknowledged change.
     Token(At),
-    /// Waits until a mirror has applied a token's position.
+    /// Wait until a mirror has reached a consistency token.
     Wait(token::Wait),
-    /// Drops what a mirror has of a volume and loads it anew, at the mirror.
+    /// Replace a mirror's metadata with a fresh copy from the source (run at the mirror).
     Reload(At),
-    /// Gives a mirror a bucket of its own, into which objects are copied, at the mirror.
+    /// Give a mirror a replica bucket, into which objects are copied (run at the mirror).
     Bucket(bucket::Options),
-    /// Copies objects into a mirror's own bucket, beside its mounts; several share the work.
+    /// Copy objects into a mirror's replica bucket. Workers and mounts share this work.
     Worker(worker::Options),
-    /// Makes a mirror the volume that is written to, or all mirrors of a cluster, under a new epoch; the source becomes read-only first.
+    /// Promote a mirror, or all mirrors of a cluster, to accept writes in a new epoch. The source becomes read-only first.
     Promote(promote::Options),
-    /// Makes an old source a mirror of the one that was promoted, and exports what only it has.
+    /// Make a former source a mirror of the promoted volume, and export the changes that only it has.
     Rejoin(rejoin::Options),
-    /// Compares a mirror's records with the source's; exit code 2 when they differ.
+    /// Compare a mirror's metadata with the source's. Exits with status 2 if they differ.
     Verify(verify::Options),
 }
 
@@ -72,9 +69,9 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
     match command {
         Command::Create(options) => slots::create(options, json).await,
         Command::List(at) => slots::list(at, json).await,
-        Command::Pause(named) => slots::pause(named, true, json).await,
-        Command::Resume(named) => slots::pause(named, false, json).await,
-        Command::Delete(named) => slots::delete(named, json).await,
+        Command::Pause(named) => slots::change(named, Change::Pause, json).await,
+        Command::Resume(named) => slots::change(named, Change::Resume, json).await,
+        Command::Delete(named) => slots::change(named, Change::Delete, json).await,
         Command::Status(options) => show::run(options, json).await,
         Command::Token(at) => token::print(at, json).await,
         Command::Wait(options) => token::wait(options, json).await,

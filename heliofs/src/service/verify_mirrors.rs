@@ -5,6 +5,7 @@ mod history;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use heliofs_admin::mirror::verify::{Found, Volumes};
 use heliofs_proto::v1::{MirrorOf, MirrorState, Volume};
 use meta_client::{Cluster, ClusterOptions, Dial, Token};
 use meta_server::NodeContext;
@@ -15,7 +16,6 @@ use prometheus::{GaugeVec, Opts, Registry};
 use self::history::{History, Record};
 use super::serve_metrics::encode;
 use crate::show::failure::{Failure, Outcome, While};
-use crate::volume::comparison::{Found, Volumes, compare};
 
 /// Each comparison transfers all of a volume's metadata. Digests are compared continuously.
 pub(crate) const INTERVAL_DEFAULT: Duration = Duration::from_secs(24 * 3600);
@@ -152,8 +152,7 @@ impl Verifier {
             mirror: &self.own_cluster(),
             mirror_name: name,
         };
-        let (mut one, mut other) = volumes.open_both(CATCH_UP_WITHIN).await?;
-        compare(&mut one, &mut other).await
+        volumes.compare(CATCH_UP_WITHIN).await
     }
 
     /// A client of this node, under the address that its certificate is for.
@@ -219,7 +218,7 @@ fn report(volume: &str, outcome: Outcome<Found>, record: &mut Record) {
             return;
         }
     };
-    match found.told.first() {
+    match found.differences.first() {
         None => tracing::info!(
             volume,
             records = found.records,
@@ -228,7 +227,7 @@ fn report(volume: &str, outcome: Outcome<Found>, record: &mut Record) {
         Some(first) => tracing::error!(
             volume,
             records = found.differ,
-            first = first["record"].as_str(),
+            first = first.record,
             "the mirror differs from its source: `heliofs mirror verify` lists the records, and \
              `heliofs mirror reload` replaces them"
         ),

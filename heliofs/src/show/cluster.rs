@@ -1,8 +1,6 @@
-//! Nodes and volumes of a cluster, as several commands show them.
+//! The table of nodes that `status` and `raft status` print.
 
 use heliofs_admin::cluster::nodes::{Node, Nodes};
-use heliofs_proto::v1::Volume;
-use serde_json::json;
 
 use crate::show::failure::Outcome;
 use crate::show::{output, units};
@@ -67,37 +65,4 @@ pub(crate) fn print_nodes(nodes: &Nodes) -> Outcome {
         );
     }
     Ok(())
-}
-
-/// A volume without its secrets.
-pub(crate) fn volume_json(volume: &Volume) -> serde_json::Value {
-    let storage = volume.storage.clone().unwrap_or_default();
-    let settings = volume.settings.unwrap_or_default();
-    let position = volume.position.unwrap_or_default();
-    json!({
-        "id": volume.id,
-        "name": volume.name,
-        "uuid": storage.uuid,
-        "storage": storage.storage,
-        "bucket": storage.bucket,
-        "region": storage.region,
-        "read_only_credentials": storage.read_only_credentials.is_some() || storage.write_withheld,
-        "block_store": (!volume.block_store.is_empty()).then_some(&volume.block_store),
-        "segment_bytes": storage.segment_bytes,
-        "compress": if storage.compress.is_empty() { "none" } else { storage.compress.as_str() },
-        "encrypt": storage.encryption.as_ref().map_or("none", |encryption| encryption.cipher.as_str()),
-        "position": format!("{}:{}", position.epoch, position.seq),
-        "used_bytes": volume.used_bytes,
-        "used_inodes": volume.used_inodes,
-        "segments": volume.segments,
-        "deletions_waiting": volume.deletions_waiting,
-        "dirty_segments": volume.dirty_segments,
-        "capacity_bytes": settings.capacity_bytes_max,
-        "inodes": settings.inodes_max,
-        "trash_days": settings.trash_days,
-        "deletion_grace_seconds": settings.deletion_grace_seconds,
-        "core_level": settings.core_level,
-        "fence_store": volume.fence.as_ref().map(|fence| fence.store.clone().unwrap_or_default().bucket),
-        "read_only_because": (!volume.fenced.is_empty()).then_some(&volume.fenced),
-    })
 }

@@ -4,11 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use heliofs_admin::volume::Lazy;
-pub(crate) use heliofs_admin::volume::fencing::url_of;
 use heliofs_admin::volume::fencing::{FenceChoice, FenceOptions};
-use heliofs_proto::v1::FenceStore;
 
-use crate::show::failure::Outcome;
 use crate::show::units;
 use crate::target::buckets::find_keys;
 use crate::target::storage::{Keys, credentials};
@@ -61,9 +58,5 @@ impl FenceAccess {
                     .map(credentials)
             }),
         }
-    }
-
-    pub(crate) fn or_known(&self, known: Option<FenceStore>) -> Outcome<Option<FenceStore>> {
-        self.options().or_known(known)
     }
 }

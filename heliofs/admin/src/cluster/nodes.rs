@@ -95,8 +95,7 @@ pub async fn status(cluster: &Cluster) -> Result<Nodes> {
 }
 
 impl Nodes {
-    /// Summarizes the result of [`ask_all`].
-    pub fn from_answers(answers: &[NodeAnswer]) -> Self {
+    pub(super) fn from_answers(answers: &[NodeAnswer]) -> Self {
         let leader = leader(answers);
         let members = leader.map_or(&[][..], |leader| &leader.nodes);
         let nodes = answers.iter().map(|(address, answer)| match answer {

@@ -4,12 +4,12 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
-use super::plan::Rules;
 use heliofs_sdk::internal::While;
 use heliofs_sdk::internal::whole_file::write;
 use heliofs_sdk::{Error, Result};
+use serde::{Deserialize, Serialize};
+
+use super::plan::Rules;
 
 /// What the file holds, as JSON. All but `done` says whose it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,6 @@
 
 use blockstore::object::marker::is_about_the_bucket;
 use glob::{MatchOptions, Pattern};
-
 use heliofs_sdk::{Error, Result};
 
 /// `*` and `?` stop at slashes; `**` does not.

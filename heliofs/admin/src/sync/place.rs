@@ -9,13 +9,13 @@ use blockstore::{Kind, StoreError, StoreOptions};
 use bytes::Bytes;
 use futures::StreamExt;
 use heliofs_proto::v1::StorageConfig;
+use heliofs_sdk::internal::While;
+use heliofs_sdk::{Error, Result};
 use tokio::sync::mpsc;
 
 use super::Endpoint;
 use super::filter::Filters;
 use super::local::{self, Seen, Tree};
-use heliofs_sdk::internal::While;
-use heliofs_sdk::{Error, Result};
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;

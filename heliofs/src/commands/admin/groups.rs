@@ -1,14 +1,16 @@
 //! Where proxies are: providers, their regions, groups of proxies there, and which volumes' mounts read from them.
 
 use clap::Args;
+use heliofs_admin::cluster::objects::{Kind, all, find, store};
 use heliofs_proto::v1::{self, AdminObject, Volume, admin_object::Is};
 use heliofs_proxy::MemberName;
 use meta_client::Cluster;
 use serde_json::{Map, Value, json};
 
-use super::{Kind, Place, all, find, store, stores};
+use super::{Place, stores};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
+use crate::show::progress::Bars;
 use crate::target::deployment;
 
 /// Who has data centres.
@@ -16,10 +18,10 @@ use crate::target::deployment;
 pub(crate) struct Provider {
     #[command(flatten)]
     place: Place,
-    /// What it is called in commands, such as aws.
+    /// The identifier by which commands refer to it, such as aws.
     #[arg(long)]
     code: String,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -29,13 +31,13 @@ pub(crate) struct Provider {
 pub(crate) struct Region {
     #[command(flatten)]
     place: Place,
-    /// What it is called in commands, such as eu-west-1.
+    /// The identifier by which commands refer to it, such as eu-west-1.
     #[arg(long)]
     code: String,
-    /// Whose it is.
+    /// The provider that it belongs to.
     #[arg(long, alias = "providerCode")]
     provider_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -45,16 +47,17 @@ pub(crate) struct Region {
 pub(crate) struct ProxyGroup {
     #[command(flatten)]
     place: Place,
-    /// What it is called in commands.
+    /// The identifier by which commands refer to it.
     #[arg(long)]
     code: String,
-    /// Where the proxies listen, HOST:PORT separated by commas. HOST:PORT=2 takes twice as much as the others.
+    /// The proxies' addresses, as HOST:PORT separated by commas. HOST:PORT=2 gives a proxy twice the
+    /// share of the others.
     #[arg(long, value_delimiter = ',', required = true, value_name = "ADDR")]
     addresses: Vec<MemberName>,
-    /// Where they are.
+    /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -66,13 +69,13 @@ pub(crate) struct UpdateProxyGroup {
     place: Place,
     /// The group.
     code: String,
-    /// Where its proxies listen from now on, all of them; mounts follow within half a minute.
+    /// The new addresses of all its proxies. Mounts apply the change within 30 seconds.
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     addresses: Vec<MemberName>,
-    /// Where they are.
+    /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -88,7 +91,7 @@ pub(crate) struct VolumeProxyGroup {
     /// The group.
     #[arg(long, aliases = ["proxyGroupID", "proxy-group-id"])]
     proxy_group: String,
-    /// Writes are acknowledged when two members have them on disk, and uploaded from there.
+    /// Acknowledge writes once two proxies have them on disk. The proxies then upload them.
     #[arg(long)]
     writeback: bool,
 }
@@ -100,14 +103,14 @@ pub(crate) struct UpdateVolumeProxyGroup {
     place: Place,
     /// VOLUME/GROUP
     code: String,
-    /// They are acknowledged when two members have them on disk.
+    /// Acknowledge writes once two proxies have them on disk.
     #[arg(
         long,
         conflicts_with = "no_writeback",
         required_unless_present = "no_writeback"
     )]
     writeback: bool,
-    /// They are acknowledged when the bucket has them.
+    /// Acknowledge writes once they are in the bucket.
     #[arg(long)]
     no_writeback: bool,
 }
@@ -122,7 +125,7 @@ pub(super) async fn put(
     replaces: u64,
     json: bool,
 ) -> Outcome {
-    let made = store(cluster, object, replaces).await?;
+    let made = store(cluster, object, replaces, &Bars { json }).await?;
     let object = made.object.unwrap_or_default();
     let volumes = deployment::volumes(cluster).await?;
     match json {
@@ -314,7 +317,7 @@ pub(super) async fn list(cluster: &Cluster, kind: Kind, json: bool) -> Outcome {
     if objects.is_empty() {
         let kind = kind.name();
         return output::line(format_args!(
-            "none: `heliofs admin create {kind}` makes one"
+            "none: `heliofs admin create {kind}` creates one"
         ));
     }
     let mut table = output::table(["code", "is"]);

@@ -1,10 +1,11 @@
 //! Meta stores: Raft groups beside the first one, over which volumes are spread.
 
 use clap::Args;
+use heliofs_admin::cluster::objects::{Kind, find};
 use heliofs_proto::v1::{self, admin_object::Is};
 use meta_client::url::parse_peer;
 
-use super::{Kind, Place, find, groups};
+use super::{Place, groups};
 use crate::show::failure::Outcome;
 
 /// A cluster that is to keep volumes of this deployment.
@@ -12,16 +13,16 @@ use crate::show::failure::Outcome;
 pub(crate) struct Create {
     #[command(flatten)]
     place: Place,
-    /// What it is called in commands.
+    /// The identifier by which commands refer to it.
     #[arg(long)]
     code: String,
-    /// Where nodes and mounts reach its nodes, HOST[:PORT] separated by commas.
+    /// The addresses at which nodes and mounts reach its nodes, as HOST[:PORT] separated by commas.
     #[arg(long, alias = "address", value_parser = parse_peer, value_delimiter = ',', required = true, value_name = "ADDR")]
     addresses: Vec<String>,
-    /// Where they are.
+    /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -33,13 +34,13 @@ pub(crate) struct Update {
     place: Place,
     /// The meta store.
     code: String,
-    /// Where its nodes are from now on, all of them.
+    /// The new addresses of all its nodes.
     #[arg(long, alias = "address", value_parser = parse_peer, value_delimiter = ',', value_name = "ADDR")]
     addresses: Vec<String>,
-    /// In which region they are.
+    /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }

@@ -2,47 +2,44 @@
 
 use std::path::{Path, PathBuf};
 
-use blockstore::object::create_bucket;
-use blockstore::object::s3::S3Place;
-use blockstore::{Bucket, StoreError};
 use clap::Args;
+use heliofs_admin::cluster::block_stores::{open_again, open_new};
 use heliofs_proto::v1::{self, AdminObject, StorageConfig, Volume, admin_object::Is};
-use meta_client::{Cluster, text};
+use meta_client::text;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::{Place, groups, input};
 use crate::show::failure::{Failure, Outcome, While};
-use crate::target::lookup::prefix;
+use crate::target::buckets;
 use crate::target::passphrase::read_private;
-use crate::target::storage::{Keys, Storage, block_store, place, store_options};
-use crate::target::{buckets, deployment};
+use crate::target::storage::{Keys, Storage, block_store, place};
 
 /// A bucket that volumes are made in.
 #[derive(Args)]
 pub(crate) struct Create {
     #[command(flatten)]
     place: Place,
-    /// What it is called in commands.
+    /// The identifier by which commands refer to it.
     #[arg(long)]
     code: String,
-    /// Where its objects are.
+    /// The kind of store.
     #[arg(long, alias = "apiCode", value_enum, default_value = "file")]
     storage: Storage,
-    /// A directory, or http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com, BUCKET. It is made unless it exists.
+    /// A directory, or http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com, BUCKET. It is created if it does not exist.
     #[arg(long)]
     bucket: String,
-    /// The bucket's region, when its address does not say.
+    /// The bucket's region, if its URL does not include it.
     #[arg(long, default_value = "")]
     region: String,
-    /// File with the access key and the secret key, each on its line, that only its owner can read; `-`: standard input. Else they
-    /// come from the environment, as for `heliofs format`.
+    /// File with the access key and the secret key on separate lines, readable only by its owner, or
+    /// `-` for standard input [default: from the environment, as for `heliofs format`].
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
-    /// In which region it is (`heliofs admin create region`).
+    /// The region that it belongs to (see `heliofs admin create region`).
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -57,19 +54,19 @@ pub(crate) struct Update {
     /// The bucket's new address. It must be the same bucket: `heliofs config --bucket` moves a volume to another one.
     #[arg(long)]
     bucket: Option<String>,
-    /// The bucket's region, when its address does not say.
+    /// The bucket's region, if its URL does not include it.
     #[arg(long)]
     region: Option<String>,
-    /// File with the new keys, as for `create`; `-`: standard input.
+    /// File with the new credentials, as for `create`, or `-` for standard input.
     #[arg(long, value_name = "FILE", conflicts_with = "keys_env")]
     keys_file: Option<PathBuf>,
-    /// Takes the new keys from the environment, as `create` does.
+    /// Read the new credentials from the environment, as `create` does.
     #[arg(long)]
     keys_env: bool,
-    /// In which region it is.
+    /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
-    /// Its name for people.
+    /// A display name.
     #[arg(long)]
     name: Option<String>,
 }
@@ -83,77 +80,12 @@ fn read_keys(file: &Path) -> Outcome<(String, String)> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     match (lines.next(), lines.next(), lines.next()) {
         (Some(access), Some(secret), None) => Keys::of(access, secret).find(),
-        _ => Err(
-            Failure::new(format!("{} does not hold two lines", file.display()))
-                .hint("write the access key on the first line, and the secret key on the second"),
-        ),
+        _ => Err(Failure::new(format!(
+            "{} does not have exactly two lines",
+            file.display()
+        ))
+        .hint("write the access key on the first line, and the secret key on the second")),
     }
-}
-
-/// Makes the bucket unless it exists, and sees that its server knows the keys. Returns how it wants to be asked for the bucket.
-pub(super) async fn open_new(mut storage: StorageConfig) -> Outcome<StorageConfig> {
-    heliofs_proto::input::check_storage(&storage, None).map_err(Failure::usage)?;
-    let mut asked = ask(&storage).await;
-    if let Err(error) = &asked
-        && error.wants_host_style()
-        && let Some(address) = S3Place::in_host_style(&storage.bucket)
-    {
-        storage.bucket = address;
-        asked = ask(&storage).await;
-    }
-    asked?;
-    Ok(storage)
-}
-
-/// Stores nothing: keys may be limited to the prefixes of volumes, and `format` tries them there.
-async fn ask(storage: &StorageConfig) -> Result<(), StoreError> {
-    create_bucket(storage, &store_options()).await?;
-    if storage.storage == Storage::File.name() {
-        return Ok(());
-    }
-    let bucket = Bucket::open(storage, "heliofs-check", &store_options())?;
-    match bucket.check_marker("").await {
-        Err(StoreError::NotFound { .. }) => Ok(()),
-        Err(error) if error.is_forbidden() => Ok(()),
-        asked => asked,
-    }
-}
-
-/// Sees that the volumes of a store find their objects when it is reached as `now`, and not as `before`.
-pub(super) async fn open_again(
-    cluster: &Cluster,
-    code: &str,
-    before: &StorageConfig,
-    now: StorageConfig,
-) -> Outcome<StorageConfig> {
-    let mut volumes = deployment::volumes(cluster).await?;
-    volumes.retain(|volume| volume.block_store == code);
-    if volumes.is_empty() {
-        return open_new(now).await;
-    }
-    for volume in &volumes {
-        let uuid = volume.storage.clone().unwrap_or_default().uuid;
-        let open = |storage| Bucket::open(storage, prefix(volume), &store_options());
-        let (old, new) = (open(before)?, open(&now)?);
-        let elsewhere = match new.check_marker(&uuid).await {
-            Err(StoreError::NotFound { .. }) => true,
-            found => {
-                found?;
-                // One that can't be read any more has nothing that the new one lacks and could be given.
-                before.bucket != now.bucket
-                    && old.check_marker(&uuid).await.is_ok()
-                    && !new.is_same_as(&old, &uuid).await?
-            }
-        };
-        if elsewhere {
-            return Err(Failure::new(format!(
-                "{} is not the bucket that the objects of `{}` are in",
-                now.bucket, volume.name
-            ))
-            .hint("make another block store of it; `heliofs config --bucket` moves a volume"));
-        }
-    }
-    Ok(now)
 }
 
 impl Create {
@@ -161,7 +93,9 @@ impl Create {
         let cluster = self.place.cluster()?;
         let (access_key, secret_key) = match (self.storage, &self.keys_file) {
             (Storage::File, None) => Default::default(),
-            (Storage::File, Some(_)) => return Err(Failure::usage("a directory has no keys")),
+            (Storage::File, Some(_)) => {
+                return Err(Failure::usage("a directory needs no credentials"));
+            }
             (Storage::S3, Some(file)) => read_keys(file)?,
             (Storage::S3, None) => Keys::default().find()?,
         };
@@ -187,7 +121,7 @@ impl Create {
 }
 
 /// The region of a bucket, as `format` finds it.
-pub(super) fn bucket_region(storage: &str, bucket: &str, given: &str) -> String {
+fn bucket_region(storage: &str, bucket: &str, given: &str) -> String {
     match storage == Storage::File.name() {
         true => String::new(),
         false => buckets::region(bucket, given),

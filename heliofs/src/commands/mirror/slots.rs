@@ -1,24 +1,23 @@
 //! Slots at the source.
 
 use clap::Args;
-use heliofs_proto::ids::Position;
-use heliofs_proto::v1::{self, change_slot_request::Change};
+use heliofs_admin::mirror::slots::{self, Change, SlotStatus};
 use meta_client::MetaUrl;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::At;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::units::{self, show_millis, show_size};
-use crate::target::connect::Access;
-use crate::volume::dump_file::HAS_ALL_LOG;
+use crate::target::connect::{Access, Target};
 
 /// A slot to make.
 #[derive(Args)]
 pub(crate) struct Create {
     #[command(flatten)]
     named: Named,
-    /// Log that is kept for the mirror at most; past it, it loads the volume anew [default: 1G].
+    /// The most changelog to retain for the mirror. A mirror that falls further behind reloads the
+    /// volume [default: 1G].
     #[arg(long, value_parser = units::parse_size, value_name = "SIZE")]
     log_cap: Option<u64>,
 }
@@ -28,20 +27,20 @@ pub(crate) struct Create {
 pub(crate) struct Named {
     #[command(flatten)]
     access: Access,
-    /// META-URL VOLUME MIRROR, or helio://HOST[,HOST…]/VOLUME MIRROR, of the source.
+    /// The source. Write META-URL VOLUME MIRROR, or helio://HOST[,HOST…]/VOLUME MIRROR.
     #[arg(value_name = "META-URL")]
     first: String,
-    /// As above; the MIRROR when two are given.
+    /// The volume, or the mirror's name if META-URL names the volume.
     #[arg(value_name = "VOLUME")]
     second: String,
-    /// As above.
+    /// The mirror's name, which is also the name of its slot.
     #[arg(value_name = "MIRROR")]
     third: Option<String>,
 }
 
 impl Named {
-    /// The cluster, the volume and the mirror.
-    fn resolve(self) -> Outcome<(meta_client::Cluster, String, String)> {
+    /// The volume, and the slot's name.
+    fn resolve(self) -> Outcome<(Target, String)> {
         let url = self.first;
         let (volume, mirror) = match self.third {
             Some(third) => (Some(self.second), third),
@@ -49,81 +48,43 @@ impl Named {
         };
         if volume.is_none() && url.parse::<MetaUrl>().is_ok_and(|url| url.volume.is_none()) {
             return Err(
-                Failure::usage("volume, mirror, or both are not named").hint(format!(
+                Failure::usage("both a volume and a mirror must be named").hint(format!(
                     "write META-URL VOLUME MIRROR; `heliofs mirror list {url}` shows them"
                 )),
             );
         }
         let target = self.access.target(&url, volume.as_deref())?;
-        Ok((target.cluster, target.volume, mirror))
+        Ok((target, mirror))
     }
-}
-
-/// `epoch:seq`
-pub(super) fn show_position(position: Option<v1::Position>) -> String {
-    position.map(Position::from).unwrap_or_default().to_string()
-}
-
-fn slot_json(volume: &str, slot: &v1::MirrorSlot) -> Value {
-    let state = match (slot.invalid.is_empty(), slot.paused) {
-        (false, _) => "invalid",
-        (true, true) => "paused",
-        (true, false) => "kept",
-    };
-    json!({
-        "volume": volume,
-        "mirror": slot.name,
-        "state": state,
-        "why": slot.invalid,
-        "applied": show_position(slot.applied),
-        "complete": show_position(slot.complete),
-        "oldest": show_position(slot.oldest),
-        "log_cap_bytes": slot.log_bytes_max,
-        "cluster": format!("{:08x}", slot.cluster_id),
-    })
 }
 
 pub(super) async fn create(options: Create, json: bool) -> Outcome {
-    let log_bytes_max = options.log_cap.unwrap_or(0);
-    let (cluster, volume, mirror) = options.named.resolve()?;
-    let ask = v1::CreateSlotRequest {
-        volume: volume.clone(),
-        mirror,
-        log_bytes_max,
-        ..Default::default()
-    };
-    let slot = cluster.create_slot(ask).await?;
+    let (target, mirror) = options.named.resolve()?;
+    let slot = slots::create(&target, &mirror, options.log_cap).await?;
     if json {
-        return output::print_json(&slot_json(&volume, &slot));
+        return output::print_json(&json!(slot));
     }
     output::line(format_args!(
-        "log and segments of {volume} are kept for {} from {} on, up to {} of log",
-        slot.name,
-        show_position(slot.oldest),
-        show_size(slot.log_bytes_max)
+        "the changelog and segments of {} are retained for {} from position {} on, up to {} of changelog",
+        slot.volume,
+        slot.mirror,
+        slot.oldest,
+        show_size(slot.log_cap_bytes)
     ))
 }
 
 pub(super) async fn list(at: At, json: bool) -> Outcome {
     let connected = at.access.connect_for(&at.url, at.name.as_deref())?;
     let volume = at.name.or(connected.url.volume);
-    let slots = connected.cluster.list_slots(volume.as_deref()).await?;
-    if json {
-        let slots = slots.iter().map(|status| {
-            let slot = status.slot.clone().unwrap_or_default();
-            let mut value = slot_json(&status.volume, &slot);
-            value["head"] = json!(show_position(status.head));
-            value["log_bytes"] = json!(status.log_bytes);
-            value["silent_ms"] = json!(status.silent_ms);
-            value
-        });
-        return output::print_json(&slots.collect());
+    let slots = slots::list(&connected.cluster, volume.as_deref()).await?;
+    match json {
+        true => output::print_json(&json!(slots)),
+        false => print(&slots),
     }
-    print(&slots)
 }
 
 /// A table of slots.
-pub(super) fn print(slots: &[v1::SlotStatus]) -> Outcome {
+pub(super) fn print(slots: &[SlotStatus]) -> Outcome {
     if slots.is_empty() {
         return output::line("no mirrors: `heliofs meta --mirror-of` starts one");
     }
@@ -131,48 +92,32 @@ pub(super) fn print(slots: &[v1::SlotStatus]) -> Outcome {
         "volume", "mirror", "state", "applied", "behind", "log kept", "cap", "heard",
     ]);
     for status in slots {
-        let slot = status.slot.clone().unwrap_or_default();
-        let seq = |position: Option<v1::Position>| position.map_or(0, |position| position.seq);
-        let behind = seq(status.head).saturating_sub(seq(slot.applied));
-        let value = slot_json(&status.volume, &slot);
+        let slot = &status.slot;
         table.add_row([
-            status.volume.clone(),
-            slot.name,
-            value["state"].as_str().unwrap_or_default().to_owned(),
-            // `heliofs dump --hold` keeps objects, and follows nothing.
-            if slot.applied == Some(HAS_ALL_LOG) {
-                "-".to_owned()
-            } else {
-                show_position(slot.applied)
+            slot.volume.clone(),
+            slot.mirror.clone(),
+            slot.state.to_owned(),
+            match slot.holds_a_dump() {
+                true => "-".to_owned(),
+                false => slot.applied.to_string(),
             },
-            behind.to_string(),
+            status.head.seq.saturating_sub(slot.applied.seq).to_string(),
             show_size(status.log_bytes),
-            show_size(slot.log_bytes_max),
+            show_size(slot.log_cap_bytes),
             format!("{} ago", show_millis(status.silent_ms)),
         ]);
     }
     output::print_table(&table)
 }
 
-async fn change(named: Named, change: Change, done: &str, json: bool) -> Outcome {
-    let (cluster, volume, mirror) = named.resolve()?;
-    let ask = v1::ChangeSlotRequest {
-        volume: volume.clone(),
-        mirror: mirror.clone(),
-        change: Some(change),
-    };
-    cluster.change_slot(ask).await?;
+pub(super) async fn change(named: Named, change: Change, json: bool) -> Outcome {
+    let (target, mirror) = named.resolve()?;
+    let changed = slots::change(&target, &mirror, change).await?;
     if json {
-        return output::print_json(&json!({ "volume": volume, "mirror": mirror, "state": done }));
+        return output::print_json(&json!(changed));
     }
-    output::line(format_args!("the slot {mirror} of {volume} is {done}"))
-}
-
-pub(super) async fn pause(named: Named, pause: bool, json: bool) -> Outcome {
-    let done = if pause { "paused" } else { "resumed" };
-    change(named, Change::Pause(pause), done, json).await
-}
-
-pub(super) async fn delete(named: Named, json: bool) -> Outcome {
-    change(named, Change::Delete(true), "deleted", json).await
+    output::line(format_args!(
+        "the slot {mirror} of {} is {}",
+        changed.volume, changed.state
+    ))
 }

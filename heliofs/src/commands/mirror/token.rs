@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use heliofs_admin::mirror::token::{self, Reached, WaitOptions};
 use heliofs_proto::ids::Position;
 use serde_json::json;
 
 use super::At;
-use super::slots::show_position;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, units};
 use crate::target::connect::Access;
@@ -17,19 +17,19 @@ use crate::target::connect::Access;
 pub(crate) struct Wait {
     #[command(flatten)]
     access: Access,
-    /// META-URL VOLUME TOKEN, or helio://HOST[,HOST…]/VOLUME TOKEN, of the mirror.
+    /// The mirror. Write META-URL VOLUME TOKEN, or helio://HOST[,HOST…]/VOLUME TOKEN.
     #[arg(value_name = "META-URL")]
     first: String,
-    /// As above; the TOKEN when two are given.
+    /// The volume, or the consistency token if META-URL names the volume.
     #[arg(value_name = "VOLUME")]
     second: String,
-    /// As above.
+    /// The consistency token, as `heliofs mirror token` prints it.
     #[arg(value_name = "TOKEN")]
     third: Option<String>,
-    /// Gives up after this long, with exit code 1.
+    /// Exit with status 1 if the mirror has not reached the token within this time.
     #[arg(long, value_parser = units::parse_duration, default_value = "60s", value_name = "TIME")]
     timeout: Duration,
-    /// Waits for the data as well: until the mirror's own bucket has every object that is referenced there.
+    /// Also wait until the replica bucket has every object that is referenced at that position.
     #[arg(long)]
     data: bool,
 }
@@ -42,12 +42,11 @@ fn parse(token: &str) -> Outcome<Position> {
 
 pub(super) async fn print(at: At, json: bool) -> Outcome {
     let target = at.access.target(&at.url, at.name.as_deref())?;
-    let volume = target.cluster.get_volume(&target.volume).await?;
-    let token = show_position(volume.position);
-    if json {
-        return output::print_json(&json!({ "volume": target.volume, "token": token }));
+    let taken = token::take(&target).await?;
+    match json {
+        true => output::print_json(&json!(taken)),
+        false => output::line(taken.token),
     }
-    output::line(token)
 }
 
 pub(super) async fn wait(options: Wait, json: bool) -> Outcome {
@@ -58,29 +57,15 @@ pub(super) async fn wait(options: Wait, json: bool) -> Outcome {
     let position = parse(token)?;
     let volume = volume.map(String::as_str);
     let target = options.access.target(&options.first, volume)?;
-    let begun = std::time::Instant::now();
-    let waited =
-        target
-            .cluster
-            .mirror_wait(&target.volume, position, options.data, options.timeout);
-    let (reached, at) = waited.await?;
-    let what = match options.data {
-        true => "complete",
-        false => "applied",
-    };
-    if !reached {
-        return Err(Failure::new(format!(
-            "{} has not reached {position} within {:?}: {what} is {at}",
-            target.volume, options.timeout
-        ))
-        .hint("`heliofs mirror status` shows what it does"));
-    }
-    let millis = begun.elapsed().as_millis() as u64;
+    let (data, timeout) = (options.data, options.timeout);
+    let waited = token::wait(&target, position, WaitOptions { data, timeout }).await?;
     if json {
-        return output::print_json(
-            &json!({ "volume": target.volume, what: at.to_string(), "waited_ms": millis }),
-        );
+        return output::print_json(&json!(waited));
     }
+    let (what, at) = match waited.reached {
+        Reached::Applied(at) => ("applied", at),
+        Reached::Complete(at) => ("complete", at),
+    };
     output::line(format_args!("{} is {what} up to {at}", target.volume))
 }
 

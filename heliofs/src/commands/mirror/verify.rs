@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use clap::Args;
-use heliofs_proto::ids::Position;
-use heliofs_proto::v1::MirrorState;
+use heliofs_admin::mirror::verify::{Verification, verify};
 use serde_json::json;
 
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, units};
 use crate::target::connect::Access;
-use crate::volume::comparison::{Side, Volumes, compare};
 
 /// Which mirror, and of what.
 #[derive(Args)]
@@ -22,13 +20,14 @@ pub(crate) struct Options {
     url: String,
     /// The volume.
     name: Option<String>,
-    /// The source, if it is reached under another address than the mirror's nodes use.
+    /// The source, if it is reached at another address than the mirror's nodes use.
     #[arg(long, value_name = "META-URL")]
     source: Option<String>,
-    /// File with the source's cluster token. Else: where the mirror's nodes look for it, the mirror's own.
+    /// File with an access token of the source [default: HELIOFS_MIRROR_TOKEN_FILE, the mirror-token
+    /// file, or the mirror's own token].
     #[arg(long, visible_alias = "mirror-token-file", value_name = "FILE")]
     source_token_file: Option<std::path::PathBuf>,
-    /// The mirror must come to the position at which the source is compared: gives up after this long.
+    /// How long to wait for the mirror to reach the position at which the source is read.
     #[arg(long, value_parser = units::parse_duration, default_value = "60s", value_name = "TIME")]
     timeout: Duration,
 }
@@ -37,84 +36,57 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;
-    let status = target.cluster.mirror_status(Some(&target.volume)).await?;
-    let status = status.into_iter().next().unwrap_or_default();
-    let diverged = status.diverged.map(Position::from);
-    let mirror = status.mirror;
-    let mirror = mirror.ok_or_else(|| Failure::no_mirror(&target.volume))?;
-    // It will not come to the source's position any more: what it has is compared with what the source has now.
-    let stopped = mirror.state() == MirrorState::Stopped;
-    let access = options.access.for_source(options.source_token_file);
-    let source = access.connect(options.source.as_ref().unwrap_or(&mirror.source))?;
-    let volumes = Volumes {
-        source: &source.cluster,
-        source_name: &mirror.volume,
-        mirror: &target.cluster,
-        mirror_name: &target.volume,
+    let connect = |recorded: &str| {
+        let access = options.access.for_source(options.source_token_file);
+        Ok(access
+            .connect(options.source.as_deref().unwrap_or(recorded))?
+            .cluster)
     };
-    let (mut one, mut other) = match stopped {
-        true => (
-            Side::open(&source.cluster, &mirror.volume).await?,
-            Side::open(&target.cluster, &target.volume).await?,
-        ),
-        false => volumes.open_both(options.timeout).await?,
-    };
-    let found = compare(&mut one, &mut other).await?;
-    let position = one.position().to_string();
-    let at = match one.position() == other.position() {
-        true => format!("at position {position}"),
-        false => format!(
-            "between the source at {position} and the mirror, which stopped at {} ({}): what the source changed since is among them",
-            other.position(),
-            mirror.reason
-        ),
-    };
-    let first = diverged.map(|first| first.to_string());
-    let (index, index_is) = match &first {
-        Some(first) => (first.clone(), "diverged"),
-        None => (position.clone(), "compared"),
-    };
+    let verified = verify(&target, connect, options.timeout).await?;
     if json {
-        output::print_json(&json!({
-            "volume": target.volume,
-            "index": index,
-            "index_is": index_is,
-            "position": position,
-            "mirror_position": other.position().to_string(),
-            "first_differing_position": first,
-            "records": found.records,
-            "differ": found.differ,
-            "differences": found.told,
-        }))?;
+        output::print_json(&json!(verified))?;
     } else {
-        for difference in &found.told {
-            let text = |key: &str| difference[key].as_str().unwrap_or_default().to_owned();
-            output::line(format_args!("{}: {}", text("record"), text("how")))?;
+        for difference in &verified.found.differences {
+            output::line(format_args!("{}: {}", difference.record, difference.how))?;
         }
     }
-    if found.differ > 0 {
-        let first = match first {
-            Some(first) => format!(
-                "; the digests differ from position {first} on, or from one up to a second before it"
-            ),
-            None => format!(
-                "; no digest has differed so far, so {index} is the position at which they were compared, not the first that differs"
-            ),
-        };
-        return Err(Failure::differs(format!(
-            "{} of {} records of {} differ {at}{first}",
-            found.differ, found.records, target.volume
-        ))
-        .hint("`heliofs mirror reload` loads the volume anew"));
+    if verified.found.differ > 0 {
+        return Err(differences(&verified));
     }
     if json {
         return Ok(());
     }
-    let noted = first.map_or_else(String::new, |first| {
-        format!("; a digest differed at position {first} before")
-    });
+    let noted = verified
+        .first_differing_position
+        .map_or_else(String::new, |first| {
+            format!("; a digest differed earlier, at position {first}")
+        });
     output::line(format_args!(
-        "{} records of {} are the source's at position {position}{noted}",
-        found.records, target.volume
+        "{} records of {} match the source at position {}{noted}",
+        verified.found.records, verified.volume, verified.position
     ))
+}
+
+fn differences(verified: &Verification) -> Failure {
+    let position = verified.position;
+    let at = match position == verified.mirror_position {
+        true => format!("at position {position}"),
+        false => format!(
+            "between the source at {position} and the mirror, which stopped at {} ({}); this includes the source's later changes",
+            verified.mirror_position, verified.stop_reason
+        ),
+    };
+    let first = match verified.first_differing_position {
+        Some(first) => {
+            format!("the digests differ from position {first} on, or from up to a second before it")
+        }
+        None => format!(
+            "no digest has differed so far, so {position} is the position at which they were compared, not the first that differs"
+        ),
+    };
+    Failure::differs(format!(
+        "{} of {} records of {} differ {at}; {first}",
+        verified.found.differ, verified.found.records, verified.volume
+    ))
+    .hint("`heliofs mirror reload` replaces the mirror's metadata with the source's")
 }

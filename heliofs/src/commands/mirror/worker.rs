@@ -39,23 +39,24 @@ pub(crate) struct Options {
     at: At,
     #[command(flatten)]
     buckets: BucketAccess,
-    /// Objects under way at once.
+    /// How many objects to copy concurrently.
     #[arg(long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: u16,
-    /// Ends when the bucket lacks nothing but what could not be had (exit code 4, if there is such).
+    /// Exit when everything that can be copied is copied, with status 4 if any objects are quarantined.
     #[arg(long)]
     once: bool,
-    /// Bytes per second to the mirror's bucket at most. 0: no limit.
+    /// The most bytes per second to write to the replica bucket. 0 means no limit.
     #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
     upload_limit: u64,
-    /// Bytes per second from both buckets together at most. 0: no limit.
+    /// The most bytes per second to read from both buckets together. 0 means no limit.
     #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
     download_limit: u64,
-    /// Both buckets are checked against the metadata this long after the last check, by whichever mount or worker comes first:
-    /// what is missing is copied again, or put back at the source if the keys allow it. 0s: not by this worker.
+    /// Check both buckets against the metadata at this interval, unless a mount or another worker
+    /// does so first. Missing objects are copied again, or restored to the source bucket if the
+    /// credentials allow it. 0s disables the check for this worker.
     #[arg(long, value_parser = units::parse_duration, default_value = "7d", value_name = "TIME")]
     sync_interval: Duration,
-    /// Serves /metrics and /ready here.
+    /// Serve /metrics and /ready at this address.
     #[arg(long, value_name = "ADDR")]
     metrics: Option<SocketAddr>,
 }
@@ -86,7 +87,7 @@ async fn attach(target: &Region) -> Outcome<Session> {
     let session = Session::attach(target.cluster.clone(), session_options).await?;
     let welcome = session.welcome();
     let failure = if welcome.second.is_none() {
-        Failure::new(format!("{} has no bucket of its own", target.volume))
+        Failure::new(format!("{} has no replica bucket", target.volume))
             .hint("`heliofs mirror bucket` gives a mirror one")
     } else if welcome.read_only {
         Failure::new("a read-only token cannot copy objects into the replica bucket")
@@ -159,9 +160,9 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     }
     if quarantined > 0 {
         return Err(Failure::damaged(format!(
-            "{quarantined} objects can't be had from the source's bucket"
+            "{quarantined} objects could not be copied from the source bucket"
         ))
-        .hint("`heliofs mirror status --missing` lists them; `heliofs mirror bucket --retry` tries them again"));
+        .hint("`heliofs mirror status --missing` lists them; `heliofs mirror bucket --retry` retries them"));
     }
     Ok(())
 }
@@ -207,10 +208,10 @@ async fn watch(
         }
         let session = host.session.lock().clone();
         if let Some(why) = session.gone() {
-            tracing::warn!(why, "the session is gone; beginning another one");
+            tracing::warn!(why, "the session has ended; starting a new one");
             match session.renew().await {
                 Ok(renewed) => *host.session.lock() = renewed,
-                Err(error) => tracing::warn!(%error, "no new session yet"),
+                Err(error) => tracing::warn!(%error, "cannot start a new session yet"),
             }
             continue;
         }

@@ -31,20 +31,22 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// The data directory of the node that is left. The node must not run.
+    /// The data directory of the surviving node, which must be stopped.
     #[arg(long, value_name = "DATA-DIR")]
     from_node: PathBuf,
-    /// Shows what is left and what may be missing, and changes nothing. Of several survivors take the one with the latest entry.
+    /// Show what survived and what may be missing, and change nothing. If several nodes survived,
+    /// recover the one with the latest log entry.
     #[arg(long)]
     dry_run: bool,
-    /// host:port where the node will be reached, if its disk moved to another machine [default: as before].
+    /// The node's new address, if its disk moved to another machine [default: as before].
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<String>,
-    /// Go on although other members or a bucket are unreachable. You confirm that those members
+    /// Continue although other members or a bucket are unreachable. You confirm that those members
     /// will never run again and that no mirror was promoted.
     #[arg(long)]
     i_know_the_others_are_dead: bool,
-    /// Also while other members answer (they must never be started again), of a node that did not vote, with damaged records, or after another cluster took a volume over.
+    /// Recover even if other members respond (they must never be started again), this node was not a
+    /// voter, its metadata is damaged, or another cluster has taken a volume over.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -74,7 +76,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         return match json {
             true => output::print_json(&told),
             false => output::line(format_args!(
-                "node {node} is a cluster of its own already: nothing to do but to start it"
+                "node {node} is a cluster of its own already: you only need to start it"
             )),
         };
     }
@@ -95,7 +97,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             );
             if !options.dry_run {
                 return Err(Failure::new(why).hint(
-                    "nothing was changed; if this is no network partition, use --i-know-the-others-are-dead",
+                    "nothing was changed; if this is not a network partition, use --i-know-the-others-are-dead",
 ));
             }
             eprintln!("note: {why}");
@@ -149,14 +151,15 @@ fn refusal(error: RecoveryError, directory: &Path) -> Failure {
         RecoveryError::Open(OpenError::Sealed) => Failure::new(error).hint(seal_key::MISSING),
         RecoveryError::Open(OpenError::Damaged(why)) => {
             Failure::damaged(format!("the log in {shown} is damaged: {why}"))
-                .hint("recover from another node that is left, or promote a mirror")
+                .hint("recover from another surviving node, or promote a mirror")
         }
         RecoveryError::Open(OpenError::State(why)) => {
             Failure::damaged(format!("the records in {shown} can't be opened: {why}"))
-                .hint("recover from another node that is left, or promote a mirror")
+                .hint("recover from another surviving node, or promote a mirror")
         }
-        error @ RecoveryError::Records(_) => Failure::damaged(error)
-            .hint("recover from another node that is left, or promote a mirror"),
+        error @ RecoveryError::Records(_) => {
+            Failure::damaged(error).hint("recover from another surviving node, or promote a mirror")
+        }
         error @ RecoveryError::NoNode(_) => {
             Failure::usage(error).hint("give the --data-dir that the node was started with")
         }
@@ -239,7 +242,7 @@ fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outc
     if let Some((member, says)) = answers.first() {
         let members = survivor.others().len() + 1;
         let failure = Failure::new(format!(
-            "node {} at {} answers ({says}): the cluster may still live",
+            "node {} at {} answers ({says}): the cluster may still be running",
             member.node, member.address
         ));
         return Err(match (answers.len() + 1) * 2 > members {
@@ -247,16 +250,16 @@ fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outc
                 "start this node again: with a majority nothing is lost; then replace the dead ones with `heliofs raft remove` and `add`",
             ),
             false => failure.hint(
-                "compare what both have with --dry-run, stop the one that has less for good, and recover from the other",
+                "compare what both have with --dry-run, permanently stop the one that has less, and recover from the other",
             ),
         });
     }
     if !survivor.votes() {
         return Err(Failure::new(format!(
-            "node {} did not vote yet: it may lack a lot",
+            "node {} did not vote yet: it may lack many log entries",
             survivor.node()
         ))
-        .hint("recover from another node that is left; --force if there is none"));
+        .hint("recover from another surviving node; --force if there is none"));
     }
     let mut rotten = survivor.volumes().iter().filter(|it| it.is_rotten);
     if let Some(volume) = rotten.next() {
@@ -264,7 +267,7 @@ fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outc
             "records of volume {} are not what was applied",
             volume.record.name
         ))
-        .hint("recover from another node that is left, or promote a mirror; --force if there is neither, then `heliofs fsck`"));
+        .hint("recover from another surviving node, or promote a mirror; --force if there is neither, then `heliofs fsck`"));
     }
     Ok(())
 }

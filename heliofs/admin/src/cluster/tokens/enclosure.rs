@@ -4,27 +4,27 @@ use std::path::{Component, Path};
 
 use bytes::Bytes;
 use heliofs_proto::v1::{self, FileKind, command::Op};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::Session;
 use meta_core::limits::CORE_LEVEL_ENCLOSURES;
 
-use crate::show::failure::{Failure, Outcome};
-use crate::target::connect::Target;
-use crate::target::paths;
+use crate::volume::paths;
 
 /// The inode of a directory of the volume, which is made as an enclosure if nothing is there, and its path as it is kept.
-pub(super) async fn find_or_make(target: &Target, path: &Path) -> Outcome<(u64, String)> {
+pub(super) async fn find_or_make(target: &Target, path: &Path) -> Result<(u64, String)> {
     let mut names = Vec::new();
     for part in path.components() {
         match part {
             Component::RootDir | Component::CurDir => {}
             Component::Normal(name) => names.push(name),
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(Failure::usage("--directory takes a path without `..`"));
+                return Err(Error::usage("--directory takes a path without `..`"));
             }
         }
     }
     let Some(name) = names.pop() else {
-        return Err(Failure::usage(
+        return Err(Error::usage(
             "the root is the whole volume: leave --directory out",
         ));
     };
@@ -36,11 +36,11 @@ pub(super) async fn find_or_make(target: &Target, path: &Path) -> Outcome<(u64, 
     Ok((found?, shown))
 }
 
-async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr) -> Outcome<u64> {
+async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr) -> Result<u64> {
     let level = session.welcome().settings.unwrap_or_default().core_level;
     if level < CORE_LEVEL_ENCLOSURES {
         return Err(
-            Failure::new(format!("tokens for directories need core level {CORE_LEVEL_ENCLOSURES}")).hint(format!(
+            Error::new(format!("tokens for directories need feature version {CORE_LEVEL_ENCLOSURES}")).hint(format!(
                 "when all metadata nodes and mirrors run this release: heliofs config META-URL --core-level {CORE_LEVEL_ENCLOSURES}"
             )),
         );
@@ -52,7 +52,7 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
     if session.welcome().mirror {
         let path = above.join(name);
         return Err(
-            Failure::new(format!("the mirror has no directory /{}", path.display())).hint(
+            Error::new(format!("the mirror has no directory /{}", path.display())).hint(
                 "create the token at the source first, and wait until the mirror has caught up",
             ),
         );
@@ -60,7 +60,7 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
     let shown = format!("/{}", above.display());
     let parent = paths::walk(session, above)
         .await?
-        .ok_or_else(|| Failure::no_file(&shown))?;
+        .ok_or_else(|| Error::no_file(&shown))?;
     let create = Op::Create(v1::Create {
         parent: parent.ino,
         name: Bytes::copy_from_slice(name.as_encoded_bytes()),

@@ -149,7 +149,10 @@ impl TailPaths {
                 names.entry(entry.ino).or_insert(entry.name);
             }
             if names.len() > NAMES_MAX {
-                tracing::warn!(directory, "it is too large: what lies in it is not named");
+                tracing::warn!(
+                    directory,
+                    "the directory is too large, so the export has no paths for its entries"
+                );
                 names.clear();
                 break;
             }

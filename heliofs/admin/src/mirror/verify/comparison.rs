@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{CopyBegin, StoredRecord};
+use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterError, VolumeCopy};
 use meta_core::keys::{self, Tag};
-use serde_json::{Value, json};
-
-use crate::show::failure::{Failure, Outcome};
-use crate::show::units;
+use serde::Serialize;
 
 /// Differences that are told.
 const TOLD_MAX: usize = 100;
@@ -20,7 +18,7 @@ const TOLD_MAX: usize = 100;
 const ROUNDS_MAX: u32 = 5;
 
 /// One side's records, in key order.
-pub(crate) struct Side {
+pub(super) struct Side {
     copy: VolumeCopy,
     begin: CopyBegin,
     records: VecDeque<StoredRecord>,
@@ -28,15 +26,14 @@ pub(crate) struct Side {
 }
 
 impl Side {
-    pub(crate) async fn open(cluster: &Cluster, volume: &str) -> Outcome<Self> {
+    pub(super) async fn open(cluster: &Cluster, volume: &str) -> Result<Self> {
         Self::begin(cluster.copy_volume(volume).await?).await
     }
 
-    async fn begin(mut copy: VolumeCopy) -> Outcome<Self> {
+    async fn begin(mut copy: VolumeCopy) -> Result<Self> {
         let first = copy.next().await?;
         let begin = first.and_then(|frame| frame.begin);
-        let begin =
-            begin.ok_or_else(|| Failure::new("a copy does not begin with what it is of"))?;
+        let begin = begin.ok_or_else(|| Error::new("the metadata stream has no header"))?;
         Ok(Self {
             copy,
             begin,
@@ -45,15 +42,16 @@ impl Side {
         })
     }
 
-    pub(crate) fn position(&self) -> Position {
+    pub(super) fn position(&self) -> Position {
         self.begin.position.map(Position::from).unwrap_or_default()
     }
 
     /// Makes sure that the next record is there, if there is one.
-    async fn fill(&mut self) -> Outcome {
+    async fn fill(&mut self) -> Result<()> {
         while self.records.is_empty() && !self.ended {
             let frame = self.copy.next().await?;
-            let frame = frame.ok_or_else(|| Failure::new("a copy broke off; try again"))?;
+            let frame =
+                frame.ok_or_else(|| Error::new("the metadata stream ended early; try again"))?;
             self.records.extend(frame.records);
             self.ended = frame.end.is_some();
         }
@@ -64,7 +62,7 @@ impl Side {
 /// What a key is of, as people would say it.
 fn name(key: &bytes::Bytes) -> String {
     let Some(tag) = Tag::of(key) else {
-        return format!("unknown key {}", units::hex(key));
+        return format!("unknown key {}", hex::encode(key));
     };
     let number = |index| keys::number(key, index).unwrap_or_default();
     let text = || String::from_utf8_lossy(&keys::name_of(key)).into_owned();
@@ -92,29 +90,47 @@ fn name(key: &bytes::Bytes) -> String {
     }
 }
 
-/// What a comparison came to.
-#[derive(Default)]
-pub(crate) struct Found {
-    pub(crate) records: u64,
-    pub(crate) differ: u64,
-    pub(crate) told: Vec<Value>,
+/// The result of a comparison.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Found {
+    /// How many records were compared.
+    pub records: u64,
+    /// How many of them differ.
+    pub differ: u64,
+    /// The first 100 differences, in key order.
+    pub differences: Vec<Difference>,
+}
+
+/// A record that differs.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Difference {
+    /// What the record describes, such as `inode 7`.
+    pub record: String,
+    /// Its key, in hex.
+    pub key: String,
+    /// The part of the volume's digest that covers it.
+    pub bucket: u8,
+    /// `another value`, `missing at the mirror` or `only at the mirror`.
+    pub how: &'static str,
 }
 
 impl Found {
-    fn differs(&mut self, key: &bytes::Bytes, how: &str) {
+    fn differs(&mut self, key: &bytes::Bytes, how: &'static str) {
         self.differ += 1;
-        if self.told.len() < TOLD_MAX {
-            self.told.push(json!({
-                "record": name(key),
-                "key": units::hex(key),
-                "bucket": meta_core::digest::bucket(key),
-                "how": how,
-            }));
+        if self.differences.len() < TOLD_MAX {
+            self.differences.push(Difference {
+                record: name(key),
+                key: hex::encode(key),
+                bucket: meta_core::digest::bucket(key),
+                how,
+            });
         }
     }
 }
 
-pub(crate) async fn compare(source: &mut Side, mirror: &mut Side) -> Outcome<Found> {
+pub(super) async fn compare(source: &mut Side, mirror: &mut Side) -> Result<Found> {
     let mut found = Found::default();
     loop {
         source.fill().await?;
@@ -145,18 +161,32 @@ pub(crate) async fn compare(source: &mut Side, mirror: &mut Side) -> Outcome<Fou
     }
 }
 
-/// What is compared with what.
-pub(crate) struct Volumes<'a> {
-    pub(crate) source: &'a Cluster,
-    pub(crate) source_name: &'a str,
-    pub(crate) mirror: &'a Cluster,
-    pub(crate) mirror_name: &'a str,
+/// A mirror and its source.
+pub struct Volumes<'a> {
+    /// The source's cluster.
+    pub source: &'a Cluster,
+    /// The volume's name there.
+    pub source_name: &'a str,
+    /// The mirror's cluster.
+    pub mirror: &'a Cluster,
+    /// The volume's name there.
+    pub mirror_name: &'a str,
 }
 
 impl Volumes<'_> {
+    /// Compares all records at one position, while the source keeps accepting writes.
+    ///
+    /// # Errors
+    ///
+    /// A cluster does not respond, or the mirror does not reach the source's position in `timeout`.
+    pub async fn compare(&self, timeout: Duration) -> Result<Found> {
+        let (mut one, mut other) = self.open_both(timeout).await?;
+        compare(&mut one, &mut other).await
+    }
+
     /// Copies of both at one position, whatever is written meanwhile: the mirror is held until the source's copy is open, then
     /// comes to that position, and goes on as soon as its own is open.
-    pub(crate) async fn open_both(&self, timeout: Duration) -> Outcome<(Side, Side)> {
+    pub(super) async fn open_both(&self, timeout: Duration) -> Result<(Side, Side)> {
         let until = Instant::now() + timeout;
         let mut rounds = 0;
         loop {
@@ -181,10 +211,10 @@ impl Volumes<'_> {
                     return Ok((one, other));
                 }
                 if Instant::now() > until {
-                    return Err(Failure::new(format!(
-                        "the source changes too quickly: both were never at one position within {timeout:?}"
+                    return Err(Error::new(format!(
+                        "the source changes too quickly: the source and the mirror were never at the same position within {timeout:?}"
                     ))
-                    .hint("a mirror of this release waits for that"));
+                    .hint("upgrade the mirror's nodes, so that they can pause at the source's position"));
                 }
                 continue;
             };
@@ -200,25 +230,27 @@ impl Volumes<'_> {
             };
             tracing::debug!(why, "the mirror was not held where the source is");
             if rounds == ROUNDS_MAX || Instant::now() > until {
-                return Err(Failure::new(format!(
-                    "the mirror did not come to the source's {} in {rounds} attempts: {why}",
+                return Err(Error::new(format!(
+                    "the mirror did not reach the source's {} in {rounds} attempts: {why}",
                     one.position()
                 ))
-                .hint("`heliofs mirror status` says how far it is behind; try again when that is less"));
+                .hint(
+                    "`heliofs mirror status` shows the replication lag; try again when it is lower",
+                ));
             }
         }
     }
 
     /// Waits until the mirror has applied `position`.
-    async fn expect_reached(&self, position: Position, until: Instant) -> Outcome {
+    async fn expect_reached(&self, position: Position, until: Instant) -> Result<()> {
         let left = until.saturating_duration_since(Instant::now());
         let waited = self
             .mirror
             .mirror_wait(self.mirror_name, position, false, left);
         match waited.await? {
             (true, _) => Ok(()),
-            (false, at) => Err(Failure::new(format!(
-                "the mirror is at {at} and does not reach the source's {position} in time"
+            (false, at) => Err(Error::new(format!(
+                "the mirror is at {at} and did not reach the source's {position} in time"
             ))),
         }
     }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use blockstore::StoreError;
 use heliofs_proto::v1;
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterOptions, MetaUrl};
 use mirror_sync::fence;
 
+use super::handover::other_side;
 use super::{Options, Reached};
-use crate::commands::mirror::handover::other_side;
-use crate::show::failure::{Failure, Outcome};
-use crate::target::connect::Target;
 use crate::volume::guard::{self, Presence};
 
 /// A source that does not answer within this time counts as dead, if that is what was said.
@@ -20,7 +20,7 @@ const ALIVE_WITHIN: Duration = Duration::from_secs(3);
 const PATIENT: Duration = Duration::from_secs(30);
 
 /// The mirror's volume, if the caller may promote it.
-pub(super) async fn mirror(target: &Target) -> Outcome<v1::Volume> {
+pub(super) async fn mirror(target: &Target) -> Result<v1::Volume> {
     guard::admin(&target.cluster).await?;
     let here = target.cluster.get_volume(&target.volume).await?;
     guard::not_a_drill(&here)?;
@@ -28,15 +28,15 @@ pub(super) async fn mirror(target: &Target) -> Outcome<v1::Volume> {
 }
 
 /// How the source is reached.
-pub(super) async fn source(options: &Options, status: &v1::MirrorStatus) -> Outcome<Target> {
+pub(super) async fn source(options: &Options, status: &v1::MirrorStatus) -> Result<Target> {
     let mirror = status.mirror.clone().unwrap_or_default();
     let (url, volume) = other_side(&mirror, options.source.as_deref())?;
-    let access = options.access.for_source(options.source_token_file.clone());
+    let access = options.source_access.get()?;
     let patience = ClusterOptions {
         deadline: if options.force { ALIVE_WITHIN } else { PATIENT },
-        ..access.options()?
+        ..access.options
     };
-    let cluster = Cluster::new(url.peers.clone(), access.token()?, patience);
+    let cluster = Cluster::new(url.peers.clone(), access.token, patience);
     // A source that has moved is not dead.
     cluster.learn_peers(&status.source_nodes);
     let source = Target {
@@ -55,13 +55,13 @@ pub(super) async fn source(options: &Options, status: &v1::MirrorStatus) -> Outc
 }
 
 /// The source's volume, if the caller may hand it over to `here`.
-pub(super) async fn planned(source: &Target, here: &v1::Volume) -> Outcome<v1::Volume> {
+pub(super) async fn planned(source: &Target, here: &v1::Volume) -> Result<v1::Volume> {
     let theirs = match guard::presence(&source.cluster, &source.volume).await {
         Presence::Present(theirs) => *theirs,
-        Presence::Absent => return Err(Failure::no_volume(&source.volume)),
+        Presence::Absent => return Err(Error::no_volume(&source.volume)),
         Presence::Rejected(error) => return Err(error.into()),
         Presence::Unreachable(error) => {
-            return Err(Failure::from(error)
+            return Err(Error::from(error)
                 .hint("if the source is dead: --force --i-know-the-source-is-dead"));
         }
     };
@@ -73,7 +73,7 @@ pub(super) async fn planned(source: &Target, here: &v1::Volume) -> Outcome<v1::V
 }
 
 /// Checks the consent for a forced promotion, and returns the fence store that it uses.
-pub(super) fn forced(options: &Options, here: &v1::Volume) -> Outcome<Option<v1::FenceStore>> {
+pub(super) fn forced(options: &Options, here: &v1::Volume) -> Result<Option<v1::FenceStore>> {
     let mirror = here.mirror.clone().unwrap_or_default();
     // An operator's word stands for the store's.
     let fence = match options.i_know_the_source_is_dead {
@@ -81,20 +81,20 @@ pub(super) fn forced(options: &Options, here: &v1::Volume) -> Outcome<Option<v1:
         false => options.fence.or_known(here.fence.clone())?,
     };
     if !options.i_know_the_source_is_dead && fence.is_none() {
-        return Err(Failure::usage("--force needs --fence-store, or --i-know-the-source-is-dead")
-                .hint("without a fence store a source that is only cut off from here would be written to as well: two histories"));
+        return Err(Error::usage("--force needs --fence-store, or --i-know-the-source-is-dead")
+                .hint("without a fence store, a source that is only partitioned would keep accepting writes (split brain)"));
     }
     if mirror.state() == v1::MirrorState::Loading {
-        return Err(
-            Failure::new("the mirror is being loaded: it does not have the volume yet")
-                .hint("another mirror of this source, if there is one"),
-        );
+        return Err(Error::new(
+            "the mirror is still loading: it does not have the whole volume yet",
+        )
+        .hint("promote another mirror of this source, if there is one"));
     }
     let wrong =
         mirror.state() == v1::MirrorState::Stopped && !mirror.was_handed_over() && !mirror.followed;
     if wrong && !options.even_if_stopped {
-        return Err(Failure::new(format!("the mirror stopped: {}", mirror.reason)).hint(
-                "what it shows may be wrong; another mirror of this source is the better one, or --even-if-stopped",
+        return Err(Error::new(format!("the mirror stopped: {}", mirror.reason)).hint(
+                "its metadata may be wrong; prefer another mirror of this source, or use --even-if-stopped",
             ));
     }
     Ok(fence)
@@ -110,7 +110,7 @@ pub(super) async fn free_epoch(
     status: &v1::MirrorStatus,
     buckets: &[Reached],
     store: Option<&v1::FenceStore>,
-) -> Outcome<u32> {
+) -> Result<u32> {
     let epoch = |position: Option<v1::Position>| position.unwrap_or_default().epoch;
     let handed_over = status
         .mirror
@@ -125,10 +125,10 @@ pub(super) async fn free_epoch(
         match bucket.epoch().await {
             Ok(epoch) => latest = latest.max(epoch),
             Err(error) if store.is_some() || options.even_if_superseded => {
-                tracing::warn!(%error, "a bucket's epoch cannot be read");
+                tracing::warn!(%error, "cannot read the epoch of a bucket");
             }
             Err(error) => {
-                return Err(Failure::new(format!(
+                return Err(Error::new(format!(
                     "cannot tell whether another region was promoted: {error}"
                 ))
                 .hint("nothing was changed; try again, or use --even-if-superseded"));
@@ -139,7 +139,7 @@ pub(super) async fn free_epoch(
         && !options.even_if_superseded
         && latest > fenced_epoch(store, here).await?
     {
-        return Err(Failure::new(format!(
+        return Err(Error::new(format!(
             "another region has already continued the volume in epoch {latest}"
         ))
         .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
@@ -148,26 +148,24 @@ pub(super) async fn free_epoch(
 }
 
 /// The latest epoch whose writer the fence store can stop. A promotion may have bypassed it.
-async fn fenced_epoch(store: Option<&v1::FenceStore>, here: &v1::Volume) -> Outcome<u32> {
+async fn fenced_epoch(store: Option<&v1::FenceStore>, here: &v1::Volume) -> Result<u32> {
     let Some(store) = store else {
         return Ok(0);
     };
     let register = fence::open(store, fence::prefix(here))?;
     let holder = fence::holder(&register, here.id).await;
-    Ok(holder
-        .map_err(Failure::new)?
-        .map_or(0, |marker| marker.epoch))
+    Ok(holder.map_err(Error::new)?.map_or(0, |marker| marker.epoch))
 }
 
 /// Fails if the mirror's own bucket, the first of `buckets`, is known not to hold the volume.
-pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Outcome {
+pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Result<()> {
     match buckets.first().filter(|_| !options.even_if_incomplete) {
         Some((
             name,
             Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. })),
         )) => {
             let why = format!("the bucket {name} no longer holds the volume: {error}");
-            Err(Failure::new(why).hint(
+            Err(Error::new(why).hint(
                 "nothing was changed; fill it again with `heliofs mirror bucket`, or use \
                  --even-if-incomplete",
             ))
@@ -178,7 +176,7 @@ pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Outcome {
 
 /// Fails if a bucket shows a later epoch than that of the writing source. The promoted mirror would
 /// find it and become read-only, which leaves no region that accepts writes.
-pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> Outcome {
+pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> Result<()> {
     if theirs.mirror.is_some() {
         return Ok(());
     }
@@ -190,7 +188,7 @@ pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> 
             let why = format!(
                 "the source is in epoch {current}, but the bucket {name} records epoch {epoch}"
             );
-            return Err(Failure::new(why).hint(
+            return Err(Error::new(why).hint(
                 "nothing was changed; another cluster has taken the volume over. If that was a \
                  test `load`, stop that cluster and rewrite .heliofs-epoch",
             ));
@@ -207,7 +205,7 @@ pub(super) async fn no_third_bucket(
     theirs: &v1::Volume,
     here: &v1::Volume,
     status: &v1::MirrorStatus,
-) -> Outcome {
+) -> Result<()> {
     let is_filling = |copies: &v1::CopyState| copies.pending_segments > 0 || copies.first_walk;
     let lacks = status
         .copies
@@ -225,7 +223,7 @@ pub(super) async fn no_third_bucket(
         .any(is_filling)
     {
         let why = format!("the source is still copying objects from {}", third.bucket);
-        return Err(Failure::new(why).hint(
+        return Err(Error::new(why).hint(
             "nothing was changed; run `heliofs mirror worker --once` at the source first. If that \
              bucket is lost, use --even-if-incomplete",
         ));

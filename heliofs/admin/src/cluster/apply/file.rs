@@ -3,12 +3,10 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use heliofs_sdk::internal::units::excerpt;
+use heliofs_sdk::{Error, Result};
 use serde::{Deserialize, Deserializer};
-use serde_saphyr::{Error, MessageFormatter, Spanned, UserMessageFormatter};
-
-use super::super::input;
-use crate::show::failure::{Failure, Outcome, While};
-use crate::show::units::excerpt;
+use serde_saphyr::{MessageFormatter, Spanned, UserMessageFormatter};
 
 /// Aliases let a small file describe a huge document, so the expanded form has limits too.
 const EXPANDED_BYTES_MAX: usize = 4 << 20;
@@ -105,16 +103,9 @@ pub(super) struct VolumeProxyGroup {
 pub(super) struct Source<'a>(pub(super) &'a Path);
 
 impl Source<'_> {
-    pub(super) fn read(&self) -> Outcome<String> {
-        let text = meta_client::text::read(input(self.0));
-        let text = text.while_(format_args!("read {}", self.0.display()));
-        let export = "`heliofs admin export` writes a file as it should be";
-        text.map_err(|failure| failure.hint(export))
-    }
-
-    pub(super) fn parse(&self, text: &str) -> Outcome<Said> {
+    pub(super) fn parse(&self, text: &str) -> Result<Said> {
         if text.trim().is_empty() {
-            return Err(Failure::new(format!("{} is empty", self.0.display()))
+            return Err(Error::new(format!("{} is empty", self.0.display()))
                 .hint("`heliofs admin export` writes such a file"));
         }
         // JSON is YAML, but for tabs between its values.
@@ -137,7 +128,8 @@ impl Source<'_> {
                 });
                 let error = error.original_error();
                 // What is missing stands on no line.
-                let field = field.filter(|_| !matches!(error, Error::SerdeMissingField { .. }));
+                let field = field
+                    .filter(|_| !matches!(error, serde_saphyr::Error::SerdeMissingField { .. }));
                 let why = UserMessageFormatter.format_message(error);
                 self.wrong_at(line, field.unwrap_or_default(), why)
             },
@@ -145,17 +137,17 @@ impl Source<'_> {
     }
 
     /// Says what is wrong with a value.
-    pub(super) fn wrong(&self, text: &Text, field: &str, why: impl Display) -> Failure {
+    pub(super) fn wrong(&self, text: &Text, field: &str, why: impl Display) -> Error {
         self.wrong_at(text.referenced.line(), field, why)
     }
 
-    fn wrong_at(&self, line: u64, field: &str, why: impl Display) -> Failure {
+    fn wrong_at(&self, line: u64, field: &str, why: impl Display) -> Error {
         let field = match field.is_empty() {
             true => String::new(),
             false => format!(", `{field:.80}`"),
         };
         let why = excerpt(&why.to_string());
-        Failure::new(format!("{}, line {line}{field}: {why}", self.0.display()))
+        Error::new(format!("{}, line {line}{field}: {why}", self.0.display()))
             .hint("nothing was changed: correct the file and apply it again")
     }
 }

@@ -2,12 +2,11 @@
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::ClusterError;
 use meta_client::changelog::ChangelogItem;
 use mirror_sync::history;
-
-use crate::show::failure::{Failure, Outcome};
-use crate::target::connect::Target;
 
 /// How two histories relate.
 pub(super) struct Fork {
@@ -23,20 +22,20 @@ pub(super) async fn find(
     (target, old): (&Target, &v1::Volume),
     (successor, new): (&Target, &v1::Volume),
     force: bool,
-) -> Outcome<Fork> {
+) -> Result<Fork> {
     let [ours, theirs] = [old, new].map(|it| it.position.unwrap_or_default().epoch);
     let (here, there) = tokio::try_join!(target.cluster.status(), successor.cluster.status())?;
     let is_peer = theirs == ours && ours > 0 && new.mirror.is_none();
     if theirs <= ours && !is_peer || here.cluster_id == there.cluster_id {
-        return Err(Failure::new(format!(
+        return Err(Error::new(format!(
             "{} has no later epoch than {}: it was not promoted",
             successor.url, target.url
         ))
-        .hint("`heliofs mirror promote` there comes first"));
+        .hint("run `heliofs mirror promote` there first"));
     }
     let is_rival = is_peer && old.mirror.as_ref().is_none_or(|it| it.was_handed_over());
     if is_rival && !force {
-        return Err(Failure::new(format!(
+        return Err(Error::new(format!(
             "both regions were promoted into epoch {ours}: nothing was changed"
         ))
         .hint(format!(
@@ -66,7 +65,7 @@ pub(super) async fn find(
 }
 
 /// The commit time of the entry after this position, if the log still has it.
-async fn next_time(region: &Target, after: Position) -> Outcome<Option<i64>> {
+async fn next_time(region: &Target, after: Position) -> Result<Option<i64>> {
     let mut log = region.cluster.follow(&region.volume, after, false);
     match log.next().await {
         Ok(Some(ChangelogItem::Entry(entry))) => Ok(Some(entry.time)),

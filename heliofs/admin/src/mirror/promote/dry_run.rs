@@ -1,94 +1,84 @@
-//! `mirror promote --dry-run`: whether a promotion would succeed, and at what cost.
+//! Predicts whether a promotion would succeed, and at what cost. Nothing here changes anything.
 
 use futures::future::join_all;
 use heliofs_proto::v1;
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
+use meta_client::{Cluster, MetaUrl};
 use mirror_sync::fence;
-use serde_json::{Value, json};
+use serde::Serialize;
 
-use super::impact::Impact;
-use super::{LOOK_WITHIN, Options, checks, credentials, reach_buckets};
-use crate::commands::mirror::handover::{expect_close, expect_dead, expect_not_promoted};
-use crate::commands::mirror::incomplete::Incomplete;
-use crate::commands::mirror::promoted::Loss;
-use crate::show::failure::{Failure, Outcome};
-use crate::show::output;
-use crate::target::connect::Target;
+use super::handover::{expect_close, expect_dead, expect_not_promoted};
+pub use super::impact::{Finding, Impact};
+use super::{
+    Incomplete, LOOK_WITHIN, Loss, Options, checks, credentials, incomplete, mirrors,
+    reach_buckets, status_of,
+};
 
 /// The forecast for one volume.
-struct Report {
-    volume: String,
-    forced: bool,
-    /// Why the same command without --dry-run would be rejected.
-    blockers: Vec<Failure>,
-    loss: Loss,
-    lag_ms: u64,
-    /// Objects that the replica bucket lacks.
-    source_only: u64,
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    /// The volume's name at the mirror.
+    pub volume: String,
+    dry_run: bool,
+    promoted: bool,
+    /// Whether the promotion would be forced.
+    pub forced: bool,
+    /// Whether there are no blockers.
+    pub possible: bool,
+    /// Why a promotion with the same options would be rejected.
+    pub blockers: Vec<Error>,
+    /// What would be lost.
+    #[serde(flatten)]
+    pub loss: Loss,
+    /// The replication lag in milliseconds.
+    pub lag_ms: u64,
+    /// How many objects the replica bucket lacks.
+    #[serde(rename = "objects_at_source_only")]
+    pub source_only: u64,
     /// The files that need them, unless the search failed.
-    incomplete: Option<Incomplete>,
-    impact: Impact,
+    #[serde(flatten, serialize_with = "incomplete::as_fields")]
+    pub incomplete: Option<Incomplete>,
+    /// The clients, tokens, proxy groups and mirrors that would be affected.
+    #[serde(flatten)]
+    pub impact: Impact,
 }
 
-/// Reports on one mirror.
-pub(super) async fn one(
-    options: &Options,
-    target: &Target,
-    status: &v1::MirrorStatus,
-    json: bool,
-) -> Outcome {
-    let report = Report::gather(options, target, status).await?;
-    match json {
-        true => output::print_json(&report.as_json())?,
-        false => report.print()?,
-    }
-    conclude(&[report], json)
+/// Reports what [`super::one`] would do.
+///
+/// # Errors
+///
+/// `target` is not a mirror that the caller may promote, or its source is unknown. Every other
+/// reason for a rejection is listed in [`Report::blockers`].
+pub async fn one(target: &Target, options: &Options) -> Result<Report> {
+    let status = status_of(target).await?;
+    Report::gather(options, target, &status).await
 }
 
-/// Reports on all mirrors of a cluster.
-pub(super) async fn all(
-    options: &Options,
-    mirrors: &[(Target, v1::MirrorStatus)],
-    json: bool,
-) -> Outcome {
+/// Reports what [`super::all`] would do.
+///
+/// # Errors
+///
+/// Those of [`super::all`], and those of [`one`] for any volume.
+pub async fn all(cluster: &Cluster, url: &MetaUrl, options: &Options) -> Result<Vec<Report>> {
+    let mirrors = mirrors(cluster, url, options).await?;
     let each = mirrors
         .iter()
         .map(|(target, status)| Report::gather(options, target, status));
-    let reports = join_all(each)
-        .await
-        .into_iter()
-        .collect::<Outcome<Vec<_>>>()?;
-    match json {
-        true => output::print_json(&reports.iter().map(Report::as_json).collect::<Value>())?,
-        false => reports.iter().try_for_each(Report::print)?,
-    }
-    conclude(&reports, json)
-}
-
-fn conclude(reports: &[Report], json: bool) -> Outcome {
-    const UNCHANGED: &str = "nothing was changed (--dry-run)";
-    match reports.iter().flat_map(|report| &report.blockers).next() {
-        Some(first) => Err(Failure::new(format!(
-            "the promotion would be rejected: {}",
-            first.message()
-        ))
-        .hint(UNCHANGED)),
-        None if json => Ok(()),
-        None => output::line(UNCHANGED),
-    }
+    join_all(each).await.into_iter().collect()
 }
 
 impl Report {
-    async fn gather(
-        options: &Options,
-        target: &Target,
-        status: &v1::MirrorStatus,
-    ) -> Outcome<Self> {
+    async fn gather(options: &Options, target: &Target, status: &v1::MirrorStatus) -> Result<Self> {
         let here = checks::mirror(target).await?;
         let source = checks::source(options, status).await?;
         let copies = status.copies.clone().unwrap_or_default();
         let mut report = Self {
             volume: target.volume.clone(),
+            dry_run: true,
+            promoted: false,
             forced: options.force,
+            possible: false,
             blockers: Vec::new(),
             loss: Loss::None,
             lag_ms: status.lag_ms,
@@ -111,10 +101,11 @@ impl Report {
             ),
         }
         Box::pin(report.find_blockers(options, (&source, theirs), (target, &here), status)).await;
+        report.possible = report.blockers.is_empty();
         report.impact.buckets(&here, &copies, options.force);
         if report.source_only > 0 {
             let found = tokio::time::timeout(LOOK_WITHIN, Incomplete::find(target)).await;
-            let found = found.unwrap_or_else(|_| Err(Failure::new("the search takes too long")));
+            let found = found.unwrap_or_else(|_| Err(Error::new("the search timed out")));
             report.incomplete = found
                 .inspect_err(|failure| report.impact.unknown("incomplete files", failure))
                 .ok();
@@ -122,14 +113,14 @@ impl Report {
         Ok(report)
     }
 
-    fn require<T>(&mut self, checked: Outcome<T>) -> Option<T> {
+    fn require<T>(&mut self, checked: Result<T>) -> Option<T> {
         checked.map_err(|failure| self.blockers.push(failure)).ok()
     }
 
     async fn find_blockers(
         &mut self,
         options: &Options,
-        (source, theirs): (&Target, Outcome<v1::Volume>),
+        (source, theirs): (&Target, Result<v1::Volume>),
         (target, here): (&Target, &v1::Volume),
         status: &v1::MirrorStatus,
     ) {
@@ -146,7 +137,7 @@ impl Report {
         } else if mirror.was_handed_over() {
             self.require(expect_not_promoted(source, applied).await);
             if mirror.sealed && here.fence.is_none() {
-                self.blockers.push(Failure::new(format!(
+                self.blockers.push(Error::new(format!(
                     "the hand-over to {} is final",
                     mirror.source
                 )));
@@ -162,7 +153,7 @@ impl Report {
                     self.require(expect_close(target).await);
                 }
                 Some(it) if it.was_handed_over() && it.source == target.url.to_string() => {}
-                Some(it) => self.blockers.push(Failure::new(format!(
+                Some(it) => self.blockers.push(Error::new(format!(
                     "the source does not write the volume: {} does",
                     it.source
                 ))),
@@ -188,60 +179,16 @@ impl Report {
             self.require(checks::not_superseded(theirs, &buckets).await);
         }
     }
-
-    fn as_json(&self) -> Value {
-        let mut shown = json!({
-            "volume": self.volume,
-            "dry_run": true,
-            "promoted": false,
-            "forced": self.forced,
-            "possible": self.blockers.is_empty(),
-            "blockers": self.blockers.iter().map(Failure::to_json).collect::<Value>(),
-            "lag_ms": self.lag_ms,
-            "objects_at_source_only": self.source_only,
-            "incomplete_files": self.incomplete.as_ref().map(|it| it.files),
-            "incomplete_file_names": self.incomplete.as_ref().map(|it| &it.names),
-            "affected": self.impact.affected,
-            "not_checked": self.impact.not_checked,
-        });
-        self.loss.put(&mut shown);
-        shown
-    }
-
-    fn print(&self) -> Outcome {
-        let how = if self.forced { "forced" } else { "planned" };
-        let verdict = if self.blockers.is_empty() {
-            "is possible"
-        } else {
-            "would be rejected"
-        };
-        output::line(format_args!("{}: a {how} promotion {verdict}", self.volume))?;
-        for blocker in &self.blockers {
-            output::line(format_args!("blocked: {}", blocker.message()))?;
-            if let Some(hint) = blocker.to_json()["hint"].as_str() {
-                output::line(format_args!("  hint: {hint}"))?;
-            }
-        }
-        output::line(format_args!("would be {}", self.loss))?;
-        if self.source_only > 0 {
-            output::line(format_args!(
-                "{} objects are only in the source bucket",
-                self.source_only
-            ))?;
-            self.incomplete.iter().try_for_each(Incomplete::print)?;
-        }
-        self.impact.print()
-    }
 }
 
-async fn read_fence_marker(store: &v1::FenceStore, volume: &v1::Volume) -> Outcome {
+async fn read_fence_marker(store: &v1::FenceStore, volume: &v1::Volume) -> Result<()> {
     let register = fence::open(store, fence::prefix(volume))?;
     match fence::holder(&register, volume.id)
         .await
-        .map_err(Failure::new)?
+        .map_err(Error::new)?
     {
         Some(_) => Ok(()),
-        None => Err(Failure::new(fence::TakeError::NoMarker(
+        None => Err(Error::new(fence::TakeError::NoMarker(
             register.key().to_owned(),
         ))),
     }

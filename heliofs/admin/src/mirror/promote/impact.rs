@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
-use meta_server::auth::authority::hash;
 use serde::Serialize;
 
-use crate::show::failure::{Failure, Outcome};
-use crate::show::output;
-use crate::target::connect::Target;
-use crate::target::nodes;
+use crate::cluster::nodes;
+use crate::cluster::tokens::hash;
 use crate::volume::dump_file::HAS_ALL_LOG;
 
 /// The name under which the nodes list their own secret.
@@ -22,18 +21,26 @@ pub(super) const SUPERSEDED: &str = "becomes read-only once it learns of the new
     this mirror's slot was deleted; for a test copy, use `heliofs load --drill`";
 
 /// One thing that needs the operator's attention.
-#[derive(Serialize)]
-pub(super) struct Finding {
-    kind: &'static str,
-    name: String,
-    detail: String,
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// `token`, `mount`, `service`, `proxy-group`, `mirror`, `dump-hold`, `writeback`, `bucket`,
+    /// `credentials` or `source`.
+    pub kind: &'static str,
+    /// Which one.
+    pub name: String,
+    /// How the promotion would affect it.
+    pub detail: String,
 }
 
-/// The findings, and the questions that stayed open.
-#[derive(Default)]
-pub(super) struct Impact {
-    pub(super) affected: Vec<Finding>,
-    pub(super) not_checked: Vec<String>,
+/// What a promotion would affect.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Impact {
+    /// What would stop working or needs attention.
+    pub affected: Vec<Finding>,
+    /// What could not be checked, each with the reason.
+    pub not_checked: Vec<String>,
 }
 
 impl Impact {
@@ -46,7 +53,7 @@ impl Impact {
     }
 
     /// Records a failed check, so that the report does not read as "nothing is affected".
-    pub(super) fn unknown(&mut self, what: &str, why: &Failure) {
+    pub(super) fn unknown(&mut self, what: &str, why: &Error) {
         self.not_checked.push(format!("{what}: {}", why.message()));
     }
 
@@ -95,7 +102,7 @@ impl Impact {
         volume: u32,
         mirror: &Target,
         invalid: &mut BTreeSet<String>,
-    ) -> Outcome {
+    ) -> Result<()> {
         let ours = usable_tokens(&mirror.cluster, volume).await?;
         let theirs = usable_tokens(&source.cluster, volume).await?;
         for (name, token) in theirs {
@@ -121,10 +128,10 @@ impl Impact {
         volume: u32,
         invalid: &BTreeSet<String>,
         forced: bool,
-    ) -> Outcome {
+    ) -> Result<()> {
         let answers = nodes::ask_all(&source.cluster).await?;
         let leader =
-            nodes::leader(&answers).ok_or_else(|| Failure::new("the source has no leader"))?;
+            nodes::leader(&answers).ok_or_else(|| Error::new("the source has no leader"))?;
         for session in leader.sessions.iter().filter(|it| it.volume == volume) {
             if session.host.is_empty() {
                 self.not_checked.push(format!(
@@ -156,7 +163,7 @@ impl Impact {
         Ok(())
     }
 
-    async fn proxy_groups(&mut self, source: &Target, mirror: &Target) -> Outcome {
+    async fn proxy_groups(&mut self, source: &Target, mirror: &Target) -> Result<()> {
         let addresses = |it: &v1::NamedProxyGroup| {
             BTreeSet::from_iter(it.group.clone().unwrap_or_default().addresses)
         };
@@ -176,7 +183,7 @@ impl Impact {
         Ok(())
     }
 
-    async fn slots(&mut self, source: &Target, mirror: &Target) -> Outcome {
+    async fn slots(&mut self, source: &Target, mirror: &Target) -> Result<()> {
         let here = mirror.cluster.get_volume(&mirror.volume).await?;
         let own = here.mirror.unwrap_or_default().slot;
         let applied = here.position.unwrap_or_default().seq;
@@ -242,15 +249,6 @@ impl Impact {
                 .push("missing objects: the mirror is still counting them".to_owned());
         }
     }
-
-    pub(super) fn print(&self) -> Outcome {
-        for Finding { kind, name, detail } in &self.affected {
-            output::line(format_args!("{kind} {name}: {detail}"))?;
-        }
-        self.not_checked
-            .iter()
-            .try_for_each(|what| output::line(format_args!("not checked: {what}")))
-    }
 }
 
 fn rights(token: &v1::AccessToken) -> (TokenKind, bool, u64, &[String]) {
@@ -263,7 +261,7 @@ fn rights(token: &v1::AccessToken) -> (TokenKind, bool, u64, &[String]) {
 }
 
 /// The unexpired tokens that give access to `volume`, with their names.
-async fn usable_tokens(cluster: &Cluster, volume: u32) -> Outcome<Vec<(String, v1::AccessToken)>> {
+async fn usable_tokens(cluster: &Cluster, volume: u32) -> Result<Vec<(String, v1::AccessToken)>> {
     let listed = cluster.tokens().await?;
     if listed.is_empty() {
         // The nodes' secret is listed only beside other tokens, and it is what this call used.

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterError, MetaUrl};
-
 use mirror_sync::fence;
 
-use super::promote::{status_of, take_marker};
-use crate::show::failure::{Failure, Outcome};
-use crate::target::connect::Target;
+use super::{status_of, take_marker};
 use crate::volume::guard::{self, Presence};
 use crate::volume::unstored;
 
@@ -23,10 +22,10 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Where the other side of `mirror` is: a source, or the successor of one that handed over.
-pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Outcome<(MetaUrl, String)> {
+pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Result<(MetaUrl, String)> {
     if given.is_none() && mirror.source.is_empty() {
         return Err(
-            Failure::new("an unknown cluster has taken the volume over").hint(
+            Error::new("an unknown cluster has taken the volume over").hint(
                 "name the successor with --source; if it was only a test `load`, stop it and add \
                  --force --i-know-the-source-is-dead --even-if-superseded",
             ),
@@ -38,20 +37,24 @@ pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Outcome<
 }
 
 /// Fails unless the source can be done without.
-pub(super) async fn expect_dead(source: &Cluster, volume: &str, mirror: &v1::MirrorOf) -> Outcome {
+pub(super) async fn expect_dead(
+    source: &Cluster,
+    volume: &str,
+    mirror: &v1::MirrorOf,
+) -> Result<()> {
     match guard::presence(source, volume).await {
-        Presence::Present(_) => Err(Failure::new("the source answers: it is not dead")
-            .hint("leave --force out: then nothing is lost")),
+        Presence::Present(_) => Err(Error::new("the source answers: it is not dead")
+            .hint("omit --force: a planned promotion loses nothing")),
         // Without a majority nobody there is written to, and may be again: that is what the oath or the fence store is for.
         Presence::Unreachable(_) => Ok(()),
         // Nobody writes a volume that is not there. A successor may have it under another name.
         Presence::Absent if !mirror.was_handed_over() => Ok(()),
-        Presence::Absent => Err(Failure::new(format!(
+        Presence::Absent => Err(Error::new(format!(
             "the successor answers, so it is not dead, but it has no volume `{volume}`"
         ))
         .hint("give the volume's name there with --source")),
-        Presence::Rejected(error) => Err(Failure::new(format!(
-            "the source answers, though not as it should, so it is not dead: {error}"
+        Presence::Rejected(error) => Err(Error::new(format!(
+            "the source answers with an error, so it is not dead: {error}"
         ))
         .hint("give --source and --source-token-file as its own mounts use them")),
     }
@@ -64,10 +67,10 @@ pub(super) async fn hand_over(
     source: &Target,
     mirror: &Target,
     timeout: Duration,
-) -> Outcome<Position> {
+) -> Result<Position> {
     let dead = |error: ClusterError| match error {
         error @ (ClusterError::NoNode { .. } | ClusterError::NoLeader { .. }) => {
-            Failure::from(error).hint("if the source is dead: --force --i-know-the-source-is-dead")
+            Error::from(error).hint("if the source is dead: --force --i-know-the-source-is-dead")
         }
         error => error.into(),
     };
@@ -95,14 +98,14 @@ pub(super) async fn hand_over(
     let demoted = demoted.await.map_err(|error| match error {
         // Perhaps to the mirror that is to be promoted, under another address, by a command that was broken off.
         error @ ClusterError::Invalid(_) if was_handed_over => {
-            Failure::from(error).hint(way_back(source))
+            Error::from(error).hint(way_back(source))
         }
         error => dead(error),
     })?;
     let Some(at) = demoted.position.map(Position::from) else {
         let held_up = unstored::show(&demoted.unstored);
         return Err(
-            Failure::new(format!("{held_up}: not promoted, and nothing was changed"))
+            Error::new(format!("{held_up}: not promoted, and nothing was changed"))
                 .hint(unstored::HINT),
         );
     };
@@ -114,14 +117,14 @@ pub(super) async fn hand_over(
         Ok((false, applied)) => {
             format!("the mirror is at {applied} and has not reached {at} within {timeout:?}")
         }
-        Err(error) => format!("the mirror can't be asked any more: {error}"),
+        Err(error) => format!("the mirror no longer responds: {error}"),
     };
     // By an earlier call of this command; with a fence store the source can take the marker back even so.
     let is_final = theirs.fence.is_none() && theirs.mirror.is_some_and(|it| it.sealed);
     match take_back(source, mirror, &successor, at, theirs.fence).await {
-        Ok(()) => Err(Failure::new(format!("{late}: not promoted; the source is written again"))
+        Ok(()) => Err(Error::new(format!("{late}: not promoted; the source is written again"))
             .hint("nothing is lost: try again when `heliofs mirror status` shows that the mirror follows")),
-        Err(failed) => Err(Failure::new(format!(
+        Err(failed) => Err(Error::new(format!(
             "{late}: not promoted, and the source is read-only: {}",
             failed.message()
         ))
@@ -152,11 +155,11 @@ pub(super) async fn take_back(
     successor: &str,
     at: Position,
     fence: Option<v1::FenceStore>,
-) -> Outcome {
+) -> Result<()> {
     for (peer, status) in source.cluster.status_all().await {
         if status.is_ok_and(|status| !status.fences) {
-            return Err(Failure::new(format!(
-                "{peer} is of a release that can't take a volume back"
+            return Err(Error::new(format!(
+                "{peer} runs a release that cannot take a volume back"
             ))
             .hint("upgrade that node first"));
         }
@@ -168,7 +171,7 @@ pub(super) async fn take_back(
         Some(store) => {
             let register = fence::open(store, fence::prefix(&here))?;
             let found = fence::holder(&register, here.id).await;
-            found.map_err(Failure::new)?
+            found.map_err(Error::new)?
         }
     };
     // Last, since it may be promoted at any time.
@@ -190,12 +193,12 @@ pub(super) async fn take_back(
         }
         // Nothing but the marker would keep the successor from being promoted at this very moment.
         _ if here.mirror.as_ref().is_some_and(|mirror| mirror.sealed) => {
-            return Err(Failure::new(format!(
+            return Err(Error::new(format!(
                 "the hand-over to {successor} is final: it may be promoted at any moment"
             ))
             .hint(format!(
-                "repeat `heliofs mirror promote {successor}`; if that is dead for good, `heliofs mirror promote {} --force \
-                 --i-know-the-source-is-dead` goes on here",
+                "repeat `heliofs mirror promote {successor}`; if that region is permanently lost, `heliofs mirror promote {} --force \
+                 --i-know-the-source-is-dead` continues here",
                 source.url
             )));
         }
@@ -218,18 +221,18 @@ pub(super) async fn seal(
     successor: &str,
     at: Position,
     timeout: Duration,
-) -> Outcome<Position> {
+) -> Result<Position> {
     let sealed = source
         .cluster
         .seal_hand_over(&source.volume, successor, at)
         .await;
     let sealed = sealed.map_err(|error| match error {
-        ClusterError::Invalid(why) => Failure::new(format!(
-            "the source was taken back meanwhile: not promoted ({why})"
+        ClusterError::Invalid(why) => Error::new(format!(
+            "the source took the volume back in the meantime: not promoted ({why})"
         ))
-        .hint("is somebody else promoting it?"),
+        .hint("check whether somebody else is running a promotion"),
         // It may be in the log.
-        error => Failure::from(error).hint(REPEAT),
+        error => Error::from(error).hint(REPEAT),
     })?;
     let waited = mirror
         .cluster
@@ -239,31 +242,33 @@ pub(super) async fn seal(
         Ok((false, applied)) => {
             format!("the mirror is at {applied} and has not reached {sealed} within {timeout:?}")
         }
-        Err(error) => format!("the mirror can't be asked any more: {error}"),
+        Err(error) => format!("the mirror no longer responds: {error}"),
     };
-    Err(Failure::new(format!(
+    Err(Error::new(format!(
         "{late}: not promoted, and the source is read-only, since the hand-over is final"
     ))
     .hint(REPEAT))
 }
 
 /// Fails unless the volume's successor, to which it was handed over at `at`, is a mirror still.
-pub(super) async fn expect_not_promoted(successor: &Target, at: Position) -> Outcome {
+pub(super) async fn expect_not_promoted(successor: &Target, at: Position) -> Result<()> {
     let there = successor.cluster.get_volume(&successor.volume).await?;
     let head = there.position.map(Position::from).unwrap_or_default();
     if there.mirror.is_none() || head.epoch > at.epoch {
-        return Err(Failure::new(format!(
+        return Err(Error::new(format!(
             "the volume was handed over to {}, and is written there",
             successor.url
         ))
-        .hint("`heliofs mirror rejoin` makes this one a mirror of it; then it can be promoted"));
+        .hint(
+            "`heliofs mirror rejoin` makes this volume a mirror of it, which you can then promote",
+        ));
     }
     Ok(())
 }
 
 /// Fails unless the mirror would soon reach whatever position the source stops at. One that just began to follow, or lost its
 /// connection a moment ago, is given [`CLOSE_WITHIN`].
-pub(super) async fn expect_close(mirror: &Target) -> Outcome {
+pub(super) async fn expect_close(mirror: &Target) -> Result<()> {
     let until = Instant::now() + CLOSE_WITHIN;
     loop {
         let status = status_of(mirror).await?;
@@ -282,13 +287,13 @@ pub(super) async fn expect_close(mirror: &Target) -> Outcome {
             continue;
         }
         return Err(match following {
-            false => Failure::new(format!(
+            false => Error::new(format!(
                 "the mirror does not follow its source: it is {} ({}); nothing was changed",
                 status.doing, status.detail
             ))
             .hint("a planned promotion needs a mirror that follows: see `heliofs mirror status`"),
-            true => Failure::new(format!(
-                "the mirror is {lag:?} behind its source: nobody could write until it has caught up; nothing was changed"
+            true => Error::new(format!(
+                "the mirror is {lag:?} behind its source: neither region could accept writes until it has caught up; nothing was changed"
             ))
             .hint("wait until `heliofs mirror status` shows a lag of less than 10 s"),
         });

@@ -1,21 +1,23 @@
 //! Gives a promoted volume bucket credentials that can write. A mirror may have read-only ones.
 
 use blockstore::StoreError;
-use heliofs_proto::v1::{UpdateVolumeRequest, Volume};
+use heliofs_proto::v1::{BucketCredentials, UpdateVolumeRequest, Volume};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
 
 use super::{Options, Reached};
-use crate::show::failure::{Failure, Outcome};
-use crate::target::connect::Target;
 
 const HINT: &str =
     "nothing was changed; pass credentials that can write with --access-key and --secret-key-file";
 
 /// The mirror's volume with the buckets and credentials that the promotion uses. `theirs` is the
 /// source's volume as its admin sees it, if the source responds.
-pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) -> Outcome<Volume> {
-    if !options.keys.given() && theirs.is_some_and(|theirs| has_unflagged_reader(here, theirs)) {
+pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) -> Result<Volume> {
+    if !options.replace_credentials
+        && theirs.is_some_and(|theirs| has_unflagged_reader(here, theirs))
+    {
         return Err(
-            Failure::new("the mirror has only read-only credentials").hint(
+            Error::new("the mirror has only read-only credentials").hint(
                 "upgrade its nodes first, or pass --access-key and --secret-key-file; earlier \
              releases give those credentials to read-only tokens too",
             ),
@@ -32,14 +34,17 @@ pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) 
         }
     }
     let own = chosen.storage.get_or_insert_default();
-    if own.write_withheld || options.keys.given() {
-        let (access_key, secret_key) = options.keys.find()?;
+    if own.write_withheld || options.replace_credentials {
+        let BucketCredentials {
+            access_key,
+            secret_key,
+        } = options.credentials.get()?;
         if access_key.is_empty() || own.write_withheld && access_key == own.access_key {
             let why = format!(
                 "the mirror has only read-only credentials for {}",
                 own.bucket
             );
-            return Err(Failure::new(why).hint(HINT));
+            return Err(Error::new(why).hint(HINT));
         }
         (own.access_key, own.secret_key, own.write_withheld) = (access_key, secret_key, false);
     }
@@ -59,7 +64,7 @@ fn has_unflagged_reader(here: &Volume, theirs: &Volume) -> bool {
 
 /// Writes a probe into the volume's own bucket, which is the first of `buckets`. Only a denial
 /// stops the promotion: this machine need not reach the bucket.
-pub(super) async fn verify(here: &Volume, chosen: &Volume, buckets: &[Reached]) -> Outcome {
+pub(super) async fn verify(here: &Volume, chosen: &Volume, buckets: &[Reached]) -> Result<()> {
     // Without stored credentials each mount uses its own, of which a probe here says nothing.
     let has_credentials = chosen
         .storage
@@ -76,7 +81,7 @@ pub(super) async fn verify(here: &Volume, chosen: &Volume, buckets: &[Reached]) 
         Err(error @ StoreError::Denied { operation, .. })
             if operation == "put" || operation == "get" && chosen.storage != here.storage =>
         {
-            Err(Failure::new(format!(
+            Err(Error::new(format!(
                 "the promoted volume could not write to {name}: {error}"
             ))
             .hint(HINT))
@@ -90,7 +95,7 @@ pub(super) async fn verify(here: &Volume, chosen: &Volume, buckets: &[Reached]) 
 }
 
 /// Stores the chosen credentials in the mirror's cluster, if they differ from those of `here`.
-pub(super) async fn store(target: &Target, here: &Volume, chosen: &Volume) -> Outcome {
+pub(super) async fn store(target: &Target, here: &Volume, chosen: &Volume) -> Result<()> {
     let Some(chosen) = chosen
         .storage
         .as_ref()
@@ -116,7 +121,7 @@ pub(super) async fn store(target: &Target, here: &Volume, chosen: &Volume) -> Ou
 
 #[cfg(test)]
 mod tests {
-    use heliofs_proto::v1::{BucketCredentials, StorageConfig};
+    use heliofs_proto::v1::StorageConfig;
 
     use super::*;
 

@@ -4,18 +4,15 @@ use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
+use heliofs_sdk::Result;
+use heliofs_sdk::internal::Target;
 use meta_client::{ClientError, Session};
+use serde::ser::{SerializeMap, Serializer};
 
-use crate::show::failure::Outcome;
-use crate::show::output;
-use crate::target::connect::Target;
 use crate::volume::segments;
 
 /// Files whose names are looked for, and told in JSON.
 const NAMED_MAX: usize = 10_000;
-
-/// Files whose names people are shown.
-const SHOWN_MAX: usize = 20;
 
 /// Questions about files under way at once.
 const ASKED_AT_ONCE: usize = 32;
@@ -23,18 +20,30 @@ const ASKED_AT_ONCE: usize = 32;
 /// Segments that are asked for by id; with more, all extents are asked for and looked through here.
 const ASKED_BY_ID_MAX: usize = 2000;
 
-/// Files that can't be read whole without the other bucket.
-#[derive(Debug, Default)]
-pub(super) struct Incomplete {
-    /// How many. Up to [`NAMED_MAX`] without those that were removed and are still open somewhere.
-    pub(super) files: u64,
-    /// Paths of the first of them, by inode.
-    pub(super) names: Vec<String>,
+/// The files that need objects which only the source bucket has.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Incomplete {
+    /// How many there are. Among the first 10,000, deleted files that are still open do not count.
+    pub files: u64,
+    /// The paths of up to 10,000 of them, in inode order.
+    pub names: Vec<String>,
+}
+
+/// Serializes the result of a search as two fields, which are null if there is no result.
+pub(super) fn as_fields<S: Serializer>(
+    found: &Option<Incomplete>,
+    to: S,
+) -> Result<S::Ok, S::Error> {
+    let mut fields = to.serialize_map(Some(2))?;
+    fields.serialize_entry("incomplete_files", &found.as_ref().map(|it| it.files))?;
+    fields.serialize_entry("incomplete_file_names", &found.as_ref().map(|it| &it.names))?;
+    fields.end()
 }
 
 impl Incomplete {
     /// Looks for all of them, in pages: one pass over the volume's extents.
-    pub(super) async fn find(target: &Target) -> Outcome<Self> {
+    pub(super) async fn find(target: &Target) -> Result<Self> {
         let mut missing = BTreeSet::new();
         let mut after = Some(0);
         while let Some(from) = after {
@@ -54,7 +63,7 @@ impl Incomplete {
         found
     }
 
-    async fn of(session: &Session, missing: &BTreeSet<u64>) -> Outcome<Self> {
+    async fn of(session: &Session, missing: &BTreeSet<u64>) -> Result<Self> {
         let any = BTreeSet::new();
         let asked = match missing.len() > ASKED_BY_ID_MAX {
             true => &any,
@@ -98,19 +107,5 @@ impl Incomplete {
             files: names.len() as u64 + unnamed,
             names,
         })
-    }
-
-    /// For people.
-    pub(super) fn print(&self) -> Outcome {
-        output::line(format_args!("{} files are not complete here:", self.files))?;
-        let shown = self.names.iter().take(SHOWN_MAX);
-        let more = self.files - shown.len() as u64;
-        for name in shown {
-            output::line(format_args!("  {name}"))?;
-        }
-        if more > 0 {
-            output::line(format_args!("  and {more} more: `heliofs fsck` names them"))?;
-        }
-        Ok(())
     }
 }

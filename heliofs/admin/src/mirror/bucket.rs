@@ -1,0 +1,232 @@
+//! Gives a mirror a replica bucket, into which the source's objects are copied.
+
+use blockstore::object::marker::MARKER_NAME;
+use blockstore::{Bucket, Kind, StoreError};
+use bytes::Bytes;
+use heliofs_proto::v1::{BucketCredentials, SetBucketRequest, StorageConfig};
+use heliofs_sdk::internal::{Target, While, units};
+use heliofs_sdk::{Error, Result};
+use meta_client::Cluster;
+use serde::Serialize;
+
+use crate::volume::Lazy;
+use crate::volume::guard::{self, Authority, Prefix};
+use crate::volume::lookup::prefix;
+use crate::volume::storage::{StorageKind, store_options};
+
+/// What to change.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The replica bucket, or a new address or new credentials for it.
+    pub bucket: Option<Replica>,
+    /// The most bytes per second that all copiers together read from the source bucket, or 0 for no
+    /// limit.
+    pub copy_limit: Option<u64>,
+    /// Retry the segments that could not be copied.
+    pub retry: bool,
+    /// Take over a prefix that another volume left in the bucket, and delete its objects.
+    pub force: bool,
+}
+
+/// A replica bucket.
+#[derive(Clone, Debug)]
+pub struct Replica {
+    /// The kind of store.
+    pub storage: StorageKind,
+    /// A directory, or the bucket's URL or name.
+    pub bucket: String,
+    /// The access key and the secret key. A directory needs none.
+    pub credentials: Lazy<BucketCredentials>,
+    /// The bucket's region. It may be empty if the URL includes it.
+    pub region: String,
+}
+
+/// The result of [`configure`].
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Configured {
+    /// The volume's name.
+    pub volume: String,
+    /// The replica bucket as it is stored, if one was given.
+    pub bucket: Option<String>,
+    /// The new limit in bytes per second, if one was given.
+    pub copy_limit: Option<u64>,
+}
+
+/// Sets the replica bucket of the mirror `target`, or changes how it is filled. A bucket that does
+/// not exist is created.
+///
+/// # Errors
+///
+/// The options change nothing, the caller is not an admin, or `target` is not a mirror. The bucket
+/// is rejected if it is the source bucket, or if it holds another volume and [`Options::force`] is
+/// not set.
+pub async fn configure(target: &Target, options: &Options) -> Result<Configured> {
+    if options.bucket.is_none() && options.copy_limit.is_none() && !options.retry {
+        return Err(Error::usage("nothing to change").hint(
+            "--bucket sets the replica bucket; --copy-limit and --retry change how it is filled",
+        ));
+    }
+    let authority = guard::admin(&target.cluster).await?;
+    let volume = target.cluster.get_volume(&target.volume).await?;
+    guard::not_a_drill(&volume)?;
+    let (source, prefix) = match (&volume.second, &volume.mirror) {
+        (Some(second), _) => (second.clone(), prefix(&volume).to_owned()),
+        (None, Some(_)) => (
+            volume.storage.clone().unwrap_or_default(),
+            prefix(&volume).to_owned(),
+        ),
+        (None, None) => {
+            return Err(Error::no_mirror(&target.volume));
+        }
+    };
+    let mut emptied = false;
+    let own = match &options.bucket {
+        None => None,
+        Some(replica) => {
+            let bucket = &replica.bucket;
+            let bucket = match replica.storage {
+                StorageKind::File => {
+                    std::path::absolute(bucket.strip_prefix("file://").unwrap_or(bucket))
+                        .while_(format_args!("use {bucket} as a bucket"))?
+                        .to_string_lossy()
+                        .into_owned()
+                }
+                _ => bucket.clone(),
+            };
+            let BucketCredentials {
+                access_key,
+                secret_key,
+            } = match replica.storage {
+                StorageKind::S3 => replica.credentials.get()?,
+                StorageKind::File => BucketCredentials::default(),
+            };
+            let status = target.cluster.status().await?;
+            let own = StorageConfig {
+                storage: replica.storage.name().to_owned(),
+                bucket,
+                access_key,
+                secret_key,
+                region: replica.region.clone(),
+                uuid: String::new(),
+                ..source.clone()
+            };
+            // The one that it has, perhaps under another address or with other keys.
+            let known = volume.second.as_ref().and(volume.storage.as_ref());
+            // The same whenever this bucket is asked for, and never the source's or another bucket's.
+            let place = crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
+            let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
+            if let Some(known) = known.filter(|it| volume.mirror.is_none() && it.uuid != uuid) {
+                expect_same_bucket(&own, &prefix, &known.uuid).await?;
+            }
+            blockstore::object::create_bucket(&own, &store_options()).await?;
+            let there = Bucket::open(&own, &prefix, &store_options())?;
+            let uuid = match known {
+                Some(known) if is_marked(&there, &known.uuid).await? => known.uuid.clone(),
+                _ => {
+                    // It is known, and its marker is gone: so may be the rest.
+                    emptied = known.is_some_and(|known| known.uuid == uuid);
+                    claim(
+                        authority,
+                        &target.cluster,
+                        &there,
+                        &uuid,
+                        &source,
+                        &own.bucket,
+                        options.force,
+                    )
+                    .await?;
+                    uuid
+                }
+            };
+            Some(StorageConfig { uuid, ..own })
+        }
+    };
+    let shown = own.as_ref().map(|own| own.bucket.clone());
+    let ask = SetBucketRequest {
+        volume: target.volume.clone(),
+        own,
+        copy_bytes_per_second: options.copy_limit,
+        retry: options.retry,
+        emptied,
+    };
+    target.cluster.set_bucket(ask).await?;
+    Ok(Configured {
+        volume: target.volume.clone(),
+        bucket: shown,
+        copy_limit: options.copy_limit,
+    })
+}
+
+/// The nodes give a promoted volume no other bucket, so none may be claimed or emptied for it.
+async fn expect_same_bucket(place: &StorageConfig, prefix: &str, uuid: &str) -> Result<()> {
+    let checked = async {
+        Bucket::open(place, prefix, &store_options())?
+            .check_marker(uuid)
+            .await
+    };
+    checked.await.map_err(|error| {
+        let why = "the volume is written here: its objects can't move to another bucket";
+        Error::new(format!("{why} ({error})")).hint("use `heliofs config --bucket`")
+    })
+}
+
+/// Whether the marker names `uuid`. A bucket that does not respond is an error, not a "no".
+async fn is_marked(bucket: &Bucket, uuid: &str) -> Result<bool> {
+    match bucket.check_marker(uuid).await {
+        Err(error) if matches!(error.kind(), Kind::Unavailable | Kind::Retry) => Err(error.into()),
+        checked => Ok(checked.is_ok()),
+    }
+}
+
+/// Makes the bucket's prefix this mirror's. One that was filled in advance, by a copy of the source's objects, is fine.
+async fn claim(
+    authority: Authority,
+    cluster: &Cluster,
+    bucket: &Bucket,
+    uuid: &str,
+    source: &StorageConfig,
+    place: &str,
+    force: bool,
+) -> Result<()> {
+    let prefix = bucket.volume_name();
+    match bucket.claim_marker(uuid).await {
+        Ok(()) => return Ok(()),
+        Err(StoreError::AlreadyExists { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    if is_marked(bucket, &source.uuid).await? {
+        if is_same(bucket, source, prefix).await? {
+            return Err(Error::new(format!("{place} is the source's bucket"))
+                .hint("the replica bucket must be a different bucket, in the mirror's region"));
+        }
+        bucket.delete(MARKER_NAME).await?;
+        return Ok(bucket.claim_marker(uuid).await?);
+    }
+    if force {
+        if let Prefix::Used(old) = guard::inspect(authority, cluster, bucket).await? {
+            old.delete_all().await?;
+        }
+        return Ok(bucket.claim_marker(uuid).await?);
+    }
+    Err(Error::new(format!(
+        "the bucket holds data of another volume `{prefix}`"
+    ))
+    .hint("choose another bucket; if that volume no longer exists, --force deletes its data"))
+}
+
+/// Whether what is put into the bucket appears in the source's.
+async fn is_same(bucket: &Bucket, source: &StorageConfig, prefix: &str) -> Result<bool> {
+    let name = format!("probe-{}", units::random_hex());
+    let source = Bucket::open(source, prefix, &store_options())?;
+    // A wrong address of the source would make its own bucket look like a copy.
+    source.check_owner().await?;
+    bucket.put(&name, Bytes::from_static(b"probe")).await?;
+    let seen = source.get(&name).await;
+    bucket.delete(&name).await?;
+    match seen {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == Kind::NotFound => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
