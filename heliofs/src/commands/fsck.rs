@@ -212,7 +212,7 @@ fn print(report: &FsckReport, level: Level) -> Outcome {
     }
     if level == Level::Meta {
         return output::line(format_args!(
-            "{volume}: {} contradictions in the metadata",
+            "{volume}: {} inconsistencies in the metadata",
             report.problems.len()
         ));
     }

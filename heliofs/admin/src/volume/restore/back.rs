@@ -38,9 +38,9 @@ impl Stays {
 
     fn by(verdict: FsError) -> Self {
         Self::Stuck(match verdict {
-            FsError::Exists => "there is something of that name again".to_owned(),
+            FsError::Exists => "the name is in use again".to_owned(),
             FsError::Stale | FsError::NotFound | FsError::NotDirectory => {
-                "the directory that it was in is gone for good".to_owned()
+                "its directory was permanently deleted".to_owned()
             }
             verdict => Error::from(ClientError::Verdict(verdict))
                 .message()
@@ -157,7 +157,7 @@ impl Planner<'_> {
             Err(ClientError::Verdict(FsError::NotFound)) => {
                 if removal.is_full && self.chosen.binary_search(&at).is_err() {
                     return Ok(Err(Stays::Stuck(format!(
-                        "its directory was removed with all that was in it: restore {}",
+                        "its directory was removed with all its contents: restore {}",
                         removal.id()
                     ))));
                 }
@@ -184,7 +184,7 @@ impl Planner<'_> {
             match self.home(removal.ino).await? {
                 Ok(home) if home == removal.ino => {}
                 Ok(_) => {
-                    let why = "there is a directory of that name again, for what was in it";
+                    let why = "a directory of that name exists again and receives its contents";
                     let why = Stays::Rightly(why.to_owned());
                     self.plan.stays.push((*at, why));
                 }
@@ -387,7 +387,7 @@ async fn copy_back(
         Ok(_) => Ok(None),
         // By somebody else, or because its time was over: then what the copy met may not have been all.
         Err(ClientError::Verdict(FsError::NotFound)) => Ok(Some(Stays::Stuck(
-            "it went from the trash while it was copied: the copy, which is in its place, may not be whole".to_owned(),
+            "it left the trash during the copy, so the restored copy may be incomplete".to_owned(),
         ))),
         Err(error) => Err(error.into()),
     }
@@ -403,7 +403,7 @@ async fn add_name(session: &Session, removal: &Removal, parent: u64) -> Result<O
     match session.mutate(root(), op).await {
         Ok(_) => Ok(None),
         Err(ClientError::Verdict(FsError::Stale | FsError::NotFound)) => Ok(Some(Stays::Stuck(
-            "it was another name of a file that is gone for good".to_owned(),
+            "it was a hard link to a file that was permanently deleted".to_owned(),
         ))),
         Err(ClientError::Verdict(verdict)) => Ok(Some(Stays::by(verdict))),
         Err(error) => Err(error.into()),
