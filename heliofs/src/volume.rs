@@ -7,7 +7,7 @@ pub(crate) mod read_only_credentials;
 
 use blockstore::KeyOpener;
 use heliofs_admin::volume::{ClusterAccess, Lazy};
-pub(crate) use heliofs_admin::volume::{extents, guard, holders, segments};
+pub(crate) use heliofs_admin::volume::{guard, segments};
 use serde::Serialize;
 
 use crate::show::failure::{Outcome, While};

@@ -11,11 +11,15 @@ pub mod dump;
 pub mod format;
 pub mod fsck;
 pub mod gc;
+pub mod info;
 pub mod load;
+pub mod lsof;
+pub mod quota;
 pub mod restore;
 pub mod rmr;
 mod shared;
 pub mod snapshot;
+pub mod summary;
 
 pub use self::shared::access::{ClusterAccess, Lazy};
 pub use self::shared::info::VolumeInfo;
@@ -51,4 +55,8 @@ fn operations_are_send(
     send(rmr::remove_trees(target, &[]));
     send(snapshot::create(target, path, None, silent));
     send(snapshot::list(target, true));
+    send(info::describe(target, &[], true, |_| Ok(())));
+    send(lsof::open_files(target, &[]));
+    send(quota::list(target, true));
+    send(summary::summarize(target, &[], &Default::default()));
 }

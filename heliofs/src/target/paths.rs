@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-pub(crate) use heliofs_admin::volume::paths::{Place, walk};
+pub(crate) use heliofs_admin::volume::paths::Place;
 
 use crate::show::failure::{Failure, Outcome};
 use crate::target::connect::{Access, Target};

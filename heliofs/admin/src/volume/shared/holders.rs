@@ -44,8 +44,7 @@ impl Holder {
         })
     }
 
-    /// The holder as `--json` shows it.
-    pub fn as_json(&self) -> serde_json::Value {
+    fn as_json(&self) -> serde_json::Value {
         let locks = self.locks.iter().map(|lock| {
             json!({
                 "kind": if lock.flock { "flock" } else { "fcntl" },

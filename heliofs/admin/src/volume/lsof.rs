@@ -1,0 +1,112 @@
+//! Lists the files that clients have open or locked.
+
+use std::collections::BTreeMap;
+
+use futures::StreamExt;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::FileKind;
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, Result};
+use meta_client::Session;
+use serde::Serialize;
+
+use super::holders::Holder;
+use super::paths::{Place, walk};
+
+/// Inodes whose paths are asked for at once.
+const ASKED: usize = 32;
+
+/// One client's use of one file.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct OpenFile {
+    /// The file's inode.
+    pub inode: u64,
+    /// Its path in the volume, or `None` if it has been unlinked.
+    pub path: Option<String>,
+    /// The client, and its locks on the file.
+    #[serde(flatten)]
+    pub holder: Holder,
+}
+
+/// Lists the open and locked files at and below `places`.
+///
+/// # Errors
+///
+/// Fails if a path does not exist or the cluster cannot be reached.
+pub async fn open_files(target: &Target, places: &[Place]) -> Result<Vec<OpenFile>> {
+    let session = target.session(true).await?;
+    let found = find(&session, target, places).await;
+    session.detach().await;
+    found
+}
+
+/// What is open at and below the places; paths are those inside the volume.
+async fn find(session: &Session, target: &Target, places: &[Place]) -> Result<Vec<OpenFile>> {
+    let mut found: Vec<OpenFile> = Vec::new();
+    let mut directories = Vec::new();
+    for place in places {
+        // Whoever holds back what is done there tells of it first.
+        let attr = walk(session, &place.inside)
+            .await?
+            .ok_or_else(|| Error::no_file(&place.shown))?;
+        let inside = place.inside.to_string_lossy();
+        if attr.kind() == FileKind::Directory {
+            directories.push(inside.into_owned());
+            continue;
+        }
+        let asked = target
+            .cluster
+            .list_opens(&target.volume, Some(Ino(attr.ino)));
+        let holders = Holder::all(asked.await?);
+        found.extend(holders.map(|(ino, holder)| OpenFile {
+            inode: ino,
+            path: Some(format!("/{inside}")),
+            holder,
+        }));
+    }
+    if directories.is_empty() {
+        return Ok(found);
+    }
+    let all: Vec<_> = Holder::all(target.cluster.list_opens(&target.volume, None).await?).collect();
+    let mut inos: Vec<u64> = all.iter().map(|(ino, _)| *ino).collect();
+    inos.dedup();
+    let named = futures::stream::iter(inos)
+        .map(async |ino| Ok::<_, Error>((ino, session.path_of(Ino(ino)).await?)));
+    let named: Vec<_> = named.buffer_unordered(ASKED).collect().await;
+    let paths: BTreeMap<u64, Option<String>> = named.into_iter().collect::<Result<_>>()?;
+    found.extend(all.into_iter().filter_map(|(ino, holder)| {
+        let path = paths.get(&ino).cloned().flatten();
+        let below = directories
+            .iter()
+            .any(|above| is_below(above, path.as_deref()));
+        below.then_some(OpenFile {
+            inode: ino,
+            path,
+            holder,
+        })
+    }));
+    Ok(found)
+}
+
+/// Whether a path, of a file that may have none, is in a directory of the volume; "" is the root, in which all are.
+fn is_below(directory: &str, path: Option<&str>) -> bool {
+    if directory.is_empty() {
+        return true;
+    }
+    let rest = path.and_then(|path| path.strip_prefix('/')?.strip_prefix(directory));
+    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_holds_what_is_below_it_and_not_what_begins_alike() {
+        assert!(is_below("a/b", Some("/a/b/c")));
+        assert!(!is_below("a/b", Some("/a/bc")));
+        assert!(!is_below("a", None));
+        assert!(is_below("", None));
+    }
+}
