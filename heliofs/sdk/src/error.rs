@@ -42,6 +42,10 @@ pub enum ErrorKind {
     UnknownOutcome,
     /// Stored data failed its checksum or its authentication. Run `heliofs fsck`.
     Corrupt,
+    /// Buffered writes could not be flushed and were given up.
+    DataLost,
+    /// The volume was closed. Open it again.
+    Closed,
     /// The URL or the configuration is invalid. The command exits with status 2.
     Usage,
     /// A comparison found differences. The command exits with status 2.
@@ -126,8 +130,7 @@ impl ErrorKind {
 
     fn of_errno(errno: i32) -> Self {
         match errno {
-            libc::ELOOP => Self::InvalidInput,
-            libc::EBADF => Self::InvalidInput,
+            libc::ELOOP | libc::EBADF => Self::InvalidInput,
             _ => Self::of_io(io::Error::from_raw_os_error(errno).kind()),
         }
     }
@@ -210,6 +213,13 @@ impl Error {
     #[must_use]
     pub fn with_kind(self, kind: ErrorKind) -> Self {
         Self { kind, ..self }
+    }
+
+    pub(crate) fn with_errno(self, errno: i32) -> Self {
+        Self {
+            errno: Some(errno),
+            ..self
+        }
     }
 
     /// Says what to do next.

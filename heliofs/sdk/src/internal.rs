@@ -4,6 +4,7 @@
 #![allow(missing_docs)]
 
 pub(crate) mod buckets;
+mod client;
 pub mod copying;
 pub mod health;
 mod key;
@@ -14,8 +15,10 @@ pub mod units;
 pub mod whole_file;
 
 pub use self::buckets::{BucketAccess, credential_pair};
+pub use self::client::{Attached, Client, Deferral, Role, Setup, attach, encode_metrics};
 pub use self::key::KeySource;
 pub use self::target::{
-    BUILD, Connected, Target, host_name, locate, meta_store_at, token_for_each,
+    BUILD, Connected, Target, cluster_options, host_name, locate, meta_store_at, token_for_each,
 };
+pub use crate::config::{FLUSH_AGE_MAX, IO_TIMEOUT_MIN};
 pub use crate::error::While;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Parser};
+use clap::Args;
 use fuse_client::Fs;
 use heliofs_proto::v1::UpdateVolumeRequest;
 use heliofs_proxy::door::{self, Line, Observer};
@@ -104,25 +104,11 @@ pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
     runtime(service_threads())?.block_on(serve(options, json))
 }
 
-impl Serving {
-    /// As a mount behaves that was given these options only.
-    fn by_options(options: Vec<String>, access: &mut Access) -> Outcome<Self> {
-        #[derive(Parser)]
-        struct Alone {
-            #[command(flatten)]
-            serving: Serving,
-        }
-        let options = options.iter().flat_map(|options| ["-o", options]);
-        let Alone { mut serving } = Alone::parse_from(std::iter::once("").chain(options));
-        serving.take_options(access)?;
-        Ok(serving)
-    }
-}
-
 async fn serve(options: Options, json: bool) -> Outcome {
     let mut signals = Stop::catch()?;
     let mut access = options.access.clone();
-    let mut serving = Serving::by_options(options.options, &mut access)?;
+    let mut serving = Serving::with_options(options.options);
+    serving.take_options(&mut access)?;
     serving.buckets = options.buckets.or_saved(&options.url)?;
     serving.read_only |= options.read_only;
     let regions = regions::locate(&access, &options.url, None).await?;
@@ -291,17 +277,6 @@ fn now() -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mount_options_are_those_of_mounts() {
-        let mut access = Access::default();
-        let options = vec!["ro,cache-size=1G".to_owned(), "token-file=/t".to_owned()];
-        let serving = Serving::by_options(options, &mut access).unwrap();
-        assert!(serving.read_only);
-        assert_eq!(serving.cache_size, 1 << 30);
-        assert_eq!(access.token_file, Some("/t".into()));
-        assert!(Serving::by_options(vec!["colour=red".to_owned()], &mut access).is_err());
-    }
 
     #[test]
     fn shares_and_owners_are_read() {

@@ -114,6 +114,24 @@ impl Write for LogFile {
     }
 }
 
+/// Crates that were split, each with a crate that has some of its code now.
+const MOVED_TARGETS: [(&str, &str); 3] = [
+    ("fuse_client", "heliofs_vfs"),
+    ("heliofs_proxy", "heliofs_cache"),
+    ("heliofs_proxy", "heliofs_gateway"),
+];
+
+/// Extends a filter that was written for an earlier release to the code that has moved.
+fn with_moved_targets(filter: &str) -> String {
+    let moved = filter.split(',').flat_map(|directive| {
+        MOVED_TARGETS.iter().filter_map(move |(old, new)| {
+            Some(format!("{new}{},", directive.trim().strip_prefix(old)?))
+        })
+    });
+    // A later directive replaces an earlier one, so the user's own come last.
+    moved.collect::<String>() + filter
+}
+
 /// Starts logging. RUST_LOG, else -v, else what suits the role.
 pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
     let (own, ours) = match (role, verbose) {
@@ -126,10 +144,12 @@ pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
     // Libraries only when something is odd; openraft reports each refused connection as a warning or error, and fuser each program
     // that was killed while it waited for an answer. The SDK logs in debug form what it also returns.
     let default = format!(
-        "warn,heliofs={own},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
+        "warn,heliofs={own},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},heliofs_vfs={ours},heliofs_cache={ours},heliofs_gateway={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
     );
     let filter = match std::env::var("RUST_LOG") {
-        Ok(wanted) if !wanted.is_empty() => EnvFilter::try_new(&wanted).while_("use RUST_LOG")?,
+        Ok(wanted) if !wanted.is_empty() => {
+            EnvFilter::try_new(with_moved_targets(&wanted)).while_("use RUST_LOG")?
+        }
         _ => EnvFilter::try_new(default).while_("set up logging")?,
     };
     let subscriber = tracing_subscriber::fmt()
@@ -177,5 +197,14 @@ mod tests {
         log.write_all(b"two\n").unwrap();
         let read = |path| std::fs::read_to_string(path).unwrap();
         assert_eq!((read(&old), read(&path)), ("one\n".into(), "two\n".into()));
+    }
+
+    #[test]
+    fn a_filter_for_a_split_crate_covers_its_parts() {
+        assert_eq!(with_moved_targets("info"), "info");
+        assert_eq!(
+            with_moved_targets("fuse_client::data=debug,heliofs_proxy"),
+            "heliofs_vfs::data=debug,heliofs_cache,heliofs_gateway,fuse_client::data=debug,heliofs_proxy"
+        );
     }
 }

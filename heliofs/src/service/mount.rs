@@ -1,11 +1,7 @@
 //! Serves a volume, for `mount`, `up` and `gateway`, from its settings to its end.
 
 mod begin;
-mod epochs;
-mod home;
-mod near;
 pub(crate) mod options;
-mod volume_key;
 
 use std::time::Duration;
 

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::serve::Listener;
 use futures::StreamExt;
+pub(crate) use heliofs_sdk::internal::encode_metrics as encode;
 use meta_transport::Tls;
 use meta_transport::accept::{Accepted, Incoming, Protocol, accept};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,13 +25,6 @@ pub(crate) struct Exposed {
     pub(crate) metrics: Box<dyn Fn() -> String + Send + Sync>,
     /// Why it can't serve, if it can't.
     pub(crate) unready: Box<dyn Fn() -> Option<String> + Send + Sync>,
-}
-
-/// Everything in a registry, in Prometheus' text format.
-pub(crate) fn encode(registry: &prometheus::Registry) -> String {
-    prometheus::TextEncoder::new()
-        .encode_to_string(&registry.gather())
-        .unwrap_or_else(|error| format!("# {error}\n"))
 }
 
 /// Takes TLS and clear text as a node's port for clients does.

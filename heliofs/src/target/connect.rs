@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 use futures::future::join_all;
 pub(crate) use heliofs_sdk::internal::{Connected, Target, host_name, meta_store_at};
-use heliofs_sdk::internal::{locate, token_for_each};
+use heliofs_sdk::internal::{cluster_options, locate, token_for_each};
 use meta_client::url::parse_list;
-use meta_client::{Cluster, ClusterOptions, Dial, Region, Token};
-use meta_transport::{Files, Tls};
+use meta_client::{Cluster, ClusterOptions, Region, Token};
 
 use crate::show::failure::{Failure, Outcome};
 use crate::target::mounts::MountNote;
@@ -97,14 +96,7 @@ impl Access {
 
     /// How clusters are reached: with TLS if a CA is named.
     pub(crate) fn options(&self) -> Outcome<ClusterOptions> {
-        let tls = self.tls_ca.clone().map(|ca| {
-            let files = Files { ca, own: None };
-            Tls::load(files, false)
-        });
-        Ok(ClusterOptions {
-            dial: Dial::new(tls.transpose()?),
-            ..ClusterOptions::default()
-        })
+        cluster_options(self.tls_ca.clone())
     }
 
     /// With the token in `file` if there is one; else as given.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreError, StoreOptions};
-use fuse_client::fs::Fs;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use heliofs_proto::v1::{StorageConfig, Welcome};
+use heliofs_vfs::fs::Fs;
 use meta_client::Session;
 use mirror_sync::check::Checker;
 use mirror_sync::copy::{Buckets, Copier, CopyProgress, Host, report_reads};

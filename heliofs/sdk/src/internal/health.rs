@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blockstore::{Bucket, StoreError, StoreOptions};
+use heliofs_cache::readiness::Readiness;
 use heliofs_proto::v1::{StorageConfig, Volume, Welcome};
-use heliofs_proxy::readiness::Readiness;
 use meta_client::{ErrorKind, Region, Session};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge, Opts, Registry};

@@ -1,8 +1,10 @@
 //! A cluster, one of its volumes, and short sessions with it.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
-use meta_client::{Cluster, MetaUrl, Region, Session, SessionOptions, Token};
+use meta_client::{Cluster, ClusterOptions, Dial, MetaUrl, Region, Session, SessionOptions, Token};
+use meta_transport::{Files, Tls};
 
 use crate::error::{Error, Result};
 
@@ -27,6 +29,18 @@ pub struct Target {
     pub url: MetaUrl,
     /// The volume's name.
     pub volume: String,
+}
+
+/// How clusters are reached: with TLS if a CA file is named.
+pub fn cluster_options(tls_ca: Option<PathBuf>) -> Result<ClusterOptions> {
+    let tls = tls_ca.map(|ca| {
+        let files = Files { ca, own: None };
+        Tls::load(files, false)
+    });
+    Ok(ClusterOptions {
+        dial: Dial::new(tls.transpose()?),
+        ..ClusterOptions::default()
+    })
 }
 
 /// Another meta store of the deployment of `first`, reached in the same way.

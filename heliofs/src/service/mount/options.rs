@@ -8,6 +8,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fuse_client::AtimePolicy;
 use heliofs_proxy::MemberName;
+use heliofs_sdk::internal::{Deferral, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, Setup};
+use heliofs_sdk::{Config, Proxies};
 
 use crate::directories::home;
 use crate::show::failure::{Failure, Outcome, While};
@@ -169,6 +171,46 @@ const IGNORED: &[&str] = &[
 ];
 
 impl Serving {
+    /// The defaults, with `-o` lists that [`Serving::take_options`] has yet to apply.
+    pub(crate) fn with_options(options: Vec<String>) -> Self {
+        let config = Config::default();
+        Self {
+            options,
+            read_only: config.read_only,
+            cache_dir: Vec::new(),
+            cache_size: config.cache_size,
+            buffer_size: config.buffer_size,
+            io_timeout: config.io_timeout,
+            close_sync: false,
+            dir_sync: false,
+            writeback: false,
+            upload_delay: Duration::ZERO,
+            recall_wait: None,
+            flush_age: config.flush_age,
+            atime: Atime::Noatime,
+            no_suid: false,
+            no_dev: false,
+            no_exec: false,
+            no_symfollow: false,
+            threads: None,
+            allow_other: false,
+            upload_limit: config.upload_limit,
+            download_limit: config.download_limit,
+            proxy_group: Vec::new(),
+            no_proxy_group: false,
+            follow_promotion: config.follow_promotion,
+            sync_interval: config.sync_interval,
+            wait_for_cluster: Duration::ZERO,
+            free_space_ratio: config.free_space_ratio,
+            no_bgjob: !config.background_jobs,
+            compact_interval: config.compact_interval,
+            mirror_read: MirrorRead::Latest,
+            buckets: BucketAccess::default(),
+            passphrase: PassphraseSource::default(),
+            metrics: None,
+        }
+    }
+
     /// Takes the `-o` options apart. `token-file` and `tls-ca` belong to the access.
     pub(crate) fn take_options(&mut self, access: &mut Access) -> Outcome {
         let options = std::mem::take(&mut self.options);
@@ -358,10 +400,44 @@ impl Serving {
         arguments
     }
 
-    /// Where a volume's staged data is.
-    pub(super) fn staging_directory(&self, uuid: &str) -> PathBuf {
-        let mut directories = self.cache_directories();
-        directories.swap_remove(0).join(uuid).join("staging")
+    /// The flags as the plain values that the client takes.
+    pub(super) fn setup(&self) -> Setup {
+        let mut config = Config::default();
+        config.read_only = self.read_only;
+        config.cache_dirs = self.cache_directories();
+        config.cache_size = self.cache_size;
+        config.free_space_ratio = self.free_space_ratio;
+        config.buffer_size = self.buffer_size;
+        config.io_timeout = self.io_timeout;
+        config.flush_age = self.flush_age;
+        config.atime = self.atime.into();
+        config.upload_limit = self.upload_limit;
+        config.download_limit = self.download_limit;
+        config.proxies = match (self.no_proxy_group, &self.proxy_group[..]) {
+            (true, _) => Proxies::Off,
+            (false, []) => Proxies::Nearest,
+            (false, members) => Proxies::Members(members.iter().map(ToString::to_string).collect()),
+        };
+        config.follow_promotion = self.follow_promotion;
+        config.mirror_read = match self.mirror_read {
+            MirrorRead::Latest => heliofs_sdk::MirrorRead::Latest,
+            MirrorRead::Complete => heliofs_sdk::MirrorRead::Complete,
+        };
+        config.background_jobs = !self.no_bgjob;
+        config.compact_interval = self.compact_interval;
+        config.sync_interval = self.sync_interval;
+        Setup {
+            config,
+            buckets: self.buckets.resolve(),
+            key: self.passphrase.source(),
+            deferral: Deferral {
+                close_sync: self.close_sync,
+                dir_sync: self.dir_sync,
+                writeback: self.writeback,
+                upload_delay: self.upload_delay,
+                recall_wait: self.recall_wait,
+            },
+        }
     }
 
     /// Where the disk cache is; at least one directory.
@@ -376,9 +452,6 @@ impl Serving {
     }
 }
 
-/// Below this a bucket that is only slow would look like one that is gone.
-const IO_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-
 fn parse_io_timeout(text: &str) -> Result<Duration, String> {
     let timeout = units::parse_duration(text)?;
     if timeout < IO_TIMEOUT_MIN {
@@ -388,9 +461,6 @@ fn parse_io_timeout(text: &str) -> Result<Duration, String> {
     }
     Ok(timeout)
 }
-
-/// Longest flush age: data that a program believes to be stored should not wait longer in memory.
-const FLUSH_AGE_MAX: Duration = Duration::from_secs(60);
 
 fn parse_flush_age(text: &str) -> Result<Duration, String> {
     let age = units::parse_duration(text)?;
@@ -492,41 +562,22 @@ mod tests {
     use super::*;
 
     fn serving(options: &str) -> Serving {
-        Serving {
-            wait_for_cluster: Duration::ZERO,
-            no_suid: false,
-            no_dev: false,
-            no_exec: false,
-            no_symfollow: false,
-            options: vec![options.to_owned()],
-            read_only: false,
-            cache_dir: Vec::new(),
-            cache_size: 1,
-            buffer_size: 1,
-            io_timeout: Duration::from_secs(30),
-            close_sync: false,
-            dir_sync: false,
-            writeback: false,
-            upload_delay: Duration::ZERO,
-            recall_wait: None,
-            flush_age: Duration::from_secs(1),
-            atime: Atime::Noatime,
-            threads: None,
-            allow_other: false,
-            upload_limit: 0,
-            download_limit: 0,
-            sync_interval: Duration::from_secs(7 * 24 * 3600),
-            follow_promotion: false,
-            free_space_ratio: 0.1,
-            no_bgjob: false,
-            compact_interval: Duration::from_secs(60),
-            mirror_read: MirrorRead::Latest,
-            buckets: BucketAccess::default(),
-            passphrase: PassphraseSource::default(),
-            metrics: None,
-            proxy_group: Vec::new(),
-            no_proxy_group: false,
+        Serving::with_options(vec![options.to_owned()])
+    }
+
+    #[test]
+    fn the_flags_have_the_library_s_defaults() {
+        #[derive(clap::Parser)]
+        struct Alone {
+            #[command(flatten)]
+            serving: Serving,
         }
+        let parsed = <Alone as clap::Parser>::parse_from(["heliofs"]).serving;
+        let built = Serving::with_options(Vec::new());
+        assert_eq!(format!("{parsed:?}"), format!("{built:?}"));
+        let mut config = parsed.setup().config;
+        config.cache_dirs.clear();
+        assert_eq!(format!("{config:?}"), format!("{:?}", Config::default()));
     }
 
     #[test]

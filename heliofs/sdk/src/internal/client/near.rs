@@ -4,15 +4,16 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use blockstore::SegmentStore;
-use fuse_client::Fs;
-use heliofs_proxy::{Choice, Credentials, Group, NamedGroup, dirty};
+use heliofs_cache::{Choice, Credentials, Group, NamedGroup, dirty};
+use heliofs_vfs::Fs;
 use meta_client::Region;
 use meta_client::regions::RegionSet;
 use prometheus::Registry;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::options::Serving;
-use crate::show::failure::{Failure, Outcome, While};
+use crate::config::{Config, Proxies};
+use crate::error::{Error, Result, While};
 
 /// A nearer group is taken up at its second round, and within a minute.
 const LOOK_EVERY: Duration = Duration::from_secs(20);
@@ -65,13 +66,14 @@ impl Location {
     }
 }
 
-impl Serving {
+impl Config {
     /// Also a mount without proxies has one, for segments that others' proxies have yet to upload.
     pub(super) fn group(
         &self,
         location: &Arc<Location>,
         registry: &Registry,
-    ) -> Outcome<Arc<Group>> {
+        stop: &CancellationToken,
+    ) -> Result<Arc<Group>> {
         let first = location.regions.first();
         let (for_token, for_dirty) = (Arc::clone(location), Arc::clone(location));
         let credentials = Credentials {
@@ -80,14 +82,16 @@ impl Serving {
         };
         let dial = &first.cluster.options().dial;
         let group = Group::with_dial(Vec::new(), credentials, dial, &first.volume, registry);
-        let group = group.map_err(Failure::new)?;
+        let group = group.map_err(Error::new)?;
         group.ask_at(move || Some(for_dirty.current()));
-        if self.no_proxy_group {
+        let members = self.proxies.members()?;
+        if self.proxies == Proxies::Off {
             group.explain("--no-proxy-group");
-        } else if self.proxy_group.is_empty() {
-            tokio::spawn(follow(Arc::clone(location), Arc::clone(&group)));
+        } else if members.is_empty() {
+            let follow = follow(Arc::clone(location), Arc::clone(&group));
+            tokio::spawn(stop.clone().run_until_cancelled_owned(follow));
         } else {
-            group.set_members(self.proxy_group.clone());
+            group.set_members(members);
             group.explain("--proxy-group");
         }
         Ok(group)

@@ -6,10 +6,10 @@
 
 use blockstore::KeyOpener;
 use heliofs_proto::v1::{Encryption, StorageConfig};
-use heliofs_sdk::internal::KeySource;
 use parking_lot::Mutex;
 
-use crate::show::failure::Outcome;
+use crate::error::Result;
+use crate::internal::KeySource;
 
 /// The wrapped key that this process started with, and what unwraps it.
 #[derive(Default)]
@@ -21,7 +21,7 @@ impl Unlocked {
         &self,
         storage: &StorageConfig,
         source: &KeySource,
-    ) -> Outcome<(StorageConfig, Option<KeyOpener>)> {
+    ) -> Result<(StorageConfig, Option<KeyOpener>)> {
         let mut storage = storage.clone();
         let Some(current) = &mut storage.encryption else {
             return Ok((storage, None));

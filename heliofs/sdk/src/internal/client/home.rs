@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use blockstore::{Bucket, CopyNews, SegmentStore, StoreOptions};
-use fuse_client::Fs;
+use heliofs_cache::Group;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{StorageConfig, Welcome};
-use heliofs_proxy::Group;
+use heliofs_vfs::Fs;
 use meta_client::Arrival;
 use mirror_sync::copy::Buckets;
 use nix::sys::statvfs::statvfs;
@@ -18,13 +18,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::near::Location;
-use super::options::Serving;
 use super::volume_key::Unlocked;
-use super::{epochs, near};
-use crate::service::copying::{self, CopyMetrics};
-use crate::show::failure::{Failure, Outcome};
-use crate::target::health::{self, Health, Probe, SessionHealth};
-use crate::target::readdress::{self, Open};
+use super::{Setup, encode_metrics, epochs, near};
+use crate::config::Config;
+use crate::error::{Error, Result};
+use crate::internal::copying::{self, CopyMetrics};
+use crate::internal::health::{self, Health, Probe, SessionHealth};
+use crate::internal::readdress::{self, Open};
+use crate::internal::{BucketAccess, KeySource};
 
 /// The uuids of a region's bucket and of the other one's, as a cluster names them.
 type Named = (String, String);
@@ -60,25 +61,25 @@ impl Opened {
         welcome: &Welcome,
         storage: &StorageConfig,
         second: Option<&StorageConfig>,
-    ) -> Outcome<Self> {
+    ) -> Result<Self> {
         if let (Some(lost), None) = (&welcome.second, second) {
             tracing::warn!(
                 bucket = lost.bucket,
                 "the former source's bucket directory is missing; data that was not copied from it is unreadable until it is back"
             );
         }
-        let serving = &home.serving;
-        let (storage, opener) = home.unlocked.apply(storage, &serving.passphrase.source())?;
+        let config = &home.config;
+        let (storage, opener) = home.unlocked.apply(storage, &home.key)?;
         let storage = &storage;
         // Of its own: the counters of the store before can't be registered twice.
         let registry = Registry::new();
         let options = StoreOptions {
             nearby: Some(home.group.of(&storage.uuid)),
             opener,
-            ..serving.store_options(storage, &registry)
+            ..config.store_options(storage, &registry)
         };
         let copies = match second {
-            Some(second) if !serving.no_bgjob && !welcome.read_only => Some((
+            Some(second) if config.background_jobs && !welcome.read_only => Some((
                 copying::open(welcome, storage, second, &options)?,
                 copying::open(welcome, storage, second, &options)?,
             )),
@@ -96,7 +97,7 @@ impl Opened {
         let probe = home
             .probes_bucket
             .then(|| health::open_probe(storage, prefix));
-        let written = (!serving.read_only).then(|| store.bucket());
+        let written = (!config.read_only).then(|| store.bucket());
         Ok(Self {
             probe: probe.transpose()?.map(|own| Probe::new(own, None, written)),
             reached: (storage.clone(), second.cloned()),
@@ -130,8 +131,9 @@ impl Opened {
 
 /// See the module.
 pub(super) struct Home {
-    serving: Serving,
-    access: heliofs_sdk::internal::BucketAccess,
+    config: Config,
+    key: KeySource,
+    access: BucketAccess,
     location: Arc<Location>,
     unlocked: Unlocked,
     /// Whether readiness includes the bucket. Mounts are too many to poll it.
@@ -144,6 +146,14 @@ pub(super) struct Home {
     /// `None`: nothing is cached on disk.
     cache_free: Option<CacheFree>,
     now: Mutex<Now>,
+    /// Ends all tasks that were started here.
+    pub(super) stop: CancellationToken,
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
 }
 
 /// Free space of the fullest disk that has a cache, looked at when asked.
@@ -197,18 +207,21 @@ struct InUse {
 
 impl Home {
     pub(super) fn new(
-        serving: Serving,
+        setup: Setup,
         location: Location,
         registry: Registry,
         probes_bucket: bool,
-    ) -> Outcome<Arc<Self>> {
+    ) -> Result<Arc<Self>> {
         let (volume, location) = (location.regions.first().volume, Arc::new(location));
-        let directories = (serving.cache_size > 0).then(|| serving.cache_directories());
+        let (config, stop) = (setup.config, CancellationToken::new());
+        let directories = Some(config.disk_cache().to_vec()).filter(|all| !all.is_empty());
         Ok(Arc::new(Self {
             cache_free: directories.map(|all| CacheFree::new(all, &registry, &volume)),
-            group: serving.group(&location, &registry)?,
-            access: serving.buckets.for_one_volume(),
-            serving,
+            group: config.group(&location, &registry, &stop)?,
+            access: setup.buckets.for_one_volume(),
+            key: setup.key,
+            config,
+            stop,
             location,
             unlocked: Unlocked::default(),
             probes_bucket,
@@ -219,7 +232,7 @@ impl Home {
     }
 
     /// The buckets that `welcome` names, as they are reached from here.
-    pub(super) fn buckets(&self, welcome: &Welcome) -> Outcome<readdress::Buckets> {
+    pub(super) fn buckets(&self, welcome: &Welcome) -> Result<readdress::Buckets> {
         let (storage, second) = readdress::of(welcome);
         let buckets = self.access.reloaded().apply(storage, second)?;
         Ok(readdress::without_lost_source(buckets, welcome.mirror))
@@ -239,10 +252,10 @@ impl Home {
     /// The volume is mounted over what was `opened` of the buckets that `welcome` names.
     ///
     /// Errors: it has moved meanwhile.
-    pub(super) fn mounted(&self, fs: &Arc<Fs>, welcome: &Welcome, opened: Opened) -> Outcome {
+    pub(super) fn mounted(&self, fs: &Arc<Fs>, welcome: &Welcome, opened: Opened) -> Result {
         let mut now = self.now.lock();
         if now.named != named(welcome) {
-            return Err(Failure::new(
+            return Err(Error::new(
                 "the volume has moved to another region while it was being mounted",
             )
             .hint("mount it again"));
@@ -253,7 +266,7 @@ impl Home {
             registry: opened.registry.clone(),
             probe: opened.probe.clone(),
             metrics: None,
-            leaving: CancellationToken::new(),
+            leaving: self.stop.child_token(),
         };
         self.begin(&mut mounted, fs, &now.named.0, opened);
         now.mounted = Some(mounted);
@@ -263,7 +276,7 @@ impl Home {
     /// Has the buckets told of the volume's epoch, and the region's `own` one filled from the other, if there is one.
     fn begin(&self, mounted: &mut InUse, fs: &Arc<Fs>, own: &str, opened: Opened) {
         let stop = mounted.leaving.clone();
-        if !self.serving.no_bgjob {
+        if self.config.background_jobs {
             let settle = near::settle(Arc::downgrade(fs), opened.store.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(settle));
         }
@@ -282,7 +295,7 @@ impl Home {
             stop,
         ));
         let Some(news) = opened.news else { return };
-        if opened.welcome.read_only && opened.welcome.mirror && !self.serving.no_bgjob {
+        if opened.welcome.read_only && opened.welcome.mirror && self.config.background_jobs {
             tracing::warn!(
                 "a read-only token cannot copy objects into the replica bucket: nobody copies them unless `heliofs mirror worker` \
                  or another mount runs with a token that may write; see `heliofs mirror status`"
@@ -294,7 +307,7 @@ impl Home {
         let (fs, metrics, stop) = (fs.clone(), metrics.clone(), mounted.leaving.clone());
         match opened.copies {
             Some(buckets) => {
-                let interval = self.serving.sync_interval;
+                let interval = self.config.sync_interval;
                 copying::start(buckets, interval, fs, opened.store, news, metrics, stop);
             }
             None => copying::count(own.to_owned(), fs, opened.store, metrics, stop),
@@ -307,16 +320,13 @@ impl Home {
             free.look();
         }
         let (fs, of_store) = match &self.now.lock().mounted {
-            Some(mounted) => (
-                mounted.fs.upgrade(),
-                crate::service::serve_metrics::encode(&mounted.registry),
-            ),
+            Some(mounted) => (mounted.fs.upgrade(), encode_metrics(&mounted.registry)),
             None => (None, String::new()),
         };
         if let Some(fs) = fs {
             fs.show_unsaved();
         }
-        crate::service::serve_metrics::encode(&self.registry) + &of_store
+        encode_metrics(&self.registry) + &of_store
     }
 }
 
@@ -351,7 +361,7 @@ impl Arrival for Home {
             "data is in another region's bucket now"
         );
         mounted.leaving.cancel();
-        mounted.leaving = CancellationToken::new();
+        mounted.leaving = self.stop.child_token();
         mounted.registry = opened.registry.clone();
         mounted.probe.clone_from(&opened.probe);
         fs.move_to(opened.store.clone());

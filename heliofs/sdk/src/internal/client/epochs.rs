@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use blockstore::{Kind, SegmentStore};
-use fuse_client::Fs;
+use heliofs_vfs::Fs;
 use meta_client::Session;
 use tokio_util::sync::CancellationToken;
 

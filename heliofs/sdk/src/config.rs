@@ -1,0 +1,326 @@
+//! The settings of a client, as plain values.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::{AgeKey, KeyOpener, Passphrase, RsaKey};
+use heliofs_cache::MemberName;
+use heliofs_proto::input::DURATION_MAX;
+use heliofs_vfs::AtimePolicy;
+use meta_client::Token;
+use zeroize::Zeroizing;
+
+use crate::error::{Error, ErrorKind, Result};
+use crate::internal::buckets::BucketOverride;
+
+/// With a shorter timeout, a bucket that is only slow would look like one that is down.
+pub const IO_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Data that a program believes to be stored should not wait longer than this in memory.
+pub const FLUSH_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// How [`Volume::open`](crate::Volume::open) reaches a volume, and how the client behaves.
+///
+/// The defaults are those of `heliofs mount`, except that there is no disk cache until you name a
+/// directory for it. No setting is read from the environment. `Debug` shows no secrets.
+///
+/// ```
+/// # fn main() -> heliofs_sdk::Result<()> {
+/// use heliofs_sdk::{Config, Key, Token};
+///
+/// let mut config = Config::new(Token::new("0123456789abcdef0123")?);
+/// config.key = Some(Key::passphrase("correct horse battery staple"));
+/// config.cache_dirs.push("/var/cache/my-service".into());
+/// config.validate()
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// One access token for all clusters of the URL, or one for each, in their order. A token from
+    /// [`Token::from_file`] is read again when the cluster rejects it, so it can be rotated.
+    pub tokens: Vec<Token>,
+    /// A PEM file with the certificate authorities of all clusters. If it is set, metadata nodes
+    /// and proxies are reached with TLS only.
+    pub tls_ca: Option<PathBuf>,
+    /// Unlocks an encrypted volume. It is ignored for other volumes.
+    pub key: Option<Key>,
+    /// Rejects every change with [`ErrorKind::ReadOnly`].
+    pub read_only: bool,
+    /// The user and group ID of new files. The default is the process's effective IDs.
+    pub owner: (u32, u32),
+    /// The permission bits that are cleared in new files and directories, unless the parent has a
+    /// default ACL. The default is `0o022`, whatever the umask of the process is.
+    pub umask: u32,
+    /// Overrides how the volume's bucket is reached. By default the cluster supplies the address
+    /// and the credentials, and the client picks up changes to both within 10 seconds.
+    pub bucket: BucketOverride,
+    /// The same for the source bucket of a mirror that has a replica bucket.
+    pub source_bucket: BucketOverride,
+    /// The directories of the disk cache, one for each disk. By default there is no disk cache.
+    pub cache_dirs: Vec<PathBuf>,
+    /// The size of the disk cache in bytes, over all directories. The default is 20 GiB.
+    pub cache_size: u64,
+    /// The fraction of a cache disk that stays free, from 0.0 to 1.0. The default is 0.1.
+    pub free_space_ratio: f64,
+    /// Bytes of memory for unflushed writes, and as many for cached reads. The default is 300 MiB.
+    pub buffer_size: u64,
+    /// How long requests to the bucket are retried before an operation fails. At least 1 second;
+    /// the default is 30 seconds.
+    pub io_timeout: Duration,
+    /// Buffered writes are flushed after this time. At most 60 seconds; the default is 1 second.
+    pub flush_age: Duration,
+    /// How long closing the volume retries to flush buffered writes before it gives them up. The
+    /// default is 60 seconds.
+    pub close_timeout: Duration,
+    /// When reads update access times. By default they never do.
+    pub atime: AtimePolicy,
+    /// The upload limit in bytes per second. The default, 0, is no limit.
+    pub upload_limit: u64,
+    /// The download limit in bytes per second, for both buckets together. The default, 0, is no limit.
+    pub download_limit: u64,
+    /// The proxies that are asked before the bucket.
+    pub proxies: Proxies,
+    /// Makes a client of a mirror writable when the mirror is promoted. A client that was opened
+    /// at the source, or with several clusters in its URL, follows promotions in any case.
+    pub follow_promotion: bool,
+    /// Which state of a mirror the client reads.
+    pub mirror_read: MirrorRead,
+    /// Whether this client takes part in garbage collection, compaction, and copying to a replica
+    /// bucket, as mounts do. The default is `true`.
+    pub background_jobs: bool,
+    /// The time between two searches for objects to compact. The default is 60 seconds.
+    pub compact_interval: Duration,
+    /// The time between two checks of a mirror's buckets against its metadata. The default is 7
+    /// days; zero leaves the checks to other clients.
+    pub sync_interval: Duration,
+}
+
+impl Default for Config {
+    /// The defaults, without an access token.
+    fn default() -> Self {
+        Self {
+            tokens: Vec::new(),
+            tls_ca: None,
+            key: None,
+            read_only: false,
+            owner: (
+                nix::unistd::geteuid().as_raw(),
+                nix::unistd::getegid().as_raw(),
+            ),
+            umask: 0o022,
+            bucket: BucketOverride::default(),
+            source_bucket: BucketOverride::default(),
+            cache_dirs: Vec::new(),
+            cache_size: 20 << 30,
+            free_space_ratio: 0.1,
+            buffer_size: 300 << 20,
+            io_timeout: Duration::from_secs(30),
+            flush_age: Duration::from_secs(1),
+            close_timeout: Duration::from_secs(60),
+            atime: AtimePolicy::Off,
+            upload_limit: 0,
+            download_limit: 0,
+            proxies: Proxies::Nearest,
+            follow_promotion: false,
+            mirror_read: MirrorRead::Latest,
+            background_jobs: true,
+            compact_interval: Duration::from_secs(60),
+            sync_interval: Duration::from_secs(7 * 24 * 3600),
+        }
+    }
+}
+
+impl Config {
+    /// The defaults, with one access token for all clusters.
+    pub fn new(token: Token) -> Self {
+        Self {
+            tokens: vec![token],
+            ..Self::default()
+        }
+    }
+
+    /// Checks the values without any I/O. [`Volume::open`](crate::Volume::open) does so too.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`], with a message that names the first invalid field.
+    pub fn validate(&self) -> Result<()> {
+        if self.tokens.is_empty() {
+            return Err(invalid("tokens", "an access token is required"));
+        }
+        let millisecond = Duration::from_millis(1);
+        within("io_timeout", self.io_timeout, IO_TIMEOUT_MIN..=DURATION_MAX)?;
+        within("flush_age", self.flush_age, Duration::ZERO..=FLUSH_AGE_MAX)?;
+        within(
+            "close_timeout",
+            self.close_timeout,
+            millisecond..=DURATION_MAX,
+        )?;
+        within(
+            "compact_interval",
+            self.compact_interval,
+            millisecond..=DURATION_MAX,
+        )?;
+        within(
+            "sync_interval",
+            self.sync_interval,
+            Duration::ZERO..=DURATION_MAX,
+        )?;
+        within("free_space_ratio", self.free_space_ratio, 0.0..=1.0)?;
+        within("umask", self.umask, 0..=0o777)?;
+        for (field, given) in [
+            ("bucket", &self.bucket),
+            ("source_bucket", &self.source_bucket),
+        ] {
+            if given.access_key.is_some() != given.secret_key.is_some() {
+                return Err(invalid(
+                    field,
+                    "set both access_key and secret_key, or neither",
+                ));
+            }
+        }
+        self.proxies.members().map(drop)
+    }
+
+    /// The directories of the disk cache; none if it is turned off.
+    pub(crate) fn disk_cache(&self) -> &[PathBuf] {
+        match self.cache_size {
+            0 => &[],
+            _ => &self.cache_dirs,
+        }
+    }
+}
+
+fn within<T: PartialOrd + fmt::Debug>(field: &str, value: T, range: RangeInclusive<T>) -> Result {
+    match range.contains(&value) {
+        true => Ok(()),
+        false => Err(invalid(
+            field,
+            format_args!("{value:?} is outside {range:?}"),
+        )),
+    }
+}
+
+fn invalid(field: &str, why: impl fmt::Display) -> Error {
+    Error::new(format!("invalid Config::{field}: {why}")).with_kind(ErrorKind::Usage)
+}
+
+/// The proxies that a client asks before the bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum Proxies {
+    /// The nearest of the volume's proxy groups, if it has any.
+    #[default]
+    Nearest,
+    /// None: the client reads from the bucket.
+    Off,
+    /// These, each as `HOST:PORT` or `HOST:PORT=WEIGHT`. All clients should name the same ones.
+    Members(Vec<String>),
+}
+
+impl Proxies {
+    pub(crate) fn members(&self) -> Result<Vec<MemberName>> {
+        let Self::Members(members) = self else {
+            return Ok(Vec::new());
+        };
+        let parsed = members.iter().map(|member| member.parse());
+        let parsed: Result<_, String> = parsed.collect();
+        parsed.map_err(|why| invalid("proxies", why))
+    }
+}
+
+/// Which state of a mirror with a replica bucket a client reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum MirrorRead {
+    /// The latest state. Objects that are not copied yet are read from the source bucket.
+    #[default]
+    Latest,
+    /// The latest state whose objects are all in the replica bucket.
+    Complete,
+}
+
+/// The passphrase or the private key that unlocks an encrypted volume.
+#[derive(Clone)]
+pub struct Key(pub(crate) KeyOpener);
+
+impl Key {
+    /// A passphrase. A trailing line break is not part of it.
+    pub fn passphrase(text: impl Into<String>) -> Self {
+        Self(passphrase(text.into()).into())
+    }
+
+    /// An age identity (`AGE-SECRET-KEY-1…`).
+    ///
+    /// # Errors
+    ///
+    /// The text is not exactly one age key.
+    pub fn age(identity: &str) -> Result<Self> {
+        Ok(Self(KeyOpener::Age(Arc::new(AgeKey::from_text(identity)?))))
+    }
+
+    /// An RSA private key in PEM, with the passphrase of the PEM if it is encrypted.
+    ///
+    /// # Errors
+    ///
+    /// The text is not an RSA key, or the passphrase is wrong or missing.
+    pub fn rsa(pem: &str, pem_passphrase: Option<&str>) -> Result<Self> {
+        let opener = pem_passphrase.map(|text| passphrase(text.to_owned()));
+        let key = RsaKey::from_pem(pem, opener.as_ref())?;
+        Ok(Self(KeyOpener::Rsa(Arc::new(key))))
+    }
+}
+
+fn passphrase(text: String) -> Passphrase {
+    Passphrase::new(Zeroizing::new(text))
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Key").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn config() -> Config {
+        Config::new(Token::new("hidden-token-0123456789").unwrap())
+    }
+
+    #[test]
+    fn an_invalid_setting_is_named() {
+        config().validate().unwrap();
+        let check = |field: &str, change: fn(&mut Config)| {
+            let mut config = config();
+            change(&mut config);
+            let error = config.validate().unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Usage);
+            assert!(error.message().contains(field), "{error}");
+        };
+        check("tokens", |it| it.tokens.clear());
+        check("io_timeout", |it| it.io_timeout = Duration::ZERO);
+        check("io_timeout", |it| it.io_timeout = Duration::MAX);
+        check("flush_age", |it| it.flush_age = Duration::from_secs(61));
+        check("free_space_ratio", |it| it.free_space_ratio = f64::NAN);
+        check("umask", |it| it.umask = 0o1000);
+        check("bucket", |it| it.bucket.access_key = Some("half".into()));
+        check("proxies", |it| {
+            it.proxies = Proxies::Members(vec!["x".into()])
+        });
+    }
+
+    #[test]
+    fn debug_shows_no_secrets() {
+        let mut config = config();
+        config.key = Some(Key::passphrase("hidden-passphrase"));
+        config.bucket.secret_key = Some("hidden-credential".into());
+        let shown = format!("{config:?}");
+        assert!(!shown.contains("hidden"), "{shown}");
+    }
+}

@@ -1,0 +1,330 @@
+//! An open volume, and its operations by path.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use heliofs_vfs::FsResult;
+use meta_client::Cluster;
+use meta_client::regions::RegionSet;
+use meta_client::url::parse_list;
+
+use crate::config::Config;
+use crate::dir::ReadDir;
+use crate::driver::{Context, Driver, Effect, aborted};
+use crate::error::{Error, ErrorKind, Result};
+use crate::file::{File, OpenOptions, write_whole};
+use crate::internal::{self, Connected, Role, Setup, Target, regions};
+use crate::metadata::Metadata;
+use crate::resolve::{Follow, bytes_of, retry_stale};
+
+/// A client of one volume. Clones share its session and its caches.
+///
+/// See the [crate documentation](crate) for paths, consistency, permissions and cancellation.
+///
+/// Every operation can fail with [`ErrorKind::NotFound`] or [`ErrorKind::NotADirectory`] for a
+/// component of its path, and with [`ErrorKind::Unavailable`]. A change can also fail with
+/// [`ErrorKind::ReadOnly`], [`ErrorKind::QuotaExceeded`], [`ErrorKind::StorageFull`] and
+/// [`ErrorKind::UnknownOutcome`]. The methods name their other errors.
+#[derive(Clone)]
+pub struct Volume {
+    driver: Arc<Driver>,
+}
+
+impl Volume {
+    /// Opens the volume at `helio://HOST[:PORT][,HOST[:PORT]…]/NAME`. Given several such URLs with
+    /// commas between them, it uses the cluster that writes the volume, also after a promotion.
+    ///
+    /// It needs a Tokio runtime with I/O and timers, which then runs the client's tasks.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::Usage`] for an invalid URL or [`Config`], [`ErrorKind::NotFound`] if there is
+    /// no such volume, and [`ErrorKind::PermissionDenied`] for a wrong token, key or certificate.
+    pub async fn open(url: &str, config: Config) -> Result<Self> {
+        // If the caller goes away, the task drops the volume, which ends its session.
+        let opened = tokio::spawn(open(url.to_owned(), config)).await;
+        opened.unwrap_or_else(|_| Err(aborted()))
+    }
+
+    /// Waits for operations in flight, flushes all open files, and ends the session. Afterwards,
+    /// all clones and open files fail with [`ErrorKind::Closed`].
+    ///
+    /// Dropping the last clone and the last open file does the same in the background.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::DataLost`] names the files that could not be flushed within
+    /// [`Config::close_timeout`].
+    pub async fn close(self) -> Result<()> {
+        self.driver.close().wait().await
+    }
+
+    /// Reads a whole file into memory.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::open_file`] and [`File::read_at`].
+    pub async fn read(&self, path: impl AsRef<Path>) -> Result<Bytes> {
+        let file = self.open_file(path).await?;
+        let read = file.read_at(0, usize::MAX).await;
+        let closed = file.close().await;
+        read.and_then(|bytes| closed.map(|()| bytes))
+    }
+
+    /// Creates or truncates a file, writes `data`, and returns once it is durable.
+    ///
+    /// As with [`std::fs::write`], a reader or a failure can find the file empty or incomplete. To
+    /// replace a file atomically, write another one and [`Volume::rename`] it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::create`], [`File::write_at`] and [`File::close`].
+    pub async fn write(&self, path: impl AsRef<Path>, data: impl Into<Bytes>) -> Result<()> {
+        let (cx, path) = (self.driver.context.clone(), path.as_ref().to_owned());
+        let doing = format!("write {}", path.display());
+        // One task, so that a dropped future does not leave the file truncated.
+        let write = write_whole(cx, path, data.into());
+        self.driver.spawn(doing, write).wait().await
+    }
+
+    /// Opens an existing file for reading.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::open_with`].
+    pub async fn open_file(&self, path: impl AsRef<Path>) -> Result<File> {
+        self.open_with(path, OpenOptions::new()).await
+    }
+
+    /// Creates or truncates a file, and opens it for reading and writing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Volume::open_with`].
+    pub async fn create(&self, path: impl AsRef<Path>) -> Result<File> {
+        self.open_with(path, OpenOptions::replacing()).await
+    }
+
+    /// Opens a file as `options` say.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::IsADirectory`]; [`ErrorKind::InvalidInput`] for a special file, or for options
+    /// that create or truncate without `write`.
+    pub async fn open_with(&self, path: impl AsRef<Path>, options: OpenOptions) -> Result<File> {
+        let (driver, shown) = (Arc::clone(&self.driver), path.as_ref().to_owned());
+        let effect = match options.is_writable() {
+            true => Effect::Changes,
+            false => Effect::Reads,
+        };
+        self.run("open", path.as_ref(), effect, move |cx, path| {
+            let (driver, shown) = (Arc::clone(&driver), shown.clone());
+            async move {
+                let handle = options.open(&cx, &path).await?;
+                // Made inside the task, so that the handle is released if nobody receives it.
+                Ok(File::new(driver, shown, handle, options.is_writable()))
+            }
+        })
+        .await
+    }
+
+    /// The attributes of what `path` leads to.
+    pub async fn metadata(&self, path: impl AsRef<Path>) -> Result<Metadata> {
+        self.stat(path.as_ref(), Follow::Yes).await
+    }
+
+    /// Like [`Volume::metadata`], but of a symbolic link itself.
+    pub async fn symlink_metadata(&self, path: impl AsRef<Path>) -> Result<Metadata> {
+        self.stat(path.as_ref(), Follow::No).await
+    }
+
+    /// Starts to list a directory.
+    pub async fn read_dir(&self, path: impl AsRef<Path>) -> Result<ReadDir> {
+        let path = path.as_ref();
+        let find = |cx: Context, path| async move { cx.directory(&path).await };
+        let ino = self.run("list", path, Effect::Reads, find).await?;
+        Ok(ReadDir::new(Arc::clone(&self.driver), path.to_owned(), ino))
+    }
+
+    /// Creates a directory with the mode `0o777` less the umask.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyExists`].
+    pub async fn create_dir(&self, path: impl AsRef<Path>) -> Result<()> {
+        let create = |cx: Context, path| async move { cx.create_dir(&path).await };
+        self.run("create", path.as_ref(), Effect::Changes, create)
+            .await
+    }
+
+    /// Creates a directory and its missing parents. It is no error if the directory exists.
+    pub async fn create_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
+        let create = |cx: Context, path| async move { cx.create_dir_all(&path).await };
+        self.run("create", path.as_ref(), Effect::Changes, create)
+            .await
+    }
+
+    /// Removes a file or a symbolic link. It goes to the trash if the volume has one. Whoever has
+    /// the file open can go on using it.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::IsADirectory`].
+    pub async fn remove_file(&self, path: impl AsRef<Path>) -> Result<()> {
+        let remove = |cx: Context, path| async move { cx.remove(&path, false).await };
+        self.run("remove", path.as_ref(), Effect::Changes, remove)
+            .await
+    }
+
+    /// Removes an empty directory.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::DirectoryNotEmpty`].
+    pub async fn remove_dir(&self, path: impl AsRef<Path>) -> Result<()> {
+        let remove = |cx: Context, path| async move { cx.remove(&path, true).await };
+        self.run("remove", path.as_ref(), Effect::Changes, remove)
+            .await
+    }
+
+    /// Renames atomically, and replaces a file or an empty directory at `to`.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::IsADirectory`] or [`ErrorKind::DirectoryNotEmpty`] if `to` cannot be replaced,
+    /// and [`ErrorKind::InvalidInput`] if it is inside `from`.
+    pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
+        let verb = format!("rename {} to", from.as_ref().display());
+        let from = bytes_of(from.as_ref());
+        self.run(&verb, to.as_ref(), Effect::Changes, move |cx, to| {
+            let from = from.clone();
+            async move { cx.rename(&from, &to).await }
+        })
+        .await
+    }
+
+    /// Gives `original` the additional name `link`. A symbolic link at `original` is not followed.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyExists`]; [`ErrorKind::PermissionDenied`] for a directory.
+    pub async fn hard_link(
+        &self,
+        original: impl AsRef<Path>,
+        link: impl AsRef<Path>,
+    ) -> Result<()> {
+        let verb = format!("link {} as", original.as_ref().display());
+        let original = bytes_of(original.as_ref());
+        self.run(&verb, link.as_ref(), Effect::Changes, move |cx, link| {
+            let original = original.clone();
+            async move { cx.hard_link(&original, &link).await }
+        })
+        .await
+    }
+
+    /// Creates the symbolic link `link`, which points to `target`.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::AlreadyExists`].
+    pub async fn symlink(&self, target: impl AsRef<Path>, link: impl AsRef<Path>) -> Result<()> {
+        let target = bytes_of(target.as_ref());
+        self.run("create", link.as_ref(), Effect::Changes, move |cx, link| {
+            let target = target.clone();
+            async move { cx.symlink(&target, &link).await }
+        })
+        .await
+    }
+
+    /// The target of a symbolic link.
+    ///
+    /// # Errors
+    ///
+    /// [`ErrorKind::InvalidInput`] if it is not a symbolic link.
+    pub async fn read_link(&self, path: impl AsRef<Path>) -> Result<PathBuf> {
+        let read = |cx: Context, path| async move { cx.read_link(&path).await };
+        let target = self.run("read the link", path.as_ref(), Effect::Reads, read);
+        Ok(OsStr::from_bytes(&target.await?).into())
+    }
+
+    /// Sets the permission bits, such as `0o640`, of what `path` leads to.
+    pub async fn set_permissions(&self, path: impl AsRef<Path>, mode: u32) -> Result<()> {
+        let set = move |cx: Context, path| async move { cx.set_mode(&path, mode).await };
+        self.run("change the mode of", path.as_ref(), Effect::Changes, set)
+            .await
+    }
+
+    /// The client's metrics in the Prometheus text format, with the same names as a mount's.
+    pub fn metrics(&self) -> String {
+        self.driver.client().metrics()
+    }
+
+    async fn stat(&self, path: &Path, follow: Follow) -> Result<Metadata> {
+        let stat = move |cx: Context, path| async move { cx.stat(&path, follow).await };
+        self.run("stat", path, Effect::Reads, stat)
+            .await
+            .map(Metadata)
+    }
+
+    async fn run<T, F>(
+        &self,
+        verb: &str,
+        path: &Path,
+        effect: Effect,
+        attempt: impl Fn(Context, Bytes) -> F + Send + Sync + 'static,
+    ) -> Result<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = FsResult<T>> + Send + 'static,
+    {
+        let doing = format!("{verb} {}", path.display());
+        let (cx, path) = (self.driver.context.clone(), bytes_of(path));
+        let operation = async move {
+            let result = retry_stale(|| attempt(cx.clone(), path.clone())).await;
+            result.map_err(|errno| effect.error(errno))
+        };
+        self.driver.spawn(doing, operation).wait().await
+    }
+}
+
+impl fmt::Debug for Volume {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let region = self.driver.context.fs.session().region();
+        formatter
+            .debug_tuple("Volume")
+            .field(&region.volume)
+            .finish()
+    }
+}
+
+fn open(url: String, config: Config) -> BoxFuture<'static, Result<Volume>> {
+    Box::pin(async move {
+        config.validate()?;
+        let regions = locate(&url, &config).await?;
+        let setup = Setup::new(config.clone());
+        let attached = internal::attach(setup, regions, Role::Library, "(library)".to_owned());
+        let client = attached.await?.start().await?;
+        Ok(Volume {
+            driver: Arc::new(Driver::new(client, &config)),
+        })
+    })
+}
+
+/// The volume in every cluster that `url` names.
+async fn locate(url: &str, config: &Config) -> Result<RegionSet> {
+    let urls = parse_list(url).map_err(|error| Error::new(error).with_kind(ErrorKind::Usage))?;
+    let tokens = internal::token_for_each(config.tokens.clone(), urls.len())?;
+    let options = internal::cluster_options(config.tls_ca.clone())?;
+    let targets = urls.into_iter().zip(tokens).map(|(url, token)| {
+        let cluster = Cluster::new(url.peers.clone(), token, options.clone());
+        Connected { url, cluster }.target(None)
+    });
+    let targets: Vec<Target> = targets.collect::<Result<_>>()?;
+    let targets = join_all(targets.into_iter().map(Target::located)).await;
+    Ok(regions::collect(targets.iter().map(Target::region)))
+}

@@ -1,0 +1,100 @@
+//! What is left behind when futures, files and volumes are dropped or closed.
+
+use std::time::Duration;
+
+use futures::FutureExt;
+use heliofs_sdk::ErrorKind;
+
+use super::{VOLUME, cluster, config, eventually, kind, open, open_with};
+use crate::support::odd_s3::{Habit, OddS3};
+use crate::support::{Cluster, noise};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropping_everything_flushes_and_leaves_no_task() {
+    let cluster = cluster(&[]);
+    let mut settings = config(&cluster.token_file);
+    settings.flush_age = Duration::from_secs(60);
+    let data = noise(3 << 20, 1);
+    // Each of these futures is polled once and then dropped.
+    assert!(open_with(&cluster, settings.clone()).now_or_never().is_none());
+    let volume = open_with(&cluster, settings).await.unwrap();
+    let file = volume.create("dropped").await.unwrap();
+    file.append(data.clone()).now_or_never();
+    volume.write("cancelled", data.clone()).now_or_never();
+    volume.create("empty").now_or_never();
+    volume.read_dir("/").now_or_never();
+    drop((volume, file));
+
+    let runtime = tokio::runtime::Handle::current().metrics();
+    eventually("the end of all tasks", async || runtime.num_alive_tasks() == 0).await;
+    let status = cluster.run(&["status", &cluster.volume_url(VOLUME), "--json"]);
+    let status = status.success().out;
+    assert!(!status.contains("(library)"), "{status}");
+    let reader = open(&cluster).await;
+    assert!(reader.read("dropped").await.unwrap() == data);
+    assert!(reader.read("cancelled").await.unwrap() == data);
+    let status = cluster.run(&["status", &cluster.volume_url(VOLUME), "--json"]);
+    assert!(status.success().out.contains("(library)"));
+    reader.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn closing_a_volume_flushes_its_open_files() {
+    let cluster = cluster(&[]);
+    let volume = open(&cluster).await;
+    let (clone, file) = (volume.clone(), volume.create("open").await.unwrap());
+    file.append("buffered").await.unwrap();
+    volume.close().await.unwrap();
+    assert_eq!(kind(file.append("late").await), ErrorKind::Closed);
+    assert_eq!(kind(clone.metadata("open").await), ErrorKind::Closed);
+    clone.close().await.unwrap();
+    let reader = open(&cluster).await;
+    assert_eq!(reader.read("open").await.unwrap(), "buffered");
+    reader.close().await.unwrap();
+}
+
+/// A cluster whose volume is in a bucket that accepts the access key `first`.
+fn over_s3() -> (Cluster, OddS3) {
+    let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    let (url, bucket) = (cluster.volume_url(VOLUME), s3.url("b"));
+    let format = ["format", &url, "--storage", "s3", "--bucket", &bucket];
+    let keys = ["--access-key", "first", "--secret-key", "secret"];
+    cluster.run(&[&format[..], &keys].concat()).success();
+    (cluster, s3)
+}
+
+#[test]
+fn writes_that_the_bucket_rejects_are_never_reported_as_durable() {
+    let (cluster, s3) = over_s3();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut settings = config(&cluster.token_file);
+        (settings.io_timeout, settings.close_timeout) = (Duration::from_secs(1), Duration::from_secs(1));
+        let volume = open_with(&cluster, settings).await.unwrap();
+        s3.set(&[Habit::Keys("another".to_owned())]);
+        let written = volume.write("unlucky", noise(100_000, 1)).await;
+        assert_eq!(kind(written), ErrorKind::UnknownOutcome);
+        let lost = volume.close().await.unwrap_err();
+        assert_eq!(lost.kind(), ErrorKind::DataLost);
+        assert!(lost.message().contains("unlucky"), "{lost}");
+    });
+}
+
+#[test]
+fn an_open_volume_picks_up_rotated_bucket_credentials() {
+    let (cluster, s3) = over_s3();
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let (volume, data) = (open(&cluster).await, noise(100_000, 1));
+        volume.write("before", data.clone()).await.unwrap();
+        s3.set(&[Habit::Keys("second".to_owned())]);
+        let url = cluster.volume_url(VOLUME);
+        let rotate = ["config", &url, "--access-key", "second", "--secret-key", "secret"];
+        cluster.run(&rotate).success();
+        let write = async || volume.write("after", data.clone()).await.is_ok();
+        eventually("a write with the new credentials", write).await;
+        volume.close().await.unwrap();
+        let reader = open(&cluster).await;
+        assert!(reader.read("after").await.unwrap() == data);
+        reader.close().await.unwrap();
+    });
+}
