@@ -9,7 +9,7 @@ pub(crate) fn data_home() -> Outcome<PathBuf> {
     match (std::env::var_os("XDG_DATA_HOME"), std::env::var_os("HOME")) {
         (Some(data), _) => Ok(Path::new(&data).join("heliofs")),
         (None, Some(home)) => Ok(Path::new(&home).join(".local/share/heliofs")),
-        (None, None) => Err(Failure::usage("HOME is not set").hint("say where: --data-dir DIR")),
+        (None, None) => Err(Failure::usage("HOME is not set").hint("pass --data-dir DIR")),
     }
 }
 

@@ -187,7 +187,7 @@ impl Error {
     pub fn usage(message: impl fmt::Display) -> Self {
         Self::new(message)
             .with_kind(ErrorKind::Usage)
-            .hint("--help shows what can be given")
+            .hint("--help lists the valid arguments")
     }
 
     /// A comparison found differences; scripts tell them from failures by the exit code.
@@ -308,7 +308,7 @@ fn system_hint(kind: io::ErrorKind) -> Option<&'static str> {
         io::ErrorKind::NotFound => "is the path right, and does its directory exist?",
         io::ErrorKind::FileTooLarge => "check that this is the right file",
         io::ErrorKind::StorageFull => "free some space on that disk",
-        io::ErrorKind::ReadOnlyFilesystem => "choose a place that can be written to",
+        io::ErrorKind::ReadOnlyFilesystem => "choose a writable location",
         io::ErrorKind::AlreadyExists => "choose another name, or remove what is there",
         io::ErrorKind::QuotaExceeded => "`heliofs quota list` shows the limits",
         io::ErrorKind::AddrInUse => {
@@ -364,26 +364,26 @@ impl From<ClusterError> for Error {
             ClusterError::Unknown { peer, call, detail } => Self::new(format!(
                 "{peer} did not answer {call}, which may have taken effect ({detail})"
             ))
-            .hint("look with `heliofs status` before trying again"),
+            .hint("check with `heliofs status` before you retry"),
             ClusterError::TokenRefused { peer } => {
                 Self::new(format!("{peer} refused the cluster token"))
-                    .hint("pass the token that the node was started with: --token-file FILE or HELIOFS_TOKEN; of a mirror's source: --mirror-token-file FILE")
+                    .hint("pass the token that the node was started with: --token-file FILE or HELIOFS_TOKEN; for a mirror's source, --mirror-token-file FILE")
             }
             ClusterError::Untrusted { peer, why } => {
                 Self::new(format!("no connection to {peer}: {why}")).hint(why.advice())
             }
             ClusterError::Denied(message) => Self::new(message)
-                .hint("`heliofs admin list token META-URL`, with an admin token, shows what each is good for"),
+                .hint("`heliofs admin list token META-URL`, with an admin token, shows what each token permits"),
             ClusterError::NotFound(message) => {
-                Self::new(message).hint("`heliofs status META-URL` lists what there is")
+                Self::new(message).hint("`heliofs status META-URL` lists what exists")
             }
             // As tonic says that the answer was plain HTTP.
             ClusterError::Invalid(message) if message.starts_with("grpc-status header missing") => {
-                Self::new("a web server answered at this address, and no metadata node")
+                Self::new("a web server responded at this address, but no metadata node")
                     .hint("a META-URL has the port of the nodes' --listen, 7870 by default")
             }
             ClusterError::Invalid(message) => Self::new(message)
-                .hint("`heliofs status META-URL` shows what there is now"),
+                .hint("`heliofs status META-URL` shows the current state"),
             ClusterError::OtherHistory(message) => Self::new(message)
                 .hint("`heliofs status` shows where each volume is now"),
             ClusterError::Trimmed(message) => {
@@ -411,7 +411,7 @@ impl Error {
         Self::new(format!("{shown}: no such file or directory"))
             .with_kind(ErrorKind::NotFound)
             .hint(
-                "a path lies in a mount, or begins at the volume's root after helio://HOST/VOLUME",
+                "give a path on a mount, or a path from the volume's root after helio://HOST/VOLUME",
             )
     }
 
@@ -474,7 +474,7 @@ impl From<ClientError> for Error {
                 Self::new(error).hint("put a valid token into the token file")
             }
             error @ (ClientError::SessionGone(_) | ClientError::Invalid(_)) => Self::new(error)
-                .hint("try again; `heliofs raft status` shows whether the cluster is well"),
+                .hint("try again; `heliofs raft status` shows whether the cluster is healthy"),
         };
         Self {
             kind,
@@ -485,14 +485,14 @@ impl From<ClientError> for Error {
 }
 
 /// Where a bucket's keys are found.
-const KEYS: &str = "keys come from --access-key with HELIOFS_SECRET_KEY or --secret-key-file, or were saved by `heliofs auth`; `heliofs config` shows a volume's";
+const KEYS: &str = "credentials come from --access-key with HELIOFS_SECRET_KEY or --secret-key-file, or were saved by `heliofs auth`; `heliofs config` shows a volume's";
 
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         let kind = ErrorKind::of_store(&error);
         let hint = match &error {
             StoreError::Denied { operation, .. } if operation.contains("key") => {
-                "give what opens this volume: --passphrase-file FILE or HELIOFS_PASSPHRASE; --encrypt-key FILE, whose own passphrase is in HELIOFS_KEY_PASSPHRASE"
+                "give this volume's passphrase or key: --passphrase-file FILE or HELIOFS_PASSPHRASE; --encrypt-key FILE, whose own passphrase is in HELIOFS_KEY_PASSPHRASE"
             }
             StoreError::Denied { detail, .. } => {
                 let message = error.to_string();
@@ -517,9 +517,7 @@ impl From<StoreError> for Error {
             StoreError::NotFound { .. } | StoreError::Invalid(_) => {
                 "is the bucket's address right?"
             }
-            StoreError::Corrupt { .. } => {
-                "`heliofs fsck --level data` names the files that are hit"
-            }
+            StoreError::Corrupt { .. } => "`heliofs fsck --level data` lists the affected files",
         };
         Self::new(&error).with_kind(kind).hint(hint)
     }
@@ -540,9 +538,9 @@ impl From<TlsError> for Error {
     fn from(error: TlsError) -> Self {
         let hint = match &error {
             TlsError::Exposed { path, .. } => return Self::exposed(&error, path),
-            TlsError::Read { .. } => "`heliofs cert` makes such files".to_owned(),
+            TlsError::Read { .. } => "`heliofs cert` creates these files".to_owned(),
             TlsError::Unfit { .. } => {
-                "a certificate goes with the key that it was made for: `heliofs cert` makes both"
+                "the certificate and the private key must match: `heliofs cert` creates both"
                     .to_owned()
             }
         };

@@ -49,31 +49,34 @@ pub(crate) struct Options {
     /// uses the cluster that writes the volume, also after a forced promotion.
     #[arg(value_name = "META-URL")]
     url: String,
-    /// Where to listen for S3 and Swift requests.
+    /// Address to listen on for S3 and Swift requests.
     #[arg(value_name = "ADDR", default_value = "127.0.0.1:9000")]
     address: SocketAddr,
-    /// No change through this gateway.
+    /// Reject all changes.
     #[arg(short, long)]
     read_only: bool,
-    /// A directory that is a bucket, too, beside those of the root.
+    /// Also serve this directory as a bucket, in addition to the directories in the root.
     #[arg(long, value_name = "BUCKET=/DIR", value_parser = parse_share)]
     share: Vec<(String, String)>,
-    /// Whose new files are [default: this process's user and group].
+    /// Owner of new files [default: this process's user and group].
     #[arg(long, value_name = "UID[:GID]", value_parser = parse_owner)]
     owner: Option<(u32, u32)>,
-    /// Requests may name the bucket in front of this domain, as in BUCKET.s3.example.com.
+    /// Accept virtual-hosted-style requests under this domain, as in BUCKET.s3.example.com.
     #[arg(long, value_name = "DOMAIN")]
     domain: Vec<String>,
-    /// Scripts of web pages from there may ask (CORS), as in https://app.example.com; * for all.
+    /// Allow cross-origin requests (CORS) from this origin, such as https://app.example.com, or *
+    /// for any.
     #[arg(long, value_name = "ORIGIN")]
     allow_origin: Vec<axum::http::HeaderValue>,
-    /// Uploads and downloads of more than 1 MiB at once; each takes some 16 MiB of memory. Others wait for 10 s, then get 503.
+    /// Maximum number of concurrent uploads and downloads larger than 1 MiB. Each uses about 16 MiB
+    /// of memory. Further requests wait for 10 s and then get status 503.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
     max_transfers: u32,
-    /// Gets a line of JSON for each request.
+    /// Append one line of JSON per request to this file.
     #[arg(long, value_name = "FILE")]
     access_log: Option<PathBuf>,
-    /// Options of mounts, separated by commas: cache-dir=, cache-size=2G, buffer-size=, proxy-group=, metrics=ADDR, …
+    /// Comma-separated mount options: cache-dir=, cache-size=2G, buffer-size=, proxy-group=,
+    /// metrics=ADDR, …
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     #[command(flatten)]
@@ -117,7 +120,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let listener = TcpListener::bind(options.address)
         .await
         .while_(format_args!("listen at {}", options.address))?;
-    let address = listener.local_addr().while_("look at the own address")?;
+    let address = listener.local_addr().while_("get the listening address")?;
     let scheme = if tls.is_some() { "https" } else { "http" };
     let place = format!("{scheme}://{address}");
     let open = serving.open(regions, place.clone()).await?;
@@ -145,7 +148,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let swift = Swift::new(Arc::clone(&objects), keys.keys(), &volume, scheme);
     let s3 = s3::service(objects, keys.keys(), &options.domain).map_err(Failure::usage)?;
     let log = options.access_log.as_deref().map(access_log).transpose()?;
-    let observer = Observer::new(&registry, log).while_("count requests")?;
+    let observer = Observer::new(&registry, log).while_("register the request metrics")?;
     if json {
         output::line(json!({
             "address": address.to_string(),
@@ -165,7 +168,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     if is_read_only && !open.read_only {
         tokio::spawn(raise_level_once_writable(Arc::clone(&fs)));
     }
-    let entry = Door::new(listener, tls).while_("look at the own address")?;
+    let entry = Door::new(listener, tls).while_("get the listening address")?;
     let routes =
         door::routes_with_readiness(s3, swift, observer, options.allow_origin, Some(open.health));
     let mut serving = tokio::spawn(door::serve(routes, entry, stop.clone()));
@@ -179,7 +182,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     service_manager::tell(service_manager::STOPPING);
     stop.cancel();
     if tokio::time::timeout(STOP_WITHIN, serving).await.is_err() {
-        tracing::warn!("answers under way are broken off");
+        tracing::warn!("aborting the requests in flight");
     }
     fs.stop();
     fs.session().detach().await;
@@ -219,22 +222,24 @@ async fn raise_level(session: &Session) -> Outcome {
     let known = target.cluster.core_level_of_all().await;
     if known < CORE_LEVEL_OBJECTS {
         return Err(Failure::new(format!(
-            "not all metadata nodes know objects (core level {CORE_LEVEL_OBJECTS}), or one does not answer"
+            "not all metadata nodes support objects (feature version {CORE_LEVEL_OBJECTS}), or one does not respond"
         ))
         .hint("upgrade or start them first"));
     }
     let slots = target.cluster.list_slots(Some(&target.volume)).await;
     if !slots.as_ref().is_ok_and(Vec::is_empty) {
         return Err(Failure::new(format!(
-            "the volume has core level {}, and objects need {CORE_LEVEL_OBJECTS}",
+            "the volume has feature version {}, and objects need {CORE_LEVEL_OBJECTS}",
             settings.core_level
         ))
-        .hint(format!("when its mirrors run this release, too: {by_hand}")));
+        .hint(format!(
+            "once its mirrors run this release too, run: {by_hand}"
+        )));
     }
     tracing::info!(
         from = settings.core_level,
         to = CORE_LEVEL_OBJECTS,
-        "the volume's core level is raised"
+        "raising the volume's feature version"
     );
     settings.core_level = CORE_LEVEL_OBJECTS;
     let update = UpdateVolumeRequest {
@@ -264,7 +269,7 @@ fn access_log(path: &Path) -> Outcome<Log> {
             "seconds": line.seconds,
         });
         if let Err(error) = writeln!(file.lock(), "{line}") {
-            tracing::warn!(%error, "the access log has a gap");
+            tracing::warn!(%error, "cannot write to the access log");
         }
     }))
 }

@@ -28,22 +28,24 @@ use crate::target::saved;
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
-    /// META-URL NAME MOUNTPOINT, helio://HOST[,HOST…]/NAME MOUNTPOINT, or NAME MOUNTPOINT with what `heliofs auth` saved. Several
-    /// helio://…/NAME with commas between: the mount stays with the cluster that writes the volume, also after a promotion.
+    /// The volume, as META-URL NAME, as helio://HOST[,HOST…]/NAME, or as a name saved with `heliofs
+    /// auth`. With several comma-separated helio://…/NAME, the mount uses the cluster that writes
+    /// the volume, also after a promotion.
     #[arg(value_name = "META-URL")]
     first: String,
-    /// As above; the MOUNTPOINT when two are given.
+    /// The volume's name, or the mount point if only two arguments are given.
     #[arg(value_name = "NAME")]
     second: String,
-    /// As above.
+    /// The directory to mount on.
     #[arg(value_name = "MOUNTPOINT")]
     third: Option<String>,
-    /// Returns once it is mounted, and serves in the background.
+    /// Run in the background, and return once the volume is mounted.
     #[arg(short = 'd', long)]
     background: bool,
     #[command(flatten)]
     serving: Serving,
-    /// Where to log [default with -d: /var/log/heliofs.log, or ~/.local/state/heliofs/mount.log for users].
+    /// Log to this file [default with -d: /var/log/heliofs.log, or ~/.local/state/heliofs/mount.log
+    /// for other users than root].
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 }
@@ -175,7 +177,7 @@ async fn serve(
     };
     let targets = tokio::select! {
         targets = located => targets,
-        signal = stop.wait() => return Err(Failure::new(format!("ended by {signal} before it was mounted"))),
+        signal = stop.wait() => return Err(Failure::new(format!("interrupted by {signal} before the volume was mounted"))),
     };
     note.url = show_urls(&targets);
     let regions = targets.iter().map(Target::region).collect();

@@ -49,22 +49,25 @@ pub(crate) struct Options {
     /// clusters with commas to follow a forced promotion.
     #[arg(value_name = "META-URL", required = true)]
     volumes: Vec<String>,
-    /// Where to listen for mounts. Whoever has a token of a volume reads its data here.
+    /// Address to listen on for clients. Anyone with an access token for a volume can read its data
+    /// here.
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7880")]
     bind_addr: SocketAddr,
-    /// Keeps what was fetched [default: /var/cache/heliofs-proxy, or ~/.cache/heliofs/proxy for users].
+    /// Directory of the cache [default: /var/cache/heliofs-proxy, or ~/.cache/heliofs/proxy for
+    /// other users than root].
     #[arg(long, value_name = "DIR")]
     disk_folder: Option<PathBuf>,
-    /// Most that is kept: a size, or how full the disk may become.
+    /// Maximum size of the cache, as a size or as the percentage to which the disk may fill.
     #[arg(long, value_parser = parse_quota, default_value = "95%", value_name = "SIZE")]
     disk_quota: Quota,
-    /// Takes no writes instead of the bucket, whatever its group may do. What it has taken before is uploaded.
+    /// Do not accept writes, even if the proxy group has writeback. Writes accepted earlier are
+    /// still uploaded.
     #[arg(long)]
     no_writeback: bool,
-    /// How long a write waits for its upload, while a second proxy has it; at most 1m.
+    /// How long to delay the upload of a write that a second proxy also holds. At most 1m.
     #[arg(long, value_parser = parse_delay, default_value = "0s", value_name = "TIME", conflicts_with = "no_writeback")]
     writeback_delay: Duration,
-    /// Looks whether it could serve, and ends.
+    /// Check that the proxy could serve, then exit.
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -81,13 +84,13 @@ fn parse_delay(text: &str) -> Result<Duration, String> {
 fn parse_quota(text: &str) -> Result<Quota, String> {
     let Some(percent) = text.strip_suffix('%') else {
         return match units::parse_large_size(text)? {
-            0 => Err("a proxy that keeps nothing is of no use".to_owned()),
+            0 => Err("the cache size must be greater than 0".to_owned()),
             bytes => Ok(Quota::Bytes(bytes)),
         };
     };
     match percent.parse() {
         Ok(percent @ 1..=100) => Ok(Quota::Percent(percent)),
-        _ => Err("a part of the disk is 1% to 100%".to_owned()),
+        _ => Err("the percentage must be from 1% to 100%".to_owned()),
     }
 }
 
@@ -113,7 +116,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let listener = TcpListener::bind(options.bind_addr)
         .await
         .while_(format_args!("listen at {}", options.bind_addr))?;
-    let address = listener.local_addr().while_("look at the own address")?;
+    let address = listener.local_addr().while_("get the listening address")?;
     let names: Vec<String> = served.volumes().iter().map(|it| it.name.clone()).collect();
     if json {
         output::line(json!({
@@ -154,7 +157,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
         tasks: TaskTracker::new(),
     };
     served.0.iter().try_for_each(|it| it.start(&uploaders))?;
-    let door = Door::new(listener, tls).while_("look at the own address")?;
+    let door = Door::new(listener, tls).while_("get the listening address")?;
     let mut serving = tokio::spawn(server.serve(door, stop.clone()));
     let signal = tokio::select! {
         ended = &mut serving => {
@@ -170,7 +173,7 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let drained = uploaders.drain(&mut signals, &folder).await;
     stop.cancel();
     if tokio::time::timeout(STOP_WITHIN, serving).await.is_err() {
-        tracing::warn!("answers under way are broken off; mounts ask the bucket");
+        tracing::warn!("aborting the requests in flight; clients fall back to the bucket");
     }
     drained
 }
@@ -212,7 +215,7 @@ impl Uploaders {
                 show_size(bytes)
             ))
             .hint(format!(
-                "keep {}, and start the proxy again: it goes on with them",
+                "keep {}, and restart the proxy, which resumes the uploads",
                 folder.display()
             ))),
         }
@@ -228,7 +231,7 @@ fn open(
     let server = Server::open(folder, quota, registry).map_err(|error| {
         let shown = folder.display();
         Failure::new(format!("cannot use {shown} as the disk folder: {error}"))
-            .hint("--disk-folder names one that this proxy alone uses")
+            .hint("set --disk-folder to a directory that only this proxy uses")
     })?;
     server.set_volumes(served.volumes());
     server.set_readiness(served.clone());

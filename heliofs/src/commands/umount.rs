@@ -22,18 +22,20 @@ use crate::target::mounts::{self, MountNote};
 pub(crate) struct Options {
     /// Where it is mounted.
     mount_point: PathBuf,
-    /// Aborts what hangs, also while files are open, and gives up what can't be stored within 10 s; names these files.
+    /// Unmount even if operations hang or files are open. Data that cannot be flushed within 10 s
+    /// is discarded, and the affected files are listed.
     #[arg(short, long)]
     force: bool,
-    /// Hides it now; it ends when the last file is closed and everything is stored.
+    /// Detach the mount now. Its process exits once the last file is closed and all data is
+    /// flushed.
     #[arg(short, long)]
     lazy: bool,
-    /// Everything has to be in the bucket. Without it a mount with --writeback leaves what the bucket doesn't take on its disk
-    /// for the next mount.
+    /// Require all data to be in the bucket. Otherwise a mount with --writeback leaves data that it
+    /// cannot upload on local disk for the next mount.
     #[arg(long, conflicts_with_all = ["force", "lazy"])]
     flush: bool,
-    /// How long to try to store everything, after which the volume stays mounted; then, how long to wait for the mount's process
-    /// to end.
+    /// How long to try to flush all data; if that fails, the volume stays mounted. The same time is
+    /// then allowed for the mount's process to exit.
     #[arg(long, value_parser = crate::show::units::parse_duration, default_value = "60s", value_name = "TIME")]
     timeout: Duration,
 }
@@ -79,7 +81,7 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     });
     if options.flush && notes.is_empty() {
         return Err(Failure::new(format!(
-            "no process is known that serves {}, so that it can't be told to store everything first",
+            "cannot find the process that serves {}, so it cannot be told to flush first",
             mount_point.display()
         ))
         .hint("unmount it as the user who mounted it"));
@@ -151,15 +153,15 @@ fn store(note: &MountNote, options: &Options, json: bool) -> Outcome<bool> {
             not_stored(&answer.missing)
         ))
         .hint(format_args!(
-            "it goes on trying{}; --force unmounts it and gives up what can't be stored",
+            "the mount keeps retrying{}; --force unmounts it and discards the unflushed data",
             see_log(note)
         ))),
         Err(error) if control::takes_none(&error) => Ok(false),
         Err(error) => Err(Failure::new(format!(
-            "{shown} stays mounted: process {}, which serves it, does not say that everything is stored: {error}",
+            "{shown} stays mounted: process {}, which serves it, did not confirm that all data is flushed: {error}",
             note.pid
         ))
-        .hint("if it hangs, --force ends it, and what was not stored is lost")),
+        .hint("if it hangs, --force stops it, and unflushed data is lost")),
     }
 }
 
@@ -171,7 +173,7 @@ fn give_up(note: &MountNote) -> bool {
     match control::ask(note, question) {
         Ok(_) => true,
         Err(error) => {
-            tracing::debug!(pid = note.pid, %error, "the mount is not told that it ends by force");
+            tracing::debug!(pid = note.pid, %error, "cannot notify the mount of the forced unmount");
             // One that takes no questions is of an earlier build, or ends already.
             control::takes_none(&error)
         }
@@ -201,7 +203,7 @@ fn end(note: &MountNote) -> Outcome {
         return Ok(());
     }
     eprintln!(
-        "process {} hangs and is killed: what it had not stored is lost",
+        "process {} hangs and is killed: its unflushed data is lost",
         note.pid
     );
     let pid = Pid::from_raw(note.pid.cast_signed());
@@ -219,15 +221,15 @@ fn wait(note: &MountNote, timeout: Duration) -> Outcome {
     let what = match control::ask(note, Question::MISSING) {
         Ok(answer) if answer.missing.is_empty() => "files in it are open".to_owned(),
         Ok(answer) => not_stored(&answer.missing),
-        Err(_) => "it may be storing data, or files in it are open".to_owned(),
+        Err(_) => "it may be flushing data, or files in it are open".to_owned(),
     };
     Err(Failure::new(format!(
-        "{} is unmounted, but process {} has not ended within {timeout:?}: {what}",
+        "{} is unmounted, but process {} has not exited within {timeout:?}: {what}",
         note.mount_point.display(),
         note.pid,
     ))
     .hint(format_args!(
-        "it goes on until everything is stored{}",
+        "it keeps running until all data is flushed{}",
         see_log(note)
     )))
 }
@@ -266,7 +268,7 @@ fn unmount(mount_point: &Path, options: &Options) -> Outcome {
             }
         }
         Err(Errno::EBUSY) => Err(Failure::new(format!("{shown} is in use")).hint(format!(
-            "`fuser -vm {shown}` shows by whom; --lazy unmounts once it is free"
+            "`fuser -vm {shown}` lists the processes that use it; --lazy unmounts once it is free"
         ))),
         Err(Errno::EINVAL) => Err(Failure::new(format!("{shown} is not a mount point"))
             .hint("`heliofs status META-URL` lists the mounts of a cluster, mount(8) those of this machine")),

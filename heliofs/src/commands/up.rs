@@ -31,13 +31,14 @@ const VOLUME: &str = "local";
 /// Everything has a default.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Holds metadata, objects and the token [default: ~/.local/share/heliofs].
+    /// Directory for the metadata, the objects and the access token [default:
+    /// ~/.local/share/heliofs].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Where to mount; created if missing.
+    /// The mount point. It is created if it is missing.
     #[arg(long, default_value = "heliofs", value_name = "DIR")]
     mount: PathBuf,
-    /// Where the metadata node listens; other mounts may join. Port 0 picks one.
+    /// Address of the metadata node, which other mounts can use too. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:0", value_name = "ADDR")]
     listen: SocketAddr,
     #[command(flatten)]
@@ -62,7 +63,7 @@ pub(crate) fn run(options: &Options, json: bool, verbose: u8) -> Outcome {
     }
     let outcome = runtime(service_threads())?.block_on(serve(options, &data_dir, log_file, json));
     if created && let Err(error) = std::fs::remove_dir(&options.mount) {
-        tracing::debug!(%error, "the mount point stays");
+        tracing::debug!(%error, "cannot remove the mount point");
     }
     outcome
 }
@@ -131,7 +132,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
             output::line(json!({ "ready": { "mount_point": note.mount_point, "url": note.url, "token_file": token_file } }))?;
         } else {
             output::line(format_args!(
-                "heliofs is mounted at {}\ndata lies in {}; Ctrl-C unmounts and stops\n\
+                "heliofs is mounted at {}\ndata is stored in {}; Ctrl-C unmounts and stops\n\
                  other mounts join with: heliofs mount {} DIRECTORY --token-file {}",
                 note.mount_point.display(),
                 data_dir.display(),
@@ -143,12 +144,12 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
             ended = finish(&mounted, &control, &mut stop) => ended.inspect_err(|failure| note.leave_end(failure)),
             // The mount goes with the future that held it: without its node it could only hang.
             why = node.failed() => Err(Failure::new(format!("the metadata node stopped: {why}"))
-                .hint("what was synced lies in the data directory; the log says which record or file is damaged")),
+                .hint("synced data is in the data directory; the log says which record or file is damaged")),
         }
     }
     .await;
     let stopped = node.shutdown().await;
-    outcome.and(stopped.while_("stop the metadata node in order"))
+    outcome.and(stopped.while_("stop the metadata node cleanly"))
 }
 
 /// Creates the volume at the first start.

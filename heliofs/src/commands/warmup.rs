@@ -27,10 +27,10 @@ const SHOWN: usize = 10;
 /// What to read.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Files and directories in mounts.
+    /// Files and directories on heliofs mounts.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Files read at once.
+    /// Number of files to read in parallel.
     #[arg(long, default_value_t = 16, value_name = "N")]
     threads: usize,
 }

@@ -137,7 +137,7 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
                 .args(["-i", "--options-mode", "ignore", "-o", &options])
                 .arg(directory)
                 .exec();
-            Err(Failure::new(format!("mount can't be run: {error}")))
+            Err(Failure::new(format!("cannot run mount: {error}")))
         }
         // `mount -a` can't tell: the kernel knows the volume by another name than fstab.
         ([volume, directory], None) if is_mounted(volume, directory)? => Ok(None),

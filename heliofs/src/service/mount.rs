@@ -28,7 +28,7 @@ pub(crate) async fn finish(mounted: &Mounted, control: &Control, stop: &mut Stop
     };
     tokio::select! {
         ended = ended => ended.map_err(|error| {
-            Failure::new(error).hint("the mount's log names all files, and says why they could not be stored")
+            Failure::new(error).hint("the mount's log names all files, and says why they could not be flushed")
         }),
         never = control.answer(mounted) => match never {},
         never = known_nodes::keep_saving() => match never {},

@@ -59,7 +59,7 @@ impl Listener for Door {
                 }
                 Some(Err(error)) => {
                     // Open files are short, say: a moment later there may be one.
-                    tracing::warn!(%error, "a connection was not taken");
+                    tracing::warn!(%error, "cannot accept a connection");
                     sleep(ACCEPT_REST).await;
                 }
                 // A listener has no end.
@@ -103,7 +103,7 @@ pub(crate) async fn start(
     let listener = TcpListener::bind(listen)
         .await
         .while_(format_args!("listen for metrics at {listen}"))?;
-    let door = Door::new(listener, tls).while_("look at the metrics' address")?;
+    let door = Door::new(listener, tls).while_("get the metrics address")?;
     let address = door.address;
     let exposed = Arc::new(exposed);
     let for_metrics = Arc::clone(&exposed);

@@ -16,22 +16,25 @@ use crate::target::saved;
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct BucketAccess {
-    /// Where the volume's bucket is, seen from here [default: as the metadata cluster says].
+    /// Address of the volume's bucket from this machine [default: the address that the metadata
+    /// cluster has].
     #[arg(long, value_name = "BUCKET")]
     bucket: Option<String>,
-    /// Its access key, or HELIOFS_ACCESS_KEY.
+    /// The bucket's access key, or set HELIOFS_ACCESS_KEY.
     #[arg(long, value_name = "KEY")]
     access_key: Option<String>,
-    /// Its secret key; better HELIOFS_SECRET_KEY, since everybody on this machine can read the process list.
+    /// The bucket's secret key. Prefer HELIOFS_SECRET_KEY, because every user of this machine can
+    /// read the process list.
     #[arg(long, value_name = "KEY")]
     secret_key: Option<String>,
-    /// In a mirror region with a bucket of its own: where the source region's bucket is, seen from here.
+    /// At a mirror with a replica bucket: the address of the source bucket from this machine.
     #[arg(long, value_name = "BUCKET")]
     bucket2: Option<String>,
-    /// The access key of the source region's bucket, or HELIOFS_ACCESS_KEY2. Keys that may only read are enough.
+    /// The source bucket's access key, or set HELIOFS_ACCESS_KEY2. Read-only credentials are
+    /// enough.
     #[arg(long, value_name = "KEY")]
     access_key2: Option<String>,
-    /// The secret key of the source region's bucket; better HELIOFS_SECRET_KEY2.
+    /// The source bucket's secret key. Prefer HELIOFS_SECRET_KEY2.
     #[arg(long, value_name = "KEY")]
     secret_key2: Option<String>,
     /// What is said of the source region's bucket was saved before, and not typed now.

@@ -16,7 +16,8 @@ use crate::target::{known_nodes, saved};
 /// How a cluster is reached.
 #[derive(Args, Clone, Default, Debug)]
 pub(crate) struct Access {
-    /// The cluster's token, before any other; better --token-file or HELIOFS_TOKEN, since everybody on this machine can read the process list.
+    /// The access token. It overrides all other sources. Prefer --token-file or HELIOFS_TOKEN,
+    /// because every user of this machine can read the process list.
     // By the variable a mount tells the process in the background.
     #[arg(
         long,
@@ -25,10 +26,13 @@ pub(crate) struct Access {
         hide_env = true
     )]
     pub(crate) token: Option<String>,
-    /// File with the cluster token (for several clusters: or one a line), readable by its owner only. Else: HELIOFS_TOKEN, ~/.config/heliofs/token, /etc/heliofs/token.
+    /// File with the access token, readable by its owner only. For several clusters it may hold one
+    /// token per line. Otherwise HELIOFS_TOKEN, ~/.config/heliofs/token and /etc/heliofs/token are
+    /// tried in this order.
     #[arg(long, value_name = "FILE", env = "HELIOFS_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// File with the CAs of all clusters that are named, in PEM: connects with TLS only, and checks who answers.
+    /// File with the CA certificates (PEM) of all named clusters. Connections then use TLS only and
+    /// verify the server.
     #[arg(long, value_name = "FILE", env = "HELIOFS_TLS_CA")]
     pub(crate) tls_ca: Option<PathBuf>,
 }

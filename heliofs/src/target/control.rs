@@ -92,7 +92,7 @@ impl Control {
             Ok(listener)
         });
         if let Err(error) = &listener {
-            tracing::warn!(path = %path.display(), %error, "`heliofs umount` can't ask this mount to store everything first");
+            tracing::warn!(path = %path.display(), %error, "`heliofs umount` cannot ask this mount to flush first");
         }
         Self {
             listener: listener.ok(),
@@ -111,7 +111,7 @@ impl Control {
                     Err(error) => Err(error),
                 };
                 if let Err(error) = answered {
-                    tracing::debug!(%error, "a question was not answered");
+                    tracing::debug!(%error, "cannot respond to a control request");
                 }
             });
             answered.await;

@@ -72,7 +72,7 @@ pub(crate) fn save() {
             Ok(()) => kept.saved = now,
             Err(failure) => tracing::warn!(
                 why = failure.message(),
-                "where the metadata nodes are now can't be saved"
+                "cannot save the current addresses of the metadata nodes"
             ),
         }
     }

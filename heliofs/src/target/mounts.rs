@@ -38,7 +38,7 @@ impl Drop for Noted {
     fn drop(&mut self) {
         // A note without a process is ignored by readers, so that a failure here costs nothing.
         if let Err(error) = fs::remove_file(&self.0) {
-            tracing::debug!(path = %self.0.display(), %error, "the mount's note was not removed");
+            tracing::debug!(path = %self.0.display(), %error, "cannot remove the mount's state file");
         }
     }
 }
@@ -65,7 +65,7 @@ impl MountNote {
         // One process may serve one mount only, so that the process id names the note.
         let path = directory.join(format!("{}.json", self.pid));
         let part = directory.join(format!(".{}.part", self.pid));
-        let text = serde_json::to_vec(self).while_("encode the mount's note")?;
+        let text = serde_json::to_vec(self).while_("encode the mount's state file")?;
         fs::write(&part, text).while_(format_args!("write {}", part.display()))?;
         fs::rename(&part, &path).while_(format_args!("write {}", path.display()))?;
         Ok(Noted(path))
@@ -90,7 +90,7 @@ impl MountNote {
     pub(crate) fn leave_end(&self, failure: &Failure) {
         let path = self.end();
         if let Err(error) = fs::write(&path, failure.to_json().to_string()) {
-            tracing::warn!(path = %path.display(), %error, "nobody is told how the mount ended");
+            tracing::warn!(path = %path.display(), %error, "cannot record the mount's exit status");
         }
     }
 
@@ -163,7 +163,9 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
                 fs::remove_file(note.socket()).ok();
                 fs::remove_file(&path).ok();
             }
-            Err(error) => tracing::warn!(path = %path.display(), %error, "not a note of a mount"),
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "not a mount's state file")
+            }
         }
     }
     Ok(notes)

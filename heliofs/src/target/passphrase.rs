@@ -21,12 +21,14 @@ const KEY_VARIABLE: &str = "HELIOFS_KEY_PASSPHRASE";
 /// How the passphrase or the key is given.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PassphraseSource {
-    /// File with the passphrase of an encrypted volume, readable by its owner only. Else: HELIOFS_PASSPHRASE.
+    /// File with the passphrase of an encrypted volume, readable by its owner only. Otherwise
+    /// HELIOFS_PASSPHRASE is used.
     #[arg(long, value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
-    /// File with an RSA key in PEM, or an age key (X25519), that the volume's key is wrapped for, instead of a passphrase: the
-    /// private key or age identity, readable by its owner only (the passphrase that an RSA key may have itself:
-    /// HELIOFS_KEY_PASSPHRASE); to format, the public key or age recipient is enough.
+    /// File with the RSA key (PEM) or age key (X25519) that wraps the volume's key, instead of a
+    /// passphrase. It holds the private key or age identity and must be readable by its owner only.
+    /// If an RSA key has its own passphrase, set HELIOFS_KEY_PASSPHRASE. To format a volume, the
+    /// public key or age recipient is enough.
     #[arg(
         long,
         visible_alias = "encrypt-rsa-key",

@@ -30,7 +30,7 @@ pub(crate) struct Saved {
 pub(crate) fn directory() -> Outcome<PathBuf> {
     let config = config_directory().ok_or_else(|| {
         Failure::new("this user has no home directory")
-            .hint("names of volumes are saved there; XDG_CONFIG_HOME names another place")
+            .hint("volume names are saved there; set XDG_CONFIG_HOME to use another directory")
     })?;
     Ok(config.join("auth"))
 }

@@ -159,9 +159,9 @@ impl BucketAccess {
         let Some(second) = second else {
             return match self.requires_second {
                 true => Err(Error::usage(
-                    "--bucket2 and its keys are for mirrors with a bucket of their own, and this volume has one bucket",
+                    "--bucket2 and its credentials are for mirrors with a replica bucket, and this volume has one bucket",
                 )
-                .hint("`heliofs mirror bucket` gives a mirror a bucket of its own")),
+                .hint("`heliofs mirror bucket` gives a mirror a replica bucket")),
                 false => Ok((first, None)),
             };
         };

@@ -40,18 +40,21 @@ impl CopyMetrics {
             let gauge =
                 IntGauge::with_opts(opts).expect("names are literals that prometheus accepts");
             if let Err(error) = registry.register(Box::new(gauge.clone())) {
-                tracing::warn!(name, %error, "a metric is not shown");
+                tracing::warn!(name, %error, "cannot register a metric");
             }
             gauge
         };
         Self {
-            segments: gauge("segments_total", "Segments copied into the region's bucket"),
-            bytes: gauge("bytes_total", "Bytes copied into the region's bucket"),
+            segments: gauge("segments_total", "Segments copied to the replica bucket"),
+            bytes: gauge("bytes_total", "Bytes copied to the replica bucket"),
             pulled: gauge("pulled_bytes_total", "Bytes read from the source region"),
-            bad: gauge("bad_segments_total", "Segments that could not be had"),
+            bad: gauge(
+                "bad_segments_total",
+                "Segments that could not be read from the source bucket",
+            ),
             waiting: gauge(
                 "waiting_segments",
-                "Missing segments that others copy, or that wait",
+                "Missing segments that are queued or being copied by another client",
             ),
         }
     }
@@ -130,13 +133,13 @@ pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
         Ok(Err(error @ StoreError::AlreadyExists { .. })) => Err(Error::new(format!(
             "the second bucket is not the source's: {error}"
         ))
-        .hint("--bucket2 says where the source's bucket is, seen from here")),
+        .hint("--bucket2 sets the address of the source bucket from this machine")),
         Ok(Err(error)) => {
-            tracing::warn!(%error, "the source's bucket can't be read now");
+            tracing::warn!(%error, "cannot read the source bucket at the moment");
             Ok(())
         }
         Err(_) => {
-            tracing::warn!("the source's bucket does not answer now");
+            tracing::warn!("the source bucket does not respond at the moment");
             Ok(())
         }
     }

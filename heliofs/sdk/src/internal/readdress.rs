@@ -126,16 +126,16 @@ pub async fn follow(
         stop_if_left(&open, &in_use.0, &welcome.prefix).await;
         let taken = take_up(&access, &open, &now, &welcome.prefix);
         let taken = tokio::time::timeout(REACHED_WITHIN, taken).await;
-        match taken.unwrap_or_else(|_| Err(Error::new("it does not answer"))) {
+        match taken.unwrap_or_else(|_| Err(Error::new("it does not respond"))) {
             Ok(reached) => {
                 tracing::info!(
                     bucket = now.0.bucket,
-                    "the bucket has another address or other keys"
+                    "the bucket has a new address or new credentials"
                 );
                 if reached.0.access_key != now.0.access_key {
                     tracing::warn!(
                         access_key = reached.0.access_key,
-                        "this process keeps the keys that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
+                        "this process keeps the credentials that it was given by flag, HELIOFS_ACCESS_KEY or `heliofs auth`"
                     );
                 }
                 (in_use, said) = (reached, now);
@@ -143,7 +143,7 @@ pub async fn follow(
             // Asked again at the next look.
             Err(failure) => tracing::warn!(
                 why = failure.message(),
-                "the bucket's new address or keys do not work from here; the old ones stay in use"
+                "the bucket's new address or credentials do not work from here; the old ones stay in use"
             ),
         }
     }
@@ -158,7 +158,7 @@ async fn stop_if_left(open: &Open, now: &StorageConfig, prefix: &str) {
     // Where nothing can be read nothing is stored either.
     if let Ok(Ok(Some(to))) = tokio::time::timeout(REACHED_WITHIN, asked).await {
         let why = format!(
-            "the volume's objects are in {to} now, which can't be reached from here as this was started"
+            "the volume's objects are in {to} now, which can't be reached from here with this process's settings"
         );
         tracing::warn!(bucket = now.bucket, to, "the volume has left its bucket");
         open.own.iter().for_each(|reach| reach.leave(&why));

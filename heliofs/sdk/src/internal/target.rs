@@ -66,8 +66,9 @@ pub fn token_for_each(tokens: Vec<Token>, count: usize) -> Result<Vec<Token>> {
         1 => Ok(vec![tokens[0].clone(); count]),
         given if given == count => Ok(tokens),
         given => Err(
-            Error::usage(format!("{given} tokens were given for {count} clusters"))
-                .hint("one for all, or one a line in the order of the clusters"),
+            Error::usage(format!("{given} tokens were given for {count} clusters")).hint(
+                "give one token for all clusters, or one per line in the order of the clusters",
+            ),
         ),
     }
 }

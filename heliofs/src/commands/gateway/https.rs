@@ -10,13 +10,14 @@ use crate::show::failure::Outcome;
 
 #[derive(Args)]
 pub(super) struct Options {
-    /// The gateway's certificate in PEM, those between it and its CA behind it. Then TLS is taken beside clear text.
+    /// The gateway's TLS certificate (PEM), followed by any intermediate certificates. Plaintext is
+    /// still accepted unless you set --tls-required.
     #[arg(long, value_name = "FILE")]
     tls_cert: Option<PathBuf>,
-    /// The certificate's key [default: as --tls-cert, ending in .key].
+    /// The certificate's private key [default: the path of --tls-cert with the extension .key].
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Refuses clear text.
+    /// Reject plaintext connections.
     #[arg(long, requires = "tls_cert")]
     tls_required: bool,
 }

@@ -67,7 +67,7 @@ impl OfTokens {
             // The gateway's token is for its volume alone.
             Err(ClusterError::Denied(_)) => self.tokens.clear(),
             Err(error) => {
-                tracing::warn!(%error, "cannot tell which tokens there are; those that are known stay in use");
+                tracing::warn!(%error, "cannot list the access tokens; the known ones stay in use");
             }
         }
         let read_only = self.read_only || !may_write(session);

@@ -41,7 +41,7 @@ impl Keeper for OfCluster {
                     | ClusterError::NotFound(_),
                 ) => Some(Right::Nothing),
                 Err(error) => {
-                    tracing::warn!(volume = self.volume, %error, "cannot tell whether a mount's token is good");
+                    tracing::warn!(volume = self.volume, %error, "cannot verify a client's access token");
                     None
                 }
             }

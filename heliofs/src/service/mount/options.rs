@@ -23,7 +23,7 @@ use crate::target::passphrase::PassphraseSource;
 pub(crate) enum Atime {
     /// Never.
     Noatime,
-    /// When it was older than the last change, or than a day.
+    /// If the access time is older than the last change, or than a day.
     Relatime,
     /// Always.
     Strictatime,
@@ -32,33 +32,34 @@ pub(crate) enum Atime {
 /// What a mount of a mirror shows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub(crate) enum MirrorRead {
-    /// What is applied.
+    /// The latest state that the mirror has applied.
     Latest,
-    /// What the region's own bucket has all of.
+    /// The latest state whose objects are all in the replica bucket.
     Complete,
 }
 
 /// Settings of a mount.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Serving {
-    /// Options by name, separated by commas: ro, noatime, cache-size=2G, …
+    /// Comma-separated mount options, as in fstab: ro, noatime, cache-size=2G, …
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
-    /// No change through this mount.
+    /// Mount read-only.
     #[arg(short, long)]
     pub(crate) read_only: bool,
-    /// Keeps what was read and written on local disk [default: /var/cache/heliofs, or ~/.cache/heliofs/blocks for users]. Several,
-    /// separated by colons or given again, share it: one for each disk.
+    /// Directory of the disk cache for data that was read or written [default: /var/cache/heliofs,
+    /// or ~/.cache/heliofs/blocks for other users than root]. To spread the cache over several
+    /// disks, separate directories with colons or repeat the flag.
     #[arg(long, value_name = "DIR", value_delimiter = ':')]
     pub(crate) cache_dir: Vec<PathBuf>,
-    /// Most that the disk cache may take. 0: no disk cache.
+    /// Maximum size of the disk cache. 0 disables it.
     #[arg(long, value_parser = units::parse_large_size, default_value = "20G", value_name = "SIZE")]
     pub(crate) cache_size: u64,
-    /// Memory for data on its way to and from the bucket.
+    /// Memory for buffering reads from and writes to the bucket.
     #[arg(long, value_parser = units::parse_large_size, default_value = "300M", value_name = "SIZE")]
     pub(crate) buffer_size: u64,
-    /// How long the bucket is tried before a read, fsync or close fails with EIO; data that was not stored is kept and tried
-    /// again. At least 1s.
+    /// How long requests to the bucket are retried before a read, fsync or close fails with EIO.
+    /// Unflushed data is kept and retried. At least 1s.
     #[arg(long, value_parser = parse_io_timeout, default_value = "30s", value_name = "TIME")]
     pub(crate) io_timeout: Duration,
     /// close waits until the file's data is in the bucket and committed. By default it may return
@@ -66,91 +67,96 @@ pub(crate) struct Serving {
     /// be uploaded in about a second.
     #[arg(long)]
     pub(crate) close_sync: bool,
-    /// Every create, mkdir, rename and unlink waits until it is on the disks of a majority. Without it those in directories that
-    /// this mount made, or is busy in and alone with, are answered at once and follow within milliseconds, in order; fsync
-    /// of any file or directory waits for them, and so does whoever looks.
+    /// Make every create, mkdir, rename and unlink wait until a majority of the nodes has it on
+    /// disk. By default, such operations are acknowledged before they commit in directories that
+    /// this mount created or is the only busy user of. They commit in order within milliseconds. An
+    /// fsync of any file or directory waits for them, and so does access from another client.
     #[arg(long)]
     pub(crate) dir_sync: bool,
-    /// fsync returns once the data is on this machine's disk, in the first cache directory; it follows to the bucket in the
-    /// background, also after a crash, when the volume is mounted again with the same cache directory. Until then, if this mount
-    /// dies, others see what was stored before.
+    /// Let fsync return once the data is staged on local disk, in the first cache directory. It is
+    /// uploaded in the background, also after a crash if you mount the volume again with the same
+    /// cache directory. If this mount dies, other clients see the last committed version until
+    /// then.
     #[arg(long)]
     pub(crate) writeback: bool,
-    /// With --writeback: how long staged data may wait before it is uploaded, if no other mount asks for it.
+    /// With --writeback: how long staged data may wait for its upload unless another client asks
+    /// for it.
     #[arg(long, value_parser = parse_upload_delay, default_value = "0s", value_name = "TIME")]
     pub(crate) upload_delay: Duration,
-    /// With --writeback: how long other mounts wait for a file with staged data while the bucket takes nothing. After that they see
-    /// what was stored before, and a write of theirs rejects the staged data. By default they never see old content.
+    /// With --writeback: how long other clients wait for a file with staged data while the bucket
+    /// accepts no uploads. After that they see the last committed version, and a write of theirs
+    /// causes the staged data to be rejected. By default they never see stale content.
     #[arg(long, value_parser = parse_recall_wait, value_name = "TIME")]
     pub(crate) recall_wait: Option<Duration>,
-    /// Written data is stored after this time, if nobody asks for it earlier.
+    /// Flush buffered writes after this time at the latest.
     #[arg(long, value_parser = parse_flush_age, default_value = "1s", value_name = "TIME")]
     pub(crate) flush_age: Duration,
-    /// When reading changes access times.
+    /// When reads update access times.
     #[arg(long, value_enum, default_value = "noatime")]
     pub(crate) atime: Atime,
-    /// The set-user-ID and set-group-ID bits of programs count for nothing here.
+    /// Ignore the set-user-ID and set-group-ID bits of programs.
     #[arg(long = "nosuid")]
     pub(crate) no_suid: bool,
-    /// Device files can't be opened here.
+    /// Do not allow opening device files.
     #[arg(long = "nodev")]
     pub(crate) no_dev: bool,
-    /// Programs can't be run from here.
+    /// Do not allow running programs.
     #[arg(long = "noexec")]
     pub(crate) no_exec: bool,
-    /// Symbolic links are shown, and not followed.
+    /// Do not follow symbolic links.
     #[arg(long = "nosymfollow")]
     pub(crate) no_symfollow: bool,
-    /// Threads that talk to the kernel [default: one a core, 2 to 8].
+    /// Number of threads that serve FUSE requests [default: one per core, from 2 to 8].
     #[arg(long, value_name = "N")]
     pub(crate) threads: Option<usize>,
-    /// Others than the user who mounts may use it; root's mounts allow that anyway.
+    /// Allow other users to access the mount. Mounts by root always do.
     #[arg(long)]
     pub(crate) allow_other: bool,
-    /// Bytes per second to the bucket at most. 0: no limit.
+    /// Maximum upload rate in bytes per second. 0 means no limit.
     #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
     pub(crate) upload_limit: u64,
-    /// Bytes per second from the bucket, or from both, at most. 0: no limit.
+    /// Maximum download rate in bytes per second, over both buckets of a mirror. 0 means no limit.
     #[arg(long, value_parser = units::parse_large_size, default_value = "0", value_name = "SIZE")]
     pub(crate) download_limit: u64,
-    /// Proxies near to this mount, HOST:PORT separated by commas, which are asked before the bucket. HOST:PORT=2 takes twice as much as
-    /// the others. All mounts should name the same ones [default: the nearest of the volume's groups, see `heliofs admin`].
+    /// Nearby proxies to ask before the bucket, as comma-separated HOST:PORT. HOST:PORT=2 gives a
+    /// proxy twice the share of the others. All mounts should name the same proxies [default: the
+    /// nearest of the volume's proxy groups; see `heliofs admin`].
     #[arg(long, value_name = "ADDR", value_delimiter = ',')]
     pub(crate) proxy_group: Vec<MemberName>,
-    /// Reads from the bucket alone, also if the volume has proxy groups.
+    /// Read directly from the bucket, even if the volume has proxy groups.
     #[arg(long, conflicts_with = "proxy_group")]
     pub(crate) no_proxy_group: bool,
     /// Follow promotions without a remount: become writable when this mirror is promoted, and move to the new source when this
     /// cluster hands the volume over. The token must be valid in both clusters.
     #[arg(long)]
     pub(crate) follow_promotion: bool,
-    /// At a mirror with a bucket of its own: both buckets are checked against the metadata this long after the last check, by
-    /// whichever mount or worker comes first. What is missing is copied again, or put back at the source if the keys allow it.
-    /// 0s: not by this mount.
+    /// At a mirror with a replica bucket: the time between checks of both buckets against the
+    /// metadata, by whichever mount or worker comes first. Missing objects are copied again, or
+    /// restored at the source if the credentials allow it. 0s leaves the checks to other clients.
     #[arg(long, value_parser = units::parse_duration, default_value = "7d", value_name = "TIME")]
     pub(crate) sync_interval: Duration,
-    /// While no metadata node answers, or none leads (of any cluster that is named), waits for so long: for machines that start together
-    /// with the cluster. 60s when mount(8) mounts it.
+    /// How long to wait until every named cluster responds and has a leader. Use it on machines
+    /// that boot together with the cluster. The default is 60s under mount(8).
     #[arg(long, value_parser = units::parse_duration, default_value = "0s", value_name = "TIME")]
     pub(crate) wait_for_cluster: Duration,
-    /// Part of the cache's file system that stays free, 0.0 to 1.0.
+    /// Fraction of the cache's file system to keep free, from 0.0 to 1.0.
     #[arg(long, default_value_t = 0.1, value_name = "RATIO", value_parser = parse_ratio)]
     pub(crate) free_space_ratio: f64,
-    /// Leaves deleting dead objects, compaction and expiry of the trash to other mounts.
+    /// Leave garbage collection, compaction and trash expiry to other clients.
     #[arg(long)]
     pub(crate) no_bgjob: bool,
-    /// Time between two looks for sparse objects to compact.
+    /// Time between searches for sparse objects to compact.
     #[arg(long, value_parser = units::parse_positive_duration, default_value = "60s", value_name = "TIME")]
     pub(crate) compact_interval: Duration,
-    /// Of a mirror with a bucket of its own: shows the latest state, of which objects may have to come from the source's bucket, or
-    /// the latest of which its own bucket has all.
+    /// At a mirror with a replica bucket: show the latest state, which may need objects from the
+    /// source bucket, or the latest state that is complete in the replica bucket.
     #[arg(long, value_enum, default_value = "latest", value_name = "STATE")]
     pub(crate) mirror_read: MirrorRead,
     #[command(flatten)]
     pub(crate) buckets: BucketAccess,
     #[command(flatten)]
     pub(crate) passphrase: PassphraseSource,
-    /// Serves /metrics and /ready here.
+    /// Serve /metrics and /ready on this address.
     #[arg(long, value_name = "ADDR")]
     pub(crate) metrics: Option<SocketAddr>,
 }
@@ -455,9 +461,7 @@ impl Serving {
 fn parse_io_timeout(text: &str) -> Result<Duration, String> {
     let timeout = units::parse_duration(text)?;
     if timeout < IO_TIMEOUT_MIN {
-        return Err(
-            "less than 1s: a bucket that is only slow would look like one that is gone".to_owned(),
-        );
+        return Err("less than 1s: a slow bucket would be mistaken for an outage".to_owned());
     }
     Ok(timeout)
 }
@@ -465,7 +469,7 @@ fn parse_io_timeout(text: &str) -> Result<Duration, String> {
 fn parse_flush_age(text: &str) -> Result<Duration, String> {
     let age = units::parse_duration(text)?;
     if age > FLUSH_AGE_MAX {
-        return Err("more than 60s: what was written would be lost with the mount".to_owned());
+        return Err("more than 60s: too much unflushed data would be lost in a crash".to_owned());
     }
     Ok(age)
 }
@@ -476,7 +480,10 @@ const UPLOAD_DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 fn parse_upload_delay(text: &str) -> Result<Duration, String> {
     let delay = units::parse_duration(text)?;
     if delay > UPLOAD_DELAY_MAX {
-        return Err("more than 24h: the data would be on this machine's disk alone".to_owned());
+        return Err(
+            "more than 24h: the data would exist only on this machine's disk for too long"
+                .to_owned(),
+        );
     }
     Ok(delay)
 }
@@ -488,7 +495,7 @@ fn parse_recall_wait(text: &str) -> Result<Duration, String> {
     let wait = units::parse_duration(text)?;
     if wait > RECALL_WAIT_MAX {
         return Err(
-            "more than 1h: others would wait for a bucket that may not come back".to_owned(),
+            "more than 1h: other clients would wait for a bucket that may not come back".to_owned(),
         );
     }
     Ok(wait)
@@ -498,7 +505,7 @@ fn parse_recall_wait(text: &str) -> Result<Duration, String> {
 fn parse_ratio(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio),
-        _ => Err("a number from 0.0 to 1.0".to_owned()),
+        _ => Err("expected a number from 0.0 to 1.0".to_owned()),
     }
 }
 
@@ -536,9 +543,9 @@ pub(crate) fn check_mount_point(given: &str) -> Outcome<PathBuf> {
     if let Err(error) = &entries
         && error.raw_os_error() == Some(libc::ENOTCONN)
     {
-        tracing::warn!(mount_point = %resolved.display(), "a mount whose process died is cleared away");
+        tracing::warn!(mount_point = %resolved.display(), "detaching a mount whose process has died");
         nix::mount::umount2(&resolved, nix::mount::MntFlags::MNT_DETACH)
-            .while_(format_args!("clear away the dead mount at {given}"))?;
+            .while_(format_args!("detach the dead mount at {given}"))?;
         entries = std::fs::read_dir(&resolved);
     }
     match entries {

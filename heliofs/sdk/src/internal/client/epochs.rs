@@ -35,7 +35,7 @@ pub(super) async fn tell(fs: Weak<Fs>, store: Arc<SegmentStore>, stop: Cancellat
                 let Err(error) = bucket.check_epoch(epoch).await else {
                     continue;
                 };
-                tracing::warn!(epoch, %error, "a bucket could not be told in which epoch the volume is written");
+                tracing::warn!(epoch, %error, "cannot record the volume's epoch in a bucket");
                 if matches!(error.kind(), Kind::Unavailable | Kind::Retry) {
                     (told, pause) = (0, AGAIN);
                 }

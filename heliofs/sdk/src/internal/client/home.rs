@@ -156,7 +156,7 @@ impl Drop for Home {
     }
 }
 
-/// Free space of the fullest disk that has a cache, looked at when asked.
+/// Free space on the fullest cache disk, looked at when asked.
 struct CacheFree {
     directories: Vec<PathBuf>,
     bytes: IntGauge,
@@ -166,12 +166,12 @@ impl CacheFree {
     fn new(directories: Vec<PathBuf>, registry: &Registry, volume: &str) -> Self {
         let opts = Opts::new(
             "heliofs_blockstore_disk_free_bytes",
-            "Free space of the fullest disk that has a cache",
+            "Free space on the fullest cache disk",
         );
         let bytes = IntGauge::with_opts(opts.const_label("volume", volume))
             .expect("the name is a valid metric name");
         if let Err(error) = registry.register(Box::new(bytes.clone())) {
-            tracing::warn!(%error, "the free space of caches is not shown");
+            tracing::warn!(%error, "cannot register the metric of free cache space");
         }
         Self { directories, bytes }
     }
@@ -358,7 +358,7 @@ impl Arrival for Home {
         let opened = opened.map_err(|failure| failure.message().to_owned())?;
         tracing::info!(
             bucket = opened.reached.0.bucket,
-            "data is in another region's bucket now"
+            "switched to another region's bucket"
         );
         mounted.leaving.cancel();
         mounted.leaving = self.stop.child_token();
