@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use futures::future::join_all;
-pub(crate) use heliofs_sdk::internal::{Connected, Target, host_name, meta_store_at};
+pub(crate) use heliofs_sdk::internal::{Connected, Target, host_name};
 use heliofs_sdk::internal::{cluster_options, locate, token_for_each};
 use meta_client::url::parse_list;
 use meta_client::{Cluster, ClusterOptions, Region, Token};
