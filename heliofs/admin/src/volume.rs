@@ -1,7 +1,7 @@
 //! Operations on one volume.
 //!
 //! Each operation has its own module, named after its command. An operation that deletes objects
-//! first obtains the proofs of [`guard`].
+//! first proves that the token allows it and that the objects belong to the volume.
 
 pub mod clone;
 pub mod compact;
@@ -25,10 +25,11 @@ pub use self::shared::access::{ClusterAccess, Lazy};
 pub use self::shared::info::VolumeInfo;
 pub use self::shared::read_only_credentials::ReadOnlyCredentials;
 use self::shared::serialize;
-pub use self::shared::{
-    deployment, dump_file, extents, fencing, guard, holders, lookup, paths, segments, storage,
-    unstored,
-};
+pub(crate) use self::shared::{dump_file, unstored};
+pub use self::shared::{fencing, holders, paths, storage};
+// The `heliofs` command needs these, but they are not a stable API.
+#[doc(hidden)]
+pub use self::shared::{deployment, extents, guard, lookup, segments};
 
 /// Compiles only while a program can run every operation with `tokio::spawn`.
 #[cfg(test)]

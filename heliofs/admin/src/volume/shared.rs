@@ -2,7 +2,7 @@
 
 pub(crate) mod access;
 pub mod deployment;
-pub mod dump_file;
+pub(crate) mod dump_file;
 pub mod extents;
 pub mod fencing;
 pub mod guard;
@@ -14,4 +14,4 @@ pub(crate) mod read_only_credentials;
 pub mod segments;
 pub(crate) mod serialize;
 pub mod storage;
-pub mod unstored;
+pub(crate) mod unstored;

@@ -35,7 +35,7 @@ pub(crate) use line::Line;
 pub(crate) const VERSION: u32 = 1;
 
 /// What the slot of `dump --hold` says, which is to keep objects and no log: it has all changes that there will ever be.
-pub const HAS_ALL_LOG: v1::Position = v1::Position {
+pub(crate) const HAS_ALL_LOG: v1::Position = v1::Position {
     epoch: 65_535,
     seq: u64::MAX,
 };

@@ -56,7 +56,7 @@ impl Default for FenceOptions {
 
 impl FenceOptions {
     /// Whether the volume should have no fence store.
-    pub fn is_none(&self) -> bool {
+    pub(crate) fn is_none(&self) -> bool {
         self.store == FenceChoice::None
     }
 
@@ -66,7 +66,7 @@ impl FenceOptions {
     }
 
     /// The store that is named, or else the `known` one with credentials that can write its marker.
-    pub fn or_known(&self, mut known: Option<FenceStore>) -> Result<Option<FenceStore>> {
+    pub(crate) fn or_known(&self, mut known: Option<FenceStore>) -> Result<Option<FenceStore>> {
         let store = known.as_mut().and_then(|fence| fence.store.as_mut());
         let Some(store) = store.filter(|_| self.store == FenceChoice::Unchanged) else {
             return self.resolve();
@@ -86,7 +86,7 @@ impl FenceOptions {
     }
 
     /// The store that is named; `None`: none is.
-    pub fn resolve(&self) -> Result<Option<FenceStore>> {
+    pub(crate) fn resolve(&self) -> Result<Option<FenceStore>> {
         if self.store == FenceChoice::Unchanged && self.replace_credentials {
             return Err(Error::usage(
                 "--fence-access-key and --fence-secret-key need --fence-store",
@@ -231,7 +231,7 @@ pub(crate) async fn give_up(
 }
 
 /// META-URL of a cluster, as its nodes are known to each other.
-pub fn url_of(status: &heliofs_proto::v1::StatusResponse) -> String {
+pub(crate) fn url_of(status: &heliofs_proto::v1::StatusResponse) -> String {
     let addresses: Vec<&str> = status
         .nodes
         .iter()

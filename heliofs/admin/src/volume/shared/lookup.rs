@@ -23,7 +23,7 @@ pub fn prefix(volume: &Volume) -> &str {
 
 /// Refuses what would change the objects of a volume that is a mirror: they are the source's, which has newer ones than the
 /// mirror knows of.
-pub fn not_a_mirror(volume: &Volume) -> Result<()> {
+pub(crate) fn not_a_mirror(volume: &Volume) -> Result<()> {
     crate::volume::guard::not_a_drill(volume)?;
     let Some(mirror) = &volume.mirror else {
         return Ok(());

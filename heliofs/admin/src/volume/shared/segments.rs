@@ -90,7 +90,7 @@ pub(crate) async fn users(
 }
 
 /// Shows all extents that name one of `segments`, or any if that is empty, to `see`, each with its file.
-pub async fn each_extent(
+pub(crate) async fn each_extent(
     session: &Session,
     segments: &BTreeSet<u64>,
     mut see: impl FnMut(u64, v1::Extent),

@@ -13,11 +13,11 @@ const WAIT: Duration = Duration::from_secs(3);
 const SAY_EVERY: Duration = Duration::from_secs(10);
 
 /// What to do about a mount that can't store its data.
-pub const HINT: &str = "check that mount's log, and try again when the bucket and the quota accept \
+pub(crate) const HINT: &str = "check that mount's log, and try again when the bucket and the quota accept \
     its data; `heliofs umount --force` on that host discards the data";
 
 /// The mounts that have not stored everything, and why.
-pub fn show(unstored: &[v1::Unstored]) -> String {
+pub(crate) fn show(unstored: &[v1::Unstored]) -> String {
     let each = unstored.iter().map(|mount| {
         let who = match mount.host.as_str() {
             // Since the leader changed.

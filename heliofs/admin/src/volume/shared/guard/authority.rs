@@ -7,13 +7,9 @@ use meta_client::{Cluster, ClusterError};
 /// Connections may break this often, as they do when a leader dies, before the check gives up.
 const ATTEMPTS: u32 = 5;
 
-/// Proof that the caller is authorized. Only this module creates it:
-///
-/// ```compile_fail,E0423
-/// let forged = heliofs_admin::volume::guard::Authority(());
-/// ```
+/// Proof that the caller is authorized. Only this module creates it.
 #[derive(Clone, Copy)]
-pub struct Authority(());
+pub(crate) struct Authority(());
 
 /// Sends an empty update for a name that no volume can have. Nodes of every release authorize the
 /// call and consult a quorum before they look for the volume.
@@ -39,7 +35,7 @@ pub(super) async fn probe(cluster: &Cluster) -> Result<Authority, ClusterError> 
 }
 
 /// Requires an admin token. To any other token, the volumes that it cannot see look absent.
-pub async fn admin(cluster: &Cluster) -> Result<Authority> {
+pub(crate) async fn admin(cluster: &Cluster) -> Result<Authority> {
     probe(cluster).await.map_err(|error| match error {
         ClusterError::Denied(why) => Error::new(format!(
             "this command needs an admin token of {}: {why}",
@@ -53,7 +49,7 @@ pub async fn admin(cluster: &Cluster) -> Result<Authority> {
 
 /// Requires a token that may write all of `volume`, which `cluster` has just returned. Mounts with
 /// such a token delete and rewrite objects too.
-pub async fn writer(cluster: &Cluster, volume: &Volume) -> Result<Authority> {
+pub(crate) async fn writer(cluster: &Cluster, volume: &Volume) -> Result<Authority> {
     not_a_drill(volume)?;
     if volume.read_only {
         return Err(Error::new(format!(
@@ -69,7 +65,7 @@ pub async fn writer(cluster: &Cluster, volume: &Volume) -> Result<Authority> {
 }
 
 /// No token authorizes a change of the bucket through a drill copy.
-pub fn not_a_drill(volume: &Volume) -> Result<()> {
+pub(crate) fn not_a_drill(volume: &Volume) -> Result<()> {
     if volume.is_drill() {
         return Err(Error::new(format!(
             "{} is a drill copy: its objects belong to the original volume",

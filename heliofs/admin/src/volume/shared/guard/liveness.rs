@@ -15,7 +15,7 @@ use super::authority;
 const REFUSED_WITHIN: Duration = Duration::from_secs(3);
 
 /// What a cluster says about a volume.
-pub enum Presence {
+pub(crate) enum Presence {
     /// The cluster has a volume of this name.
     Present(Box<Volume>),
     /// A quorum told an admin that no meta store has it.
@@ -28,7 +28,7 @@ pub enum Presence {
 }
 
 /// Looks for the volume `name` in `cluster` and in the other meta stores of its deployment.
-pub async fn presence(cluster: &Cluster, name: &str) -> Presence {
+pub(crate) async fn presence(cluster: &Cluster, name: &str) -> Presence {
     match find(cluster, name).await {
         Ok(Some(volume)) => Presence::Present(Box::new(volume)),
         Ok(None) => Presence::Absent,

@@ -11,22 +11,22 @@ use crate::volume::deployment;
 use crate::volume::segments;
 
 /// A prefix from which the caller may delete.
-pub struct Owned<'a>(&'a Bucket);
+pub(crate) struct Owned<'a>(&'a Bucket);
 
 impl Owned<'_> {
     /// Deletes one object.
-    pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
+    pub(crate) async fn delete(&self, name: &str) -> Result<(), StoreError> {
         self.0.delete(name).await
     }
 
     /// Deletes all objects, the markers last, and returns their number.
-    pub async fn delete_all(self) -> Result<u64, StoreError> {
+    pub(crate) async fn delete_all(self) -> Result<u64, StoreError> {
         self.0.delete_all().await
     }
 }
 
 /// What the markers say about the prefix of an existing volume.
-pub enum Ownership<'a> {
+pub(crate) enum Ownership<'a> {
     /// It belongs to this volume in this cluster.
     Ours(Owned<'a>),
     /// Somebody else may need its objects, for this reason.
@@ -35,7 +35,7 @@ pub enum Ownership<'a> {
 
 impl<'a> Ownership<'a> {
     /// Fails unless the prefix is ours.
-    pub fn required(self) -> Result<Owned<'a>> {
+    pub(crate) fn required(self) -> Result<Owned<'a>> {
         match self {
             Self::Ours(owned) => Ok(owned),
             Self::NotOurs(why) => Err(Error::new(why).hint(
@@ -48,7 +48,7 @@ impl<'a> Ownership<'a> {
 /// Reads the markers in `bucket`, which is the own bucket of `volume`. Writes nothing.
 ///
 /// Errors: the markers cannot be read, so the owner is unknown.
-pub async fn ownership<'a>(
+pub(crate) async fn ownership<'a>(
     _: Authority,
     volume: &Volume,
     bucket: &'a Bucket,
@@ -83,7 +83,7 @@ pub async fn ownership<'a>(
 }
 
 /// What a prefix holds before a volume claims it.
-pub enum Prefix<'a> {
+pub(crate) enum Prefix<'a> {
     /// Nothing.
     Free,
     /// The data of a volume that this deployment does not have. Another cluster may, so it is
@@ -94,7 +94,11 @@ pub enum Prefix<'a> {
 /// Looks at a prefix that a volume of the deployment at `first` is about to claim. Writes nothing.
 ///
 /// Errors: the prefix must not be claimed even by force, or its owner is unknown.
-pub async fn inspect<'a>(_: Authority, first: &Cluster, bucket: &'a Bucket) -> Result<Prefix<'a>> {
+pub(crate) async fn inspect<'a>(
+    _: Authority,
+    first: &Cluster,
+    bucket: &'a Bucket,
+) -> Result<Prefix<'a>> {
     let owner = match bucket.owner().await {
         Ok(Some(owner)) => owner,
         // S3 denies a missing object to credentials that may not list.
@@ -152,7 +156,7 @@ fn uuids(volume: &Volume) -> impl Iterator<Item = &str> {
 
 /// Fails unless both are regions of one volume. Equal ids do not prove that, because every cluster
 /// counts them from 1.
-pub fn same_volume(one: &Volume, other: &Volume) -> Result<()> {
+pub(crate) fn same_volume(one: &Volume, other: &Volume) -> Result<()> {
     not_a_drill(one)?;
     not_a_drill(other)?;
     // The uuid of a replica bucket is its source's, followed by a dash and a suffix.
