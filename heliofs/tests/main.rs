@@ -12,5 +12,6 @@ mod gateway;
 mod mirror;
 mod mount;
 mod proxy;
+mod sdk;
 mod store;
 mod support;

@@ -16,6 +16,6 @@ mod regions;
 mod rejoin;
 mod reload;
 mod repack;
-mod rot;
+pub(crate) mod rot;
 mod settings;
 mod views;

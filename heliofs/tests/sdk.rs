@@ -32,7 +32,9 @@ async fn open_with(cluster: &Cluster, config: Config) -> Result<Volume> {
 }
 
 async fn open(cluster: &Cluster) -> Volume {
-    open_with(cluster, config(&cluster.token_file)).await.unwrap()
+    open_with(cluster, config(&cluster.token_file))
+        .await
+        .unwrap()
 }
 
 #[track_caller]

@@ -106,11 +106,11 @@ fn a_file_with_a_fault_anywhere_changes_nothing() {
         ),
         (
             "regions:\n- code: P\n",
-            "line 4, `code`: `P` can't be a name",
+            "line 4, `code`: `P` is not a valid name",
         ),
         (
             "regions:\n- code: paris\n- code: paris\n",
-            "line 5, `code`: the region `paris` is there twice",
+            "line 5, `code`: the region `paris` is listed twice",
         ),
         (
             "regions:\n- code: paris\n  providr: acme\n",
@@ -135,7 +135,7 @@ fn a_file_with_a_fault_anywhere_changes_nothing() {
         ),
         (
             "block-stores:\n- code: main\n  storage: file\n  bucket: b\n",
-            "line 6, `bucket`: b is no absolute path",
+            "line 6, `bucket`: b is not an absolute path",
         ),
     ] {
         apply(&cluster, &file, format!("{good}{more}"), &[]).failure(1, place);

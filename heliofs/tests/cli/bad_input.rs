@@ -83,7 +83,7 @@ fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
     let url = cluster.url();
     cluster
         .run(&["format", &url, "photos", "--bucket", "http://host/bucket"])
-        .failure(2, "no directory");
+        .failure(2, "is not a directory");
     format(&cluster, &["--capacity", "1G"]).success();
     format(&cluster, &[]).failure(1, "a volume `photos` already");
     // Another cluster, the same bucket and name.

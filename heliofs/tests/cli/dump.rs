@@ -74,7 +74,7 @@ fn a_dump_that_was_made_while_others_write_is_loaded_by_another_cluster() {
     fs::write(&cut, &whole[..whole.len() - 200]).unwrap();
     source
         .run(&["load", &url, text(&plain), "--force"])
-        .failure(1, "exists already");
+        .failure(1, "already exists");
     let other = source.url() + "/other";
     source
         .run(&["load", &other, text(&plain), "--force"])

@@ -212,7 +212,7 @@ fn patterns_ranges_and_limits_choose_and_a_dry_run_only_says() {
     );
     assert!(
         said.err
-            .contains("src/broken: ignored: a symbolic link to nothing")
+            .contains("src/broken: ignored: a dangling symbolic link")
     );
 
     let mut really = vec![text(&tree), bucket.as_str()];
@@ -438,12 +438,12 @@ fn what_cannot_work_is_said_clearly() {
     let nowhere = scratch.path().join("nowhere");
     sync(&[text(&nowhere), &bucket]).failure(1, "No such file");
     sync(&[&s3.bucket_url("nobody"), text(&out)]).failure(1, "cannot list SRC");
-    sync(&[&format!("{bucket}/nobody/"), text(&out)]).failure(1, "nothing lies below");
+    sync(&[&format!("{bucket}/nobody/"), text(&out)]).failure(1, "there are no objects under");
     assert!(!out.exists());
     sync(&["ftp://host/x", text(&out)]).failure(2, "ftp://");
-    sync(&[text(&tree), text(&tree.join("a"))]).failure(2, "lie in each other");
-    sync(&[&bucket, &format!("{bucket}/x")]).failure(2, "lie in each other");
-    sync(&[text(&tree), &bucket, "--exclude", "[x"]).failure(2, "no pattern");
+    sync(&[text(&tree), text(&tree.join("a"))]).failure(2, "one contains the other");
+    sync(&[&bucket, &format!("{bucket}/x")]).failure(2, "one contains the other");
+    sync(&[text(&tree), &bucket, "--exclude", "[x"]).failure(2, "not a valid pattern");
     let empty = scratch.path().join("empty");
     fs::create_dir(&empty).unwrap();
     sync(&[text(&empty), &bucket, "--delete-dst"]).failure(1, "is empty");

@@ -215,7 +215,7 @@ fn free_space_and_the_lag_of_a_mirror_are_exported() {
     });
     let node = regions.mirror.nodes[0].process.as_ref().unwrap();
     wait_for("a line of the mirror", Duration::from_secs(60), || {
-        let silent = "the source does not answer";
+        let silent = "the source does not respond";
         node.log().contains(silent).then_some(())
     });
 }

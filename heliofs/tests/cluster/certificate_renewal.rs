@@ -107,7 +107,7 @@ fn a_node_keeps_its_certificate_when_peers_would_reject_the_renewal() {
     server.renew(&ca, "bad", |it| it.not_after = (now - HOUR).into());
     is_rejected("expired on");
     server.renew(&ca, "bad", |it| it.not_before = (now + HOUR).into());
-    is_rejected("is valid from");
+    is_rejected("is not valid before");
     server.renew(&ca, "bad", |it| it.subject_alt_names.clear());
     is_rejected("not for 127.0.0.1");
     server.renew(&other, "bad", |_| {});

@@ -562,7 +562,7 @@ async fn another_sessions_change_is_heard_of_and_the_lease_lives() {
     let stranger = Cluster::new(nodes.cluster().peers(), wrong, ClusterOptions::default());
     let error = stranger.list_volumes().await.unwrap_err();
     assert!(
-        error.to_string().contains("refused the cluster token"),
+        error.to_string().contains("rejected the cluster token"),
         "{error}"
     );
     reader.detach().await;

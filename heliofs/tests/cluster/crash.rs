@@ -79,7 +79,7 @@ fn power_loss_of(victims: &[usize], stand_still: bool) {
     // One whose disk lied is behind what it has acknowledged: Raft can't go on with it, and the leader says so.
     let lied = (0..3).any(|index| {
         let log = cluster.nodes[index].process.as_ref().unwrap().log();
-        log.contains("the node lost entries of the log that it had acknowledged")
+        log.contains("the node lost log entries that it had acknowledged")
     });
     if stand_still || !lied {
         assert!(

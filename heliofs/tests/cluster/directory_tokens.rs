@@ -36,7 +36,7 @@ fn a_volume_that_is_kept_for_the_last_release_says_what_such_tokens_need() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--keep-core-level"]);
     format(&cluster);
     let create = format!("create token {VOLUME} --directory /a");
-    cluster.admin(&create).failure(1, "need core level 8");
+    cluster.admin(&create).failure(1, "need feature version 8");
     let raise = ["config", &cluster.volume_url(VOLUME), "--core-level", "8"];
     cluster.run(&raise).success();
     cluster.admin(&create).success();
@@ -163,7 +163,7 @@ fn a_token_shows_its_directory_and_mounts_keep_to_theirs() {
         let create = ["admin", "create", "token", &url, VOLUME, "--directory"];
         cluster.run(&[&create[..], &[directory]].concat())
     };
-    create("/plain").failure(1, "/plain was not made for a token");
+    create("/plain").failure(1, "/plain was not created for a token");
     create("/none/ann").failure(1, "/none");
     create("/").failure(2, "leave --directory out");
     create("/ann/../plain").failure(2, "without `..`");
@@ -182,7 +182,7 @@ fn a_token_shows_its_directory_and_mounts_keep_to_theirs() {
         (refused.kind() == ErrorKind::PermissionDenied).then_some(())
     });
     let log = mount.process.log();
-    assert!(log.contains("opens another directory"), "{log}");
+    assert!(log.contains("is for a different directory"), "{log}");
     let again = token(&cluster, "again", "/ann", &[]);
     fs::write(&ann, fs::read(again).unwrap()).unwrap();
     wait_for("the mount to go on", Duration::from_secs(30), || {

@@ -74,7 +74,7 @@ fn a_volume_of_a_further_store_is_used_through_the_first_and_outlives_it() {
     fs::create_dir(mount.join("plain")).unwrap();
     first
         .admin("create token far --name bob --directory /plain")
-        .failure(1, "was not made for a token");
+        .failure(1, "was not created for a token");
     first
         .admin("show token bob")
         .failure(1, "there is no token");
@@ -116,7 +116,7 @@ fn names_and_references_hold_across_stores() {
     second.admin("delete provider own").success();
     second.format_file("before", &[]);
     join(&first, "second", &second).success();
-    join(&first, "again", &second).failure(1, "`second` already");
+    join(&first, "again", &second).failure(1, "already the meta store `second`");
     join(&other, "second", &second).failure(1, "another deployment");
     let wrong = format!(
         "update meta-store second --addresses {}",

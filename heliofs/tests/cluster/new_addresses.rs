@@ -97,7 +97,7 @@ fn a_node_moves_only_to_where_it_answers() {
     let absent = format!("127.0.0.1:{}", free_ports(1)[0]);
     moves("2", &absent).failure(1, &format!("no metadata node answered at {absent}"));
     moves("2", &cluster.nodes[2].address()).failure(1, "is node 3, not node 2");
-    moves("2", &other.nodes[1].address()).failure(1, "has another disk");
+    moves("2", &other.nodes[1].address()).failure(1, "a different disk");
     moves("9", &cluster.nodes[0].address()).failure(1, "heliofs raft add");
     moves("2", "no:port:at:all").failure(2, "is not a host name or address");
     moves("2", &cluster.nodes[1].address()).success();

@@ -101,14 +101,14 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
     let leader = cluster.nodes[left].url();
     cluster
         .run(&["raft", "add", &leader, &id, &address])
-        .failure(1, "gone on without it");
+        .failure(1, "that the cluster has left behind");
     std::thread::sleep(Duration::from_secs(5));
     let status = cluster.run(&["raft", "status", &leader, "--json"]);
     let status = status.success().json();
     assert_eq!(status["leader"], cluster.nodes[left].id, "{status}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 1, "{status}");
     let log = cluster.nodes[left].process.as_ref().unwrap().log();
-    let said = log.matches("has gone on without node").count();
+    let said = log.matches("the cluster has left node").count();
     assert_eq!(said, 1, "it is said once:\n{log}");
 
     // Others are added, also under the id of the one that is lost, and outlive the one that was left.

@@ -56,9 +56,9 @@ fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
     put(&mount.join("before"));
     cluster.assert_replicas_equal("rolled");
     // Not before all know it, nor while one can't be asked.
-    raise(&cluster, "rolled").failure(1, "not all metadata nodes know core level 3");
+    raise(&cluster, "rolled").failure(1, "not all metadata nodes support feature version 3");
     cluster.stop_node(older);
-    raise(&cluster, "rolled").failure(1, "not all metadata nodes know core level 3");
+    raise(&cluster, "rolled").failure(1, "not all metadata nodes support feature version 3");
     cluster.start_node(older);
     raise(&cluster, "rolled").success();
     cluster.assert_replicas_equal("rolled");
@@ -76,7 +76,7 @@ fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
     assert!(!ended.success(), "{ended}");
     let log = process.log();
     assert!(
-        log.contains("is at core level 3, this build knows 2: upgrade this node"),
+        log.contains("uses feature version 3, but this build supports up to 2: upgrade this node"),
         "{log}"
     );
     assert!(!log.contains("disk is damaged"), "{log}");
@@ -107,7 +107,7 @@ fn a_mirror_of_an_earlier_release_waits_at_the_position_before() {
     });
     let detail = waits["detail"].as_str().unwrap();
     assert!(
-        detail.contains("works with core level 3, this build knows 2"),
+        detail.contains("uses feature version 3, but this build supports up to 2"),
         "{waits}"
     );
     // Where it waits it shows what was before, and goes no further.
@@ -129,7 +129,7 @@ fn a_mirror_of_an_earlier_release_waits_at_the_position_before() {
     let fresh = mirror_of(&source, &source.url(), 1, &flags);
     wait_for("its refusal", Duration::from_secs(60), || {
         let log = fresh.nodes[0].process.as_ref().unwrap().log();
-        log.contains("the source works with core level 3, this build knows 2")
+        log.contains("the source uses feature version 3, but this build supports up to 2")
             .then_some(())
     });
     let volumes = fresh.status()["volumes"].clone();
@@ -231,7 +231,7 @@ fn a_mirror_loads_copies_with_nodes_only_that_know_how() {
     mirror.stop_node(older);
     catch_up(&source, &mirror, "rolled");
     let flags = mirror.flags.clone();
-    for meets in ["log entry", "the state is of level 1"] {
+    for meets in ["log entry", "the state has level 1"] {
         mirror.flags = with(&flags, &OLDER);
         mirror.spawn_node(older);
         mirror.flags.clone_from(&flags);
@@ -243,7 +243,7 @@ fn a_mirror_loads_copies_with_nodes_only_that_know_how() {
         let log = process.log();
         assert!(log.contains(meets), "{log}");
         assert!(
-            log.contains("level 1, this build knows 0: upgrade this node"),
+            log.contains("level 1, but this build supports up to 0: upgrade this node"),
             "{log}"
         );
         mirror.start_node(older);
@@ -265,7 +265,7 @@ fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     let url = cluster.volume_url("mixed");
     let config = ["config", &url, "--fence-store", &fence];
     let give = |cluster: &Cluster| cluster.run_with(&config, |command| s3.keys(command));
-    give(&cluster).failure(1, "is of an earlier release");
+    give(&cluster).failure(1, "runs an earlier release");
     let url = cluster.url();
     let bucket = cluster.directory.join("bucket");
     let bucket = bucket.to_str().unwrap();
@@ -280,12 +280,12 @@ fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     ];
     cluster
         .run_with(&format, |command| s3.keys(command))
-        .failure(1, "is of an earlier release");
+        .failure(1, "runs an earlier release");
     let status = cluster.status();
     let volumes = status["volumes"].as_array().unwrap();
     assert_eq!(volumes.len(), 1, "nothing was made: {status}");
     cluster.stop_node(older);
-    give(&cluster).failure(1, "does not answer");
+    give(&cluster).failure(1, "does not respond");
     cluster.start_node(older);
     give(&cluster).success();
     assert_eq!(cluster.volume("mixed")["fence_store"], fence.as_str());

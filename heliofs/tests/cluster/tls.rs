@@ -95,9 +95,7 @@ fn tls_is_turned_on_node_by_node_while_mounts_write() {
 
     let url = cluster.url();
     cluster.tls_ca = None;
-    cluster
-        .run(&["status", &url])
-        .failure(1, "it speaks TLS only");
+    cluster.run(&["status", &url]).failure(1, "it requires TLS");
 }
 
 #[test]
@@ -113,7 +111,7 @@ fn what_is_wrong_with_a_certificate_is_said_and_a_new_one_is_taken_without_a_res
         status.args(["status", &url, "--tls-ca"]).arg(ca);
         run(status.env("HELIOFS_TOKEN", "0123456789abcdef0123456789abcdef"))
     };
-    status(&ca).failure(1, "it speaks no TLS");
+    status(&ca).failure(1, "it does not use TLS");
 
     cluster.stop_node(0);
     let metrics = format!("{HOST}:{}", free_ports(1)[0]);

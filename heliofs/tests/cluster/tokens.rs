@@ -55,17 +55,17 @@ fn a_mount_can_do_what_its_token_allows() {
     assert_eq!(status["volumes"].as_array().unwrap().len(), 1);
     with(&writer, &["status", &url, "hidden"]).failure(1, "no volume `hidden`");
     with(&writer, &["config", &url, VOLUME, "--trash-days", "3"])
-        .failure(1, "takes an admin token");
+        .failure(1, "requires an admin token");
     let shown = cluster.run(&["admin", "show", "token", &url, "writer", "--json"]);
     let shown = shown.success().json();
     assert_eq!(shown["mounts"].as_array().unwrap().len(), 1);
     assert_eq!(shown["noexec"], true);
     cluster
         .run(&["admin", "create", "token", &url, VOLUME, "--name", "writer"])
-        .failure(1, "there is a token `writer` already");
+        .failure(1, "a token `writer` already exists");
     cluster
         .run(&["admin", "create", "token", &url, VOLUME, "--from", "10.1"])
-        .failure(1, "`10.1` is no network");
+        .failure(1, "`10.1` is not a network");
     readable.unmount();
     mount.unmount();
 }
@@ -91,7 +91,7 @@ fn a_mount_whose_token_is_revoked_keeps_its_data_until_it_has_another() {
     held.write_all(b" and after").unwrap();
     assert_eq!(errno(held.sync_all()), ErrorKind::PermissionDenied);
     let log = mount.process.log();
-    assert!(log.contains("the cluster refuses this session"), "{log}");
+    assert!(log.contains("the cluster rejects this session"), "{log}");
     assert!(log.contains("was revoked"), "{log}");
 
     let second = token(&cluster, "second", &[VOLUME]);
@@ -125,7 +125,7 @@ fn the_nodes_secret_is_replaced_while_a_mount_writes() {
     let delete = ["admin", "delete", "token", &url, "cluster-secret"];
     cluster
         .run(&delete)
-        .failure(1, "still calls others with it");
+        .failure(1, "still authenticates to other nodes with it");
     // The nodes and the mount have one token file.
     keep(&cluster.token_file, &fs::read_to_string(&new).unwrap());
     let leader = cluster.leader();
@@ -187,7 +187,7 @@ fn no_token_is_made_before_all_nodes_know_tokens() {
     cluster.stop_node(older);
     let url = cluster.url();
     let create = ["admin", "create", "token", &url, VOLUME];
-    cluster.run(&create).failure(1, "does not answer");
+    cluster.run(&create).failure(1, "does not respond");
     cluster.flags = ["--pretend-core-level", "6"].map(str::to_owned).to_vec();
     cluster.start_node(older);
     cluster

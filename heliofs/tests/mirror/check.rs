@@ -224,7 +224,7 @@ fn a_source_bucket_that_lost_its_marker_too_is_filled_if_it_is_known_to_be_the_o
     let mut told = worker(mirror, &flags);
     let found = next_check(mirror);
     let why = found["reason"].as_str().unwrap();
-    assert!(why.contains("nothing is put into it"), "{found}");
+    assert!(why.contains("nothing is written to it"), "{found}");
     assert!(why.contains("fsck --repair"), "{found}");
     assert_eq!(found["source_healed"], 0, "{found}");
     assert_eq!(objects(&regions.here), BTreeSet::new());
@@ -305,6 +305,6 @@ fn keys_that_may_only_read_report_what_the_source_lost() {
     assert_eq!(found["source_healed"], 0, "{found}");
     assert_eq!(found["own_lost"], 1, "{found}");
     let why = found["reason"].as_str().unwrap();
-    assert!(why.contains("can't be put back"), "{found}");
+    assert!(why.contains("cannot restore objects"), "{found}");
     wait_complete(&source, &mirror, VOLUME);
 }

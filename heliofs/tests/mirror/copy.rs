@@ -211,7 +211,7 @@ fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
     regions
         .mirror
         .run(&["mirror", "worker", &url, "--once"])
-        .failure(4, "can't be had");
+        .failure(4, "could not be copied");
     let status = mirror_status(&regions.mirror, VOLUME).unwrap();
     assert_eq!(status["bucket"]["quarantined_segments"], 1, "{status}");
     assert_eq!(
@@ -489,7 +489,7 @@ fn bad_ways_to_give_a_bucket_are_refused() {
     regions
         .mirror
         .run(&["mirror", "worker", &url, "--once"])
-        .failure(1, "has no bucket of its own");
+        .failure(1, "has no replica bucket");
     give_bucket(&regions.source, VOLUME, &theirs, &[]).failure(1, "is no mirror");
     let point = scratch();
     regions
@@ -745,7 +745,7 @@ fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
     );
     let status = mirror_status(&regions.source, VOLUME).unwrap();
     let why = status["load_reason"].as_str().unwrap();
-    assert!(why.contains("is not of this history"), "{status}");
+    assert!(why.contains("is not in this volume's history"), "{status}");
     let before: BTreeMap<PathBuf, Vec<u8>> = regions.objects("source");
     let worker = regions
         .source

@@ -72,7 +72,7 @@ fn a_flipped_bit_on_a_follower_is_found_by_itself_and_shown() {
     // The mirror goes on: whoever leads has good records.
     assert_eq!(found["state"], "following", "{found}");
     let plain = mirror.run(&["mirror", "status", &far]);
-    let plain = plain.failure(4, "a record of rots is not what was applied");
+    let plain = plain.failure(4, "one record of rots is not what was applied");
     let named = format!("node {} at", mirror.nodes[follower].id);
     assert!(plain.out.contains(&named), "{plain:?}");
     // As does a copy that is loaded anew, on every node.

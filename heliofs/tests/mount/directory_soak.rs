@@ -648,7 +648,7 @@ fn soak(with_faults: bool) {
         let ended = mount.process.wait(Duration::from_secs(60));
         let log = mount.process.log();
         // Lost is only what a mount had not sent that came back late to a new leader.
-        assert!(!log.contains("the cluster refuses"), "{log}");
+        assert!(!log.contains("the cluster rejects"), "{log}");
         let lost = log.contains("did not take effect");
         println!(
             "unmounted: {}, {ended}; lost anything: {lost}",

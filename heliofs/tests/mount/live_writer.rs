@@ -207,7 +207,10 @@ fn a_new_session_does_not_wait_for_another_mounts_unflushed_file() {
     fs::write(hosts.writer.join("out"), noise(SIZE, 1)).unwrap();
     let outage = hosts.outage();
     hosts.other.process.signal(Signal::SIGCONT);
-    hosts.other.process.wait_for_line("a new session goes on");
+    hosts
+        .other
+        .process
+        .wait_for_line("resumed with a new session");
     let read = hosts.blocked_read("out");
     outage.end();
     assert_complete(read);

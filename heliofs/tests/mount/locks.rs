@@ -426,7 +426,7 @@ fn who_has_lost_a_lock_is_told_by_every_call_until_he_closes_the_file() {
     two.a.process.signal(Signal::SIGCONT);
     wait_for("another session", Duration::from_secs(30), || {
         let log = two.a.process.log();
-        log.contains("a new session goes on").then_some(())
+        log.contains("resumed with a new session").then_some(())
     });
     fs::write(&goes_on, b"").unwrap();
     assert!(holder.0.wait().unwrap().success());

@@ -192,7 +192,7 @@ fn a_rejected_operation_costs_only_what_depends_on_it() {
         fs::create_dir(b.join("d/logs")).unwrap();
         fs::create_dir(b.join("d/private")).unwrap();
     });
-    a.process.wait_for_line("a new session goes on");
+    a.process.wait_for_line("resumed with a new session");
     put(&a, "d/later");
     assert_eio(sync(&a.join("d")));
     sync(&a.join("d")).unwrap();
@@ -219,7 +219,7 @@ fn rejected_data_is_reported_and_not_published() {
             sync(&b.join("d/staging")).unwrap();
         },
     );
-    a.process.wait_for_line("a new session goes on");
+    a.process.wait_for_line("resumed with a new session");
     rename(&a, "d/staging/file", "d/published").unwrap_err();
     fs::hard_link(a.join("d/staging/file"), a.join("d/published")).unwrap_err();
     assert_eio(rename(&a, "d/staging", "d/published"));

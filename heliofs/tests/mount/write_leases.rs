@@ -723,7 +723,12 @@ fn a_small_commit_whose_answer_got_lost_with_the_session_is_one_s_own() {
         &["--session-timeout", "3s"],
     );
     let (a, b) = (&two.a, &two.b);
-    let sessions = || a.process.log().matches("a new session goes on").count();
+    let sessions = || {
+        a.process
+            .log()
+            .matches("resumed with a new session")
+            .count()
+    };
     // It may be on its way at the wrong moment.
     let hit = (0..8).any(|attempt| {
         let name = format!("file-{attempt}");

@@ -758,7 +758,13 @@ fn with_an_answer_lost<T>(
     act: impl FnOnce() -> T,
 ) -> Option<(File, T)> {
     let whole = content(1, 300_000);
-    let sessions = || mount.process.log().matches("a new session goes on").count();
+    let sessions = || {
+        mount
+            .process
+            .log()
+            .matches("resumed with a new session")
+            .count()
+    };
     let file = write_synced(&mount.join(name), &whole);
     let (before, known) = (objects(&set.bucket()), sessions());
     let lost = LostReplies::from_port(set.cluster.nodes[0].port);
@@ -942,7 +948,7 @@ fn staged_data_that_the_bucket_does_not_take_is_waited_for_so_long() {
     assert_eq!(seen, before.len() as u64, "what was stored before");
     assert!(asked.elapsed() >= Duration::from_secs(5), "{asked:?}");
     wait_for("a line of the log", SOON, || {
-        let says = "a write lease is returned without its data";
+        let says = "a write delegation is returned without its data";
         mount.process.log().contains(says).then_some(())
     });
     // It is still there, and seen here.

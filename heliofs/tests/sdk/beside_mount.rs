@@ -18,14 +18,20 @@ async fn each_sees_what_the_other_has_closed_or_renamed() {
     for round in 0..30 {
         let data = |step: u64| noise(1 + (round * 7919 + step as usize * 30_011) % 90_000, step);
         fs::write(&file, data(0)).unwrap();
-        assert!(volume.read("shared/file").await.unwrap() == data(0), "{round}");
+        assert!(
+            volume.read("shared/file").await.unwrap() == data(0),
+            "{round}"
+        );
 
         volume.write("shared/file", data(1)).await.unwrap();
         assert!(fs::read(&file).unwrap() == data(1), "{round}");
 
         fs::write(&part, data(2)).unwrap();
         fs::rename(&part, &file).unwrap();
-        assert!(volume.read("shared/file").await.unwrap() == data(2), "{round}");
+        assert!(
+            volume.read("shared/file").await.unwrap() == data(2),
+            "{round}"
+        );
         assert_eq!(names(&volume, "shared").await, ["file"]);
 
         volume.write("shared/part", data(3)).await.unwrap();

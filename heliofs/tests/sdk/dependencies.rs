@@ -13,7 +13,14 @@ fn the_library_needs_no_fuse_no_command_line_and_no_server() {
     let tree = run(&mut tree).success().out;
     let crates: Vec<&str> = tree.lines().filter_map(|it| it.split(' ').next()).collect();
     assert!(crates.contains(&"heliofs-vfs"), "{tree}");
-    for unwanted in ["fuser", "clap", "rocksdb", "librocksdb-sys", "s3s", "meta-server"] {
+    for unwanted in [
+        "fuser",
+        "clap",
+        "rocksdb",
+        "librocksdb-sys",
+        "s3s",
+        "meta-server",
+    ] {
         assert!(!crates.contains(&unwanted), "it depends on {unwanted}");
     }
 }

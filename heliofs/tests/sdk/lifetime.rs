@@ -16,7 +16,11 @@ async fn dropping_everything_flushes_and_leaves_no_task() {
     settings.flush_age = Duration::from_secs(60);
     let data = noise(3 << 20, 1);
     // Each of these futures is polled once and then dropped.
-    assert!(open_with(&cluster, settings.clone()).now_or_never().is_none());
+    assert!(
+        open_with(&cluster, settings.clone())
+            .now_or_never()
+            .is_none()
+    );
     let volume = open_with(&cluster, settings).await.unwrap();
     let file = volume.create("dropped").await.unwrap();
     file.append(data.clone()).now_or_never();
@@ -26,7 +30,10 @@ async fn dropping_everything_flushes_and_leaves_no_task() {
     drop((volume, file));
 
     let runtime = tokio::runtime::Handle::current().metrics();
-    eventually("the end of all tasks", async || runtime.num_alive_tasks() == 0).await;
+    eventually("the end of all tasks", async || {
+        runtime.num_alive_tasks() == 0
+    })
+    .await;
     let status = cluster.run(&["status", &cluster.volume_url(VOLUME), "--json"]);
     let status = status.success().out;
     assert!(!status.contains("(library)"), "{status}");
@@ -69,7 +76,8 @@ fn writes_that_the_bucket_rejects_are_never_reported_as_durable() {
     let (cluster, s3) = over_s3();
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let mut settings = config(&cluster.token_file);
-        (settings.io_timeout, settings.close_timeout) = (Duration::from_secs(1), Duration::from_secs(1));
+        (settings.io_timeout, settings.close_timeout) =
+            (Duration::from_secs(1), Duration::from_secs(1));
         let volume = open_with(&cluster, settings).await.unwrap();
         s3.set(&[Habit::Keys("another".to_owned())]);
         let written = volume.write("unlucky", noise(100_000, 1)).await;
@@ -88,7 +96,14 @@ fn an_open_volume_picks_up_rotated_bucket_credentials() {
         volume.write("before", data.clone()).await.unwrap();
         s3.set(&[Habit::Keys("second".to_owned())]);
         let url = cluster.volume_url(VOLUME);
-        let rotate = ["config", &url, "--access-key", "second", "--secret-key", "secret"];
+        let rotate = [
+            "config",
+            &url,
+            "--access-key",
+            "second",
+            "--secret-key",
+            "secret",
+        ];
         cluster.run(&rotate).success();
         let write = async || volume.write("after", data.clone()).await.is_ok();
         eventually("a write with the new credentials", write).await;

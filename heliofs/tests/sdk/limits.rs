@@ -51,13 +51,17 @@ async fn a_write_beyond_a_quota_fails_and_removed_files_go_to_the_trash() {
 
     volume.create_dir("small").await.unwrap();
     let place = format!("{}/small", cluster.volume_url(VOLUME));
-    cluster.run(&["quota", "set", &place, "--capacity", "1M"]).success();
+    cluster
+        .run(&["quota", "set", &place, "--capacity", "1M"])
+        .success();
     let data = noise(3 << 20, 1);
-    eventually("the quota", async || match volume.write("small/file", data.clone()).await {
-        Ok(()) => false,
-        failed => {
-            assert_eq!(kind(failed), QuotaExceeded);
-            true
+    eventually("the quota", async || {
+        match volume.write("small/file", data.clone()).await {
+            Ok(()) => false,
+            failed => {
+                assert_eq!(kind(failed), QuotaExceeded);
+                true
+            }
         }
     })
     .await;

@@ -50,7 +50,10 @@ async fn another_client_reads_what_was_written() {
     });
     let results = try_join_all(racers).await.unwrap();
     let losers = results.into_iter().filter_map(Result::err);
-    assert_eq!(losers.map(|it| it.kind()).collect::<Vec<_>>(), [AlreadyExists; 3]);
+    assert_eq!(
+        losers.map(|it| it.kind()).collect::<Vec<_>>(),
+        [AlreadyExists; 3]
+    );
     volume.close().await.unwrap();
     other.close().await.unwrap();
 }
@@ -59,14 +62,23 @@ async fn another_client_reads_what_was_written() {
 async fn namespace_errors_have_the_kinds_of_their_errnos() {
     let cluster = cluster(&[]);
     let volume = open(&cluster).await;
-    let both = join_all([volume.create_dir_all("a//b/c/"), volume.create_dir_all("/a/b/c")]);
+    let both = join_all([
+        volume.create_dir_all("a//b/c/"),
+        volume.create_dir_all("/a/b/c"),
+    ]);
     assert!(both.await.iter().all(Result::is_ok));
     volume.write("a/file", "x").await.unwrap();
 
     let missing = volume.read("a/missing").await.unwrap_err();
-    assert_eq!((missing.kind(), missing.errno()), (NotFound, Some(libc::ENOENT)));
+    assert_eq!(
+        (missing.kind(), missing.errno()),
+        (NotFound, Some(libc::ENOENT))
+    );
     assert!(missing.message().contains("a/missing"), "{missing}");
-    assert_eq!(std::io::Error::from(missing).kind(), std::io::ErrorKind::NotFound);
+    assert_eq!(
+        std::io::Error::from(missing).kind(),
+        std::io::ErrorKind::NotFound
+    );
     assert_eq!(kind(volume.metadata("").await), NotFound);
     assert_eq!(kind(volume.metadata("missing/..").await), NotFound);
     assert_eq!(kind(volume.write("missing/file", "").await), NotFound);
@@ -84,14 +96,20 @@ async fn namespace_errors_have_the_kinds_of_their_errnos() {
     assert_eq!(kind(volume.remove_dir("a").await), DirectoryNotEmpty);
     assert_eq!(kind(volume.create_dir("a").await), AlreadyExists);
     assert_eq!(kind(volume.hard_link("a/file", "a/b").await), AlreadyExists);
-    assert_eq!(kind(volume.hard_link("a/b", "again").await), PermissionDenied);
+    assert_eq!(
+        kind(volume.hard_link("a/b", "again").await),
+        PermissionDenied
+    );
     assert_eq!(kind(volume.rename("a", "a/b/inside").await), InvalidInput);
     assert_eq!(kind(volume.remove_dir("/").await), InvalidInput);
     assert_eq!(kind(volume.read_link("a/file").await), InvalidInput);
     assert_eq!(kind(volume.write("nul\0", "").await), InvalidInput);
     assert_eq!(kind(volume.write("n".repeat(256), "").await), InvalidInput);
     let truncating = OpenOptions::new().truncate(true);
-    assert_eq!(kind(volume.open_with("a/file", truncating).await), InvalidInput);
+    assert_eq!(
+        kind(volume.open_with("a/file", truncating).await),
+        InvalidInput
+    );
 
     volume.hard_link("a/file", "a/b/second").await.unwrap();
     volume.rename("a/b", "moved").await.unwrap();
@@ -123,16 +141,27 @@ async fn symbolic_links_resolve_inside_the_volume() {
         volume.symlink(target, link).await.unwrap();
         assert_eq!(volume.read_link(link).await.unwrap(), Path::new(target));
     }
-    for path in ["short/absolute", "etc/upward", "short/../passwd", "/../etc/./passwd"] {
+    for path in [
+        "short/absolute",
+        "etc/upward",
+        "short/../passwd",
+        "/../etc/./passwd",
+    ] {
         assert_eq!(volume.read(path).await.unwrap(), "inside", "{path}");
     }
-    assert_eq!(volume.read("loop").await.unwrap_err().errno(), Some(libc::ELOOP));
+    assert_eq!(
+        volume.read("loop").await.unwrap_err().errno(),
+        Some(libc::ELOOP)
+    );
     assert!(volume.symlink_metadata("short").await.unwrap().is_symlink());
     assert!(volume.symlink_metadata("short/").await.unwrap().is_dir());
     assert_eq!(kind(volume.remove_dir("short/").await), NotADirectory);
 
     let exclusive = OpenOptions::new().write(true).create_new(true);
-    assert_eq!(kind(volume.open_with("dangling", exclusive).await), AlreadyExists);
+    assert_eq!(
+        kind(volume.open_with("dangling", exclusive).await),
+        AlreadyExists
+    );
     volume.write("dangling", "through").await.unwrap();
     volume.remove_file("dangling").await.unwrap();
     assert_eq!(volume.read("etc/made").await.unwrap(), "through");
@@ -145,7 +174,9 @@ async fn a_listing_of_several_pages_has_every_name_once() {
     let volume = open(&cluster).await;
     let wanted: Vec<String> = (0..1500).map(|number| format!("{number:04}")).collect();
     for batch in wanted.chunks(100) {
-        try_join_all(batch.iter().map(|name| volume.create_dir(name))).await.unwrap();
+        try_join_all(batch.iter().map(|name| volume.create_dir(name)))
+            .await
+            .unwrap();
     }
     assert!(names(&volume, "/").await == wanted);
 

@@ -17,7 +17,13 @@ async fn a_mirror_of_an_encrypted_volume_falls_back_to_the_source_bucket_over_tl
     let mut certify = Command::new(HELIOFS);
     run(certify.args(["cert", "create", "127.0.0.1", "--dir", &file("")])).success();
     let (ca, certificate, passphrase) = (file("ca.pem"), file("127.0.0.1.pem"), file("passphrase"));
-    let tls = ["--tls-ca", &ca, "--tls-cert", &certificate, "--tls-required"];
+    let tls = [
+        "--tls-ca",
+        &ca,
+        "--tls-cert",
+        &certificate,
+        "--tls-required",
+    ];
     let source = Cluster::with_dirs(1, |_, _| None, &tls);
     keep(passphrase.as_ref(), "open sesame");
     source.format_file(VOLUME, &["--encrypt", "--passphrase-file", &passphrase]);

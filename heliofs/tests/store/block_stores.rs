@@ -84,7 +84,7 @@ fn volumes_of_a_block_store_and_their_mounts_follow_its_keys_and_address() {
             command.env("ACCESS_KEY", "first");
             command.env("SECRET_KEY", "secret");
         });
-        ran.failure(1, "takes an admin token");
+        ran.failure(1, "requires an admin token");
     }
 
     // What does not open the bucket, or is another one, changes nothing.
@@ -162,7 +162,7 @@ fn block_stores_outlive_restarts_and_come_with_a_snapshot() {
         "--bucket",
         &folder,
     ];
-    admin(&cluster, &create).failure(1, "does not answer");
+    admin(&cluster, &create).failure(1, "does not respond");
     let flags = cluster.flags.clone();
     cluster
         .flags

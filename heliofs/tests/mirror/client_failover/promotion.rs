@@ -174,7 +174,7 @@ fn clients_work_without_the_former_source_s_directory_and_use_it_when_it_is_back
     mount.process.wait_for_line("bucket directory is missing");
     site.proxy(&url(&site.b)).wait_until_ready();
     // An upload before the gateway has moved would create the directory again.
-    gateway.process.wait_for_line("a new session goes on");
+    gateway.process.wait_for_line("resumed with a new session");
     eventually("an upload", || gateway.put("docs/key", "new") == 200);
     assert!(shows(&mount, "docs/key", "new"));
     assert!(fs::read(mount.join("docs/uncopied")).is_err());
