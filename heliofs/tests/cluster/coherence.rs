@@ -217,7 +217,7 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
 
 #[test]
 fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
-    const TURNS: usize = 750;
+    let turns = support::short_or_long(60, 750);
     for two in as_root_and_as_user("vanishing") {
         let (over, was_there) = (AtomicBool::new(false), &AtomicBool::new(false));
         let told = std::thread::scope(|scope| {
@@ -243,7 +243,7 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
                     })
                 })
                 .collect();
-            for _ in 0..TURNS {
+            for _ in 0..turns {
                 fs::create_dir(two.a.join("d")).unwrap();
                 // On a busy machine the makers might lose every race: the first directory waits for one of them.
                 wait_for("a file", Duration::from_secs(60), || {

@@ -1,4 +1,4 @@
-//! A directory of a million entries.
+//! A huge directory: a million entries in `make test-long`.
 
 use crate::support;
 
@@ -13,7 +13,10 @@ use heliofs_proto::v1::{self, command::Op};
 use meta_client::{ClusterOptions, Session, SessionOptions, Token};
 use support::Cluster;
 
-const ENTRIES: usize = 1_000_000;
+fn entries() -> usize {
+    support::short_or_long(50_000, 1_000_000)
+}
+
 /// Creates under way: enough to fill the log's entries.
 const CREATES_AT_ONCE: usize = 400;
 
@@ -37,7 +40,7 @@ async fn fill(cluster: &Cluster, volume: &str, parent: u64) {
         ..SessionOptions::default()
     };
     let session = Session::attach(client, options).await.unwrap();
-    stream::iter(0..ENTRIES)
+    stream::iter(0..entries())
         .map(|number| {
             let create = v1::Create {
                 parent,
@@ -64,9 +67,9 @@ async fn fill(cluster: &Cluster, volume: &str, parent: u64) {
     session.detach().await;
 }
 
-/// Lists the directory; every one of the million exactly once, whatever else comes and goes beside them.
+/// Lists the directory; every entry exactly once, whatever else comes and goes beside them.
 fn list(directory: &std::path::Path) -> usize {
-    let mut seen = vec![false; ENTRIES];
+    let mut seen = vec![false; entries()];
     let mut others = 0;
     for entry in fs::read_dir(directory).unwrap() {
         let found = entry.unwrap().file_name();
@@ -85,7 +88,7 @@ fn list(directory: &std::path::Path) -> usize {
 }
 
 #[test]
-fn a_million_entries_are_listed_each_once_also_while_others_come_and_go() {
+fn the_entries_of_a_huge_directory_are_listed_each_once_also_while_others_come_and_go() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("million", &[]);
     let mount = cluster.mount("million");
@@ -131,12 +134,12 @@ fn a_million_entries_are_listed_each_once_also_while_others_come_and_go() {
     });
     assert!(changed > 0, "nothing changed meanwhile");
     // The middle and both ends are found by name, and the count is what was made.
-    for number in [0, ENTRIES / 2, ENTRIES - 1] {
+    for number in [0, entries() / 2, entries() - 1] {
         assert!(directory.join(name(number)).exists());
     }
     // What was removed counts until it is reaped.
     support::wait_for("the others' reaping", Duration::from_secs(20), || {
-        (cluster.volume("million")["used_inodes"] == ENTRIES + 2).then_some(())
+        (cluster.volume("million")["used_inodes"] == entries() + 2).then_some(())
     });
     other.unmount();
     mount.unmount();
