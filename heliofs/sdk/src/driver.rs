@@ -113,7 +113,7 @@ impl Driver {
             if let Err(Err(error)) = sender.send(result)
                 && !is_closed
             {
-                tracing::error!(%error, "an operation failed after its caller stopped waiting");
+                tracing::warn!(%error, "an operation failed after its caller stopped waiting");
             }
             drop(counted);
         });
