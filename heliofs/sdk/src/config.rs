@@ -73,8 +73,8 @@ pub struct Config {
     pub io_timeout: Duration,
     /// Buffered writes are flushed after this time. At most 60 seconds; the default is 1 second.
     pub flush_age: Duration,
-    /// How long closing the volume retries to flush buffered writes before it gives them up. The
-    /// default is 60 seconds.
+    /// How long closing the volume waits for operations in flight and retries to flush buffered
+    /// writes. Giving them up takes a few seconds more at most. The default is 60 seconds.
     pub close_timeout: Duration,
     /// When reads update access times. By default they never do.
     pub atime: AtimePolicy,

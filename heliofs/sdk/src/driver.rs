@@ -3,6 +3,7 @@
 //! The file system's futures must not be dropped halfway: they would leave handles open, or caches
 //! behind the cluster. Each operation therefore runs to its end even if its caller goes away.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,12 +11,17 @@ use heliofs_vfs::fs::Caller;
 use heliofs_vfs::shutdown::{Shutdown, listed};
 use heliofs_vfs::{Errno, Fs};
 use tokio::sync::{OnceCell, oneshot};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::config::Config;
 use crate::error::{Error, ErrorKind, Result};
 use crate::internal::Client;
+use crate::unflushed::Unflushed;
+
+/// How long a shutdown may take to name the lost files and end the session, after it has given up.
+const LAST_STEPS: Duration = Duration::from_secs(5);
 
 /// Whether a failed operation may have left a change behind.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,9 +49,19 @@ pub(crate) struct Context {
     pub(crate) fs: Arc<Fs>,
     pub(crate) caller: Caller,
     pub(crate) umask: u32,
+    pub(crate) unflushed: Arc<Unflushed>,
 }
 
 impl Context {
+    /// The error of an inode whose buffered writes the file system has given up.
+    pub(crate) fn loss(&self, ino: u64) -> Option<Error> {
+        let errno = self.fs.coherence().inodes.lost(ino)?;
+        let error = Error::new(format!("its unflushed writes are lost ({errno})"))
+            .with_kind(ErrorKind::DataLost)
+            .with_errno(errno.number());
+        Some(error.hint("truncate the file and write it again; the client's log has the cause"))
+    }
+
     /// As on a mount, changes by anyone but root clear the setuid and setgid bits.
     pub(crate) fn kills_suidgid(&self) -> bool {
         self.caller.uid != 0
@@ -60,6 +76,7 @@ pub(crate) struct Driver {
 
 struct Shared {
     client: Client,
+    unflushed: Arc<Unflushed>,
     /// The operations in flight. It is closed when the volume is.
     operations: TaskTracker,
     close_timeout: Duration,
@@ -69,15 +86,18 @@ struct Shared {
 impl Driver {
     pub(crate) fn new(client: Client, config: &Config) -> Self {
         let (uid, gid) = config.owner;
+        let unflushed = Arc::<Unflushed>::default();
         Self {
             context: Context {
                 fs: Arc::clone(&client.fs),
                 // Without a thread ID, the file system does not wait for a kernel to retry.
                 caller: Caller { uid, gid, pid: 0 },
                 umask: config.umask,
+                unflushed: Arc::clone(&unflushed),
             },
             shared: Arc::new(Shared {
                 client,
+                unflushed,
                 operations: TaskTracker::new(),
                 close_timeout: config.close_timeout,
                 closed: OnceCell::new(),
@@ -142,24 +162,42 @@ impl Drop for Driver {
 
 impl Shared {
     async fn shut_down(&self) -> Result {
-        self.operations.wait().await;
-        let give_up = CancellationToken::new();
-        let shutdown = Shutdown::new(Arc::clone(&self.client.fs));
-        shutdown.reject_changes();
-        let mut finished = shutdown.finish(&|| true, &give_up, Vec::new());
-        let result = match tokio::time::timeout(self.close_timeout, &mut finished).await {
-            Ok(result) => result,
-            Err(_) => {
-                give_up.cancel();
-                finished.await
-            }
-        };
+        let (fs, give_up) = (&self.client.fs, CancellationToken::new());
+        let shutdown = Shutdown::new(Arc::clone(fs));
+        // An operation that hangs must not use up the time in which other files could be flushed.
+        let flushing = Arc::clone(fs);
+        self.operations
+            .spawn(async move { flushing.flush_all().await });
+        let mut finished = pin!(async {
+            give_up.run_until_cancelled(self.operations.wait()).await;
+            shutdown.reject_changes();
+            shutdown.finish(&|| true, &give_up, Vec::new()).await
+        });
+        let mut result = timeout(self.close_timeout, &mut finished).await;
+        if result.is_err() {
+            give_up.cancel();
+            result = timeout(LAST_STEPS, finished).await;
+        }
+        if result.is_err() {
+            fs.stop();
+            fs.session().detach().await;
+        }
         self.client.stop();
-        result.map_err(|lost| {
-            Error::new(format!("unflushed writes are lost: {}", listed(&lost)))
-                .with_kind(ErrorKind::DataLost)
-                .hint("the client's log names every file, and the cause")
-        })
+        let mut lost = self.unflushed.take_lost(fs);
+        let is_finished = result.is_ok();
+        for file in result.ok().and_then(Result::err).unwrap_or_default() {
+            lost.entry(file.ino).or_insert_with(|| file.to_string());
+        }
+        let lost: Vec<String> = lost.into_values().collect();
+        let error = match (lost.is_empty(), is_finished) {
+            (true, true) => return Ok(()),
+            (true, false) => Error::new("the volume was closed before every flush was confirmed")
+                .with_kind(ErrorKind::UnknownOutcome),
+            (false, _) => Error::new(format!("unflushed writes are lost: {}", listed(&lost)))
+                .with_kind(ErrorKind::DataLost),
+        };
+        tracing::error!(%error, "the volume did not close cleanly");
+        Err(error.hint("the client's log has the cause"))
     }
 }
 

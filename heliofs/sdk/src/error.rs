@@ -17,8 +17,10 @@ pub enum ErrorKind {
     NotFound,
     /// The name is taken.
     AlreadyExists,
-    /// An access token, a credential, a key or a certificate was rejected, or the operation is not
-    /// permitted on this file. A retry fails in the same way.
+    /// An access token, a key or a certificate was rejected, or the operation is not permitted on
+    /// this file. A retry fails in the same way. Rejected bucket credentials have this kind when
+    /// you open a volume or read. A flush reports them as [`ErrorKind::UnknownOutcome`], because
+    /// the client keeps the data and retries it.
     PermissionDenied,
     /// The volume is a mirror, the token is read-only, or the volume was opened read-only.
     ReadOnly,
@@ -42,7 +44,7 @@ pub enum ErrorKind {
     UnknownOutcome,
     /// Stored data failed its checksum or its authentication. Run `heliofs fsck`.
     Corrupt,
-    /// Buffered writes could not be flushed and were given up.
+    /// Buffered writes could not be flushed and were given up. Truncate the file and write it again.
     DataLost,
     /// The volume was closed. Open it again.
     Closed,

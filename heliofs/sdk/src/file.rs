@@ -84,8 +84,8 @@ impl OpenOptions {
         Self::new().write(true).create(true).truncate(true)
     }
 
-    /// One attempt to open `path`. Returns the number of the handle.
-    pub(crate) async fn open(self, cx: &Context, path: &Bytes) -> FsResult<u64> {
+    /// One attempt to open `path`. Returns the number of the handle, or the file's earlier loss.
+    pub(crate) async fn open(self, cx: &Context, path: &Bytes) -> FsResult<Result<u64>> {
         let creates = self.create || self.create_new;
         if !self.write && (creates || self.truncate) || self.mode > 0o7777 {
             return Err(Errno::INVAL);
@@ -106,11 +106,16 @@ impl OpenOptions {
             let created = cx
                 .fs
                 .create(parent, name, modes, self.create_new, how, cx.caller);
-            return Ok(created.await?.1.handle);
+            return Ok(Ok(created.await?.1.handle));
         }
         let attr = found.existing()?;
         match attr.kind() {
-            FileKind::File => Ok(cx.fs.open(attr.ino, how, cx.caller).await?.handle),
+            FileKind::File => match cx.fs.open(attr.ino, how, cx.caller).await {
+                Ok(opened) => Ok(Ok(opened.handle)),
+                // A truncation discards the loss, so it has failed for another reason.
+                Err(errno) if self.truncate => Err(errno),
+                Err(errno) => cx.loss(attr.ino).map(Err).ok_or(errno),
+            },
             FileKind::Directory => Err(FsError::IsDirectory.into()),
             _ => Err(Errno::INVAL),
         }
@@ -127,7 +132,12 @@ impl OpenOptions {
 /// [`File::sync`] or [`File::close`] has returned `Ok`. After an error, the client keeps retrying
 /// in the background, so the writes may still take effect.
 ///
-/// Dropping the file flushes it in the background, where a failure can only be logged.
+/// Buffered writes are given up if they can no longer apply, for example after a forced promotion.
+/// Operations on the file, and opening it again, then fail with [`ErrorKind::DataLost`] until you
+/// open it with `truncate`.
+///
+/// Dropping the file flushes it in the background. If that loses writes,
+/// [`Volume::close`](crate::Volume::close) reports them.
 pub struct File {
     driver: Arc<Driver>,
     open: Arc<Open>,
@@ -142,6 +152,8 @@ struct Open {
     cx: Context,
     path: PathBuf,
     handle: u64,
+    /// Its number among the volume's unflushed files.
+    id: u64,
     is_writable: bool,
     /// It has writes that are neither flushed nor left to the volume's shutdown.
     is_dirty: AtomicBool,
@@ -149,8 +161,15 @@ struct Open {
 
 impl File {
     pub(crate) fn new(driver: Arc<Driver>, path: PathBuf, handle: u64, is_writable: bool) -> Self {
+        let id = driver.context.unflushed.new_id();
         Self {
-            open: Arc::new(Open::new(driver.context.clone(), path, handle, is_writable)),
+            open: Arc::new(Open::new(
+                driver.context.clone(),
+                path,
+                handle,
+                id,
+                is_writable,
+            )),
             driver,
             order: Arc::default(),
             is_closed: false,
@@ -250,7 +269,15 @@ impl File {
     ///
     /// As for [`File::sync`].
     pub async fn close(mut self) -> Result<()> {
-        self.start_close().wait().await
+        let closed = self.start_close().wait().await;
+        // A volume that is closing has rejected this, and reports on the file itself.
+        if !closed
+            .as_ref()
+            .is_err_and(|it| it.kind() == ErrorKind::Closed)
+        {
+            self.open.cx.unflushed.remove(self.open.id);
+        }
+        closed
     }
 
     fn start_close(&mut self) -> Pending<()> {
@@ -302,21 +329,22 @@ impl fmt::Debug for File {
 }
 
 /// Creates or truncates a file, writes it, and closes it.
-pub(crate) async fn write_whole(cx: Context, path: PathBuf, data: Bytes) -> Result<()> {
+pub(crate) async fn write_whole(cx: Context, path: PathBuf, id: u64, data: Bytes) -> Result<()> {
     let bytes = bytes_of(&path);
     let handle = retry_stale(|| OpenOptions::replacing().open(&cx, &bytes)).await;
-    let handle = handle.map_err(|errno| Effect::Changes.error(errno))?;
-    let open = Open::new(cx, path, handle, true);
+    let handle = handle.map_err(|errno| Effect::Changes.error(errno))??;
+    let open = Open::new(cx, path, handle, id, true);
     let written = open.write(Some(0), data).await;
     written.and(open.close().await)
 }
 
 impl Open {
-    fn new(cx: Context, path: PathBuf, handle: u64, is_writable: bool) -> Self {
+    fn new(cx: Context, path: PathBuf, handle: u64, id: u64, is_writable: bool) -> Self {
         Self {
             cx,
             path,
             handle,
+            id,
             is_writable,
             is_dirty: AtomicBool::new(false),
         }
@@ -327,10 +355,24 @@ impl Open {
             true => self.sync().await,
             false => Ok(()),
         };
+        if synced
+            .as_ref()
+            .is_err_and(|it| it.kind() == ErrorKind::DataLost)
+        {
+            self.cx.unflushed.mark_lost(self.id);
+        }
         // After a failure, the file system retries, and the volume's shutdown reports a loss.
         self.is_dirty.store(false, Ordering::Relaxed);
         let released = self.cx.fs.release(self.handle).await;
-        synced.and(released.map_err(|errno| Effect::Changes.error(errno)))
+        synced.and(released.map_err(|errno| self.error(Effect::Changes, errno)))
+    }
+
+    fn error(&self, effect: Effect, errno: Errno) -> Error {
+        let loss = self
+            .file()
+            .ok()
+            .and_then(|file| self.cx.loss(file.inode.ino));
+        loss.unwrap_or_else(|| effect.error(errno))
     }
 
     fn file(&self) -> FsResult<Arc<FileHandle>> {
@@ -342,11 +384,13 @@ impl Open {
             true => self.file(),
             false => Err(Errno::BADF),
         };
-        file.map_err(|errno| Effect::Changes.error(errno))
+        file.map_err(|errno| self.error(Effect::Changes, errno))
     }
 
     async fn read(&self, offset: u64, length: usize) -> Result<Bytes> {
-        let file = self.file().map_err(|errno| Effect::Reads.error(errno))?;
+        let file = self
+            .file()
+            .map_err(|errno| self.error(Effect::Reads, errno))?;
         let (mut pieces, mut done) = (Vec::new(), 0);
         while done < length {
             let wanted = (length - done).min(READ_BYTES_MAX);
@@ -368,7 +412,7 @@ impl Open {
 
     fn read_error(&self, file: &FileHandle, errno: Errno) -> Error {
         let Some(cause) = self.cx.fs.read_failure(file).filter(|_| errno == Errno::IO) else {
-            return Effect::Reads.error(errno);
+            return self.error(Effect::Reads, errno);
         };
         let error = Error::from(cause).with_errno(errno.number());
         match error.kind() {
@@ -381,7 +425,9 @@ impl Open {
     /// Without an `offset`, it appends.
     async fn write(&self, offset: Option<u64>, data: Bytes) -> Result<()> {
         let file = self.writable()?;
-        self.is_dirty.store(true, Ordering::Relaxed);
+        if !self.is_dirty.swap(true, Ordering::Relaxed) {
+            self.cx.unflushed.add(self.id, &self.path, &file.inode);
+        }
         for start in (0..data.len()).step_by(WRITE_BYTES_MAX) {
             let piece = data.slice(start..data.len().min(start + WRITE_BYTES_MAX));
             let how = WriteHow {
@@ -391,7 +437,7 @@ impl Open {
                 uid: Some(self.cx.caller.uid),
             };
             let written = self.cx.fs.write(&file, how, piece, self.cx.caller).await;
-            written.map_err(|errno| Effect::Changes.error(errno))?;
+            written.map_err(|errno| self.error(Effect::Changes, errno))?;
         }
         Ok(())
     }
@@ -407,13 +453,16 @@ impl Open {
         let changed = self.cx.fs.set_attr(ino, change, self.cx.caller).await;
         changed
             .map(drop)
-            .map_err(|errno| Effect::Changes.error(errno))
+            .map_err(|errno| self.error(Effect::Changes, errno))
     }
 
     async fn sync(&self) -> Result<()> {
         let synced = async { self.cx.fs.sync(&*self.file()?).await };
-        synced.await.map_err(|errno| Effect::Changes.error(errno))?;
+        synced
+            .await
+            .map_err(|errno| self.error(Effect::Changes, errno))?;
         self.is_dirty.store(false, Ordering::Relaxed);
+        self.cx.unflushed.remove(self.id);
         Ok(())
     }
 }

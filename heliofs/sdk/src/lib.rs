@@ -42,8 +42,8 @@
 //!
 //! All futures are `Send` and safe to drop. An operation that has started runs to its end in the
 //! background. Dropping a [`File`] or a [`Volume`] flushes it in the background too. Failures that
-//! no caller receives are logged through `tracing`. Call [`Volume::close`] before the runtime shuts
-//! down, because background work stops with it.
+//! no caller receives are logged through `tracing`, and [`Volume::close`] reports the buffered
+//! writes that they lost. Call it before the runtime shuts down, which stops all background work.
 //!
 //! # Environment
 //!
@@ -61,6 +61,7 @@ pub mod internal;
 mod metadata;
 mod namespace;
 mod resolve;
+mod unflushed;
 mod volume;
 
 pub use bytes::Bytes;

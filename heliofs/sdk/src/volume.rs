@@ -59,7 +59,7 @@ impl Volume {
     /// # Errors
     ///
     /// [`ErrorKind::DataLost`] names the files that could not be flushed within
-    /// [`Config::close_timeout`].
+    /// [`Config::close_timeout`], and the open or dropped files whose writes were lost earlier.
     pub async fn close(self) -> Result<()> {
         self.driver.close().wait().await
     }
@@ -88,8 +88,11 @@ impl Volume {
         let (cx, path) = (self.driver.context.clone(), path.as_ref().to_owned());
         let doing = format!("write {}", path.display());
         // One task, so that a dropped future does not leave the file truncated.
-        let write = write_whole(cx, path, data.into());
-        self.driver.spawn(doing, write).wait().await
+        let id = cx.unflushed.new_id();
+        let write = write_whole(cx, path, id, data.into());
+        let written = self.driver.spawn(doing, write).wait().await;
+        self.driver.context.unflushed.remove(id);
+        written
     }
 
     /// Opens an existing file for reading.
@@ -115,22 +118,23 @@ impl Volume {
     /// # Errors
     ///
     /// [`ErrorKind::IsADirectory`]; [`ErrorKind::InvalidInput`] for a special file, or for options
-    /// that create or truncate without `write`.
+    /// that create or truncate without `write`; [`ErrorKind::DataLost`], as described at [`File`].
     pub async fn open_with(&self, path: impl AsRef<Path>, options: OpenOptions) -> Result<File> {
         let (driver, shown) = (Arc::clone(&self.driver), path.as_ref().to_owned());
         let effect = match options.is_writable() {
             true => Effect::Changes,
             false => Effect::Reads,
         };
-        self.run("open", path.as_ref(), effect, move |cx, path| {
+        let opened = self.run("open", path.as_ref(), effect, move |cx, path| {
             let (driver, shown) = (Arc::clone(&driver), shown.clone());
             async move {
                 let handle = options.open(&cx, &path).await?;
                 // Made inside the task, so that the handle is released if nobody receives it.
-                Ok(File::new(driver, shown, handle, options.is_writable()))
+                Ok(handle.map(|handle| File::new(driver, shown, handle, options.is_writable())))
             }
-        })
-        .await
+        });
+        let opened = opened.await?;
+        opened.map_err(|loss| loss.context(format_args!("open {}", path.as_ref().display())))
     }
 
     /// The attributes of what `path` leads to.

@@ -1,13 +1,13 @@
 //! What is left behind when futures, files and volumes are dropped or closed.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
-use heliofs_sdk::ErrorKind;
+use heliofs_sdk::{ErrorKind, Volume};
 
 use super::{VOLUME, cluster, config, eventually, kind, open, open_with};
 use crate::support::odd_s3::{Habit, OddS3};
-use crate::support::{Cluster, noise};
+use crate::support::{Cluster, Outage, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropping_everything_flushes_and_leaves_no_task() {
@@ -58,6 +58,84 @@ async fn closing_a_volume_flushes_its_open_files() {
     let reader = open(&cluster).await;
     assert_eq!(reader.read("open").await.unwrap(), "buffered");
     reader.close().await.unwrap();
+}
+
+/// A cluster whose volume has the directory `small`, with a quota of 256 KiB.
+async fn with_quota() -> Cluster {
+    let cluster = cluster(&[]);
+    let volume = open(&cluster).await;
+    volume.create_dir("small").await.unwrap();
+    volume.close().await.unwrap();
+    let place = format!("{}/small", cluster.volume_url(VOLUME));
+    cluster
+        .run(&["quota", "set", &place, "--capacity", "256K"])
+        .success();
+    cluster
+}
+
+async fn assert_close_reports(volume: Volume, path: &str) {
+    let lost = volume.close().await.unwrap_err();
+    assert_eq!(lost.kind(), ErrorKind::DataLost, "{lost}");
+    assert!(lost.message().contains(path), "{lost}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closing_a_volume_reports_a_dropped_file_that_did_not_fit() {
+    let cluster = with_quota().await;
+    let volume = open(&cluster).await;
+    let file = volume.create("small/dropped").await.unwrap();
+    file.append(noise(2 << 20, 1)).await.unwrap();
+    drop(file);
+    assert_close_reports(volume, "small/dropped").await;
+
+    // A failure that the caller has received is not reported again.
+    let volume = open(&cluster).await;
+    let written = volume.write("small/told", noise(2 << 20, 1)).await;
+    assert_eq!(kind(written), ErrorKind::QuotaExceeded);
+    volume.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_were_given_up_are_reported_as_lost_until_the_file_is_truncated() {
+    let cluster = with_quota().await;
+    let mut settings = config(&cluster.token_file);
+    // Rejected data is given up when there is more of it than the buffer holds.
+    (settings.buffer_size, settings.flush_age) = (64 << 10, Duration::from_secs(60));
+    let volume = open_with(&cluster, settings).await.unwrap();
+    let lose = async |path: &str| {
+        let file = volume.create(path).await.unwrap();
+        file.append(noise(1 << 20, 1)).await.unwrap();
+        let is_lost = async || kind(file.sync().await) == ErrorKind::DataLost;
+        eventually("the loss", is_lost).await;
+        file
+    };
+    let file = lose("small/rewritten").await;
+    assert_eq!(kind(file.close().await), ErrorKind::DataLost);
+    assert_eq!(
+        kind(volume.read("small/rewritten").await),
+        ErrorKind::DataLost
+    );
+    volume.write("small/rewritten", "fits").await.unwrap();
+    assert_eq!(volume.read("small/rewritten").await.unwrap(), "fits");
+
+    let _open = lose("small/open").await;
+    assert_close_reports(volume.clone(), "small/open").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_close_timeout_also_limits_the_wait_for_operations_in_flight() {
+    let cluster = cluster(&[]);
+    let mut settings = config(&cluster.token_file);
+    settings.io_timeout = Duration::from_secs(120);
+    settings.close_timeout = Duration::from_secs(1);
+    let volume = open_with(&cluster, settings).await.unwrap();
+    let file = volume.create("stuck").await.unwrap();
+    let _outage = Outage::begin(&cluster.directory.join("bucket").join(VOLUME));
+    file.append(noise(100_000, 1)).await.unwrap();
+    assert!(file.sync().now_or_never().is_none());
+    let began = Instant::now();
+    assert_close_reports(volume, "stuck").await;
+    assert!(began.elapsed() < Duration::from_secs(30));
 }
 
 /// A cluster whose volume is in a bucket that accepts the access key `first`.
