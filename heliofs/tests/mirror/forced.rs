@@ -205,7 +205,15 @@ fn what_nobody_heard_of_is_not_called_nothing_and_its_files_are_named() {
     let end = seq(&head(&source));
     kill(&mut source, mount);
     drop(theirs);
+    let rehearsed = promote(&mirror, &["--dry-run", "--json"]).json();
     let said = promote(&mirror, &["--json"]).json();
+    // Both name the same moment, each rounded to a second.
+    let [predicted, actual] = [&rehearsed, &said]
+        .map(|it| humantime::parse_rfc3339(it["source_last_heard"].as_str().unwrap()).unwrap());
+    assert!(
+        predicted <= actual + Duration::from_secs(1),
+        "{rehearsed} {said}"
+    );
     let last = seq(&said["last_position"]);
     let known = said["lost_entries_known"].as_u64().unwrap();
     assert_eq!(seq(&said["source_known_up_to"]), last + known, "{said}");

@@ -127,7 +127,9 @@ impl Report {
         let mirror = here.mirror.clone().unwrap_or_default();
         let applied = status.applied.unwrap_or_default().into();
         let (fence, theirs) = if options.force {
-            let mut status = status.clone();
+            // The age of the last contact has grown during the wait for a dead source.
+            let current = self.require(status_of(target).await);
+            let mut status = current.unwrap_or_else(|| status.clone());
             if let Ok(theirs) = theirs {
                 (status.source_head, status.contact_ms) = (theirs.position, Some(0));
             }
