@@ -28,6 +28,11 @@ fn as_root_and_as_user(volume: &str) -> impl Iterator<Item = Two> {
     [0, 65534].into_iter().map(|user| two(volume, user))
 }
 
+/// How often a race is repeated: a fifth of `long` in `make test`.
+fn turns(long: u64) -> u64 {
+    support::short_or_long(long / 5, long)
+}
+
 fn two(volume: &str, user: u32) -> Two {
     let cluster = Cluster::start();
     cluster.format_file(volume, &[]);
@@ -91,7 +96,7 @@ fn an_open_sees_the_file_that_took_another_one_s_place() {
         let (writer, reader) = (&two.a, &two.b);
         let path = reader.join("file");
         fs::write(writer.join("file"), "").unwrap();
-        for turn in 0..300 {
+        for turn in 0..turns(300) {
             fs::write(writer.join("new"), turn.to_string()).unwrap();
             // From here on the reader's kernel knows the name and need not ask.
             let before = File::open(&path).unwrap();
@@ -117,7 +122,7 @@ fn who_opens_a_name_does_not_reach_the_file_that_lost_it() {
     for two in as_root_and_as_user("rotated") {
         let (writer, reader) = (&two.a, &two.b);
         let (log, old) = (writer.join("log"), writer.join("log.1"));
-        for turn in 0..300 {
+        for turn in 0..turns(300) {
             fs::write(&log, turn.to_string()).unwrap();
             // From here on the reader's kernel knows the name and need not ask.
             drop(File::open(reader.join("log")).unwrap());
@@ -153,7 +158,7 @@ fn a_name_whose_file_is_replaced_all_the_time_can_always_be_opened() {
             });
             {
                 let _end = SetAtEnd(&done);
-                for turn in 1..2000 {
+                for turn in 1..turns(2000) {
                     fs::write(writer.join("next"), turn.to_string()).unwrap();
                     fs::rename(writer.join("next"), writer.join("status")).unwrap();
                 }
@@ -206,7 +211,7 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
                 });
             }
             let _end = SetAtEnd(&done);
-            for _ in 0..500 {
+            for _ in 0..turns(500) {
                 File::create_new(&writer).unwrap();
                 fs::remove_file(&writer).unwrap();
             }
@@ -217,7 +222,6 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
 
 #[test]
 fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
-    let turns = support::short_or_long(60, 750);
     for two in as_root_and_as_user("vanishing") {
         let (over, was_there) = (AtomicBool::new(false), &AtomicBool::new(false));
         let told = std::thread::scope(|scope| {
@@ -243,7 +247,7 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
                     })
                 })
                 .collect();
-            for _ in 0..turns {
+            for _ in 0..support::short_or_long(40, 750) {
                 fs::create_dir(two.a.join("d")).unwrap();
                 // On a busy machine the makers might lose every race: the first directory waits for one of them.
                 wait_for("a file", Duration::from_secs(60), || {
@@ -290,7 +294,7 @@ fn a_stat_follows_each_change_of_the_other_mount_however_many_files_are_in_use()
         for_files_at_once(5, |number| {
             let name = format!("{number}");
             File::create_new(two.a.join(&name)).unwrap();
-            for turn in 0..100u64 {
+            for turn in 0..turns(100) {
                 let (writer, reader) = match turn % 2 {
                     0 => (two.a.join(&name), two.b.join(&name)),
                     _ => (two.b.join(&name), two.a.join(&name)),
@@ -316,7 +320,7 @@ fn who_opens_a_file_after_the_others_close_reads_all_of_it_and_appends_at_its_en
             let name = format!("{number}");
             File::create_new(two.a.join(&name)).unwrap();
             let mut expected = Vec::new();
-            for turn in 0..100 {
+            for turn in 0..turns(100) {
                 let mount = if turn % 2 == 0 { &two.a } else { &two.b };
                 let mut file = File::options()
                     .read(true)
@@ -433,7 +437,7 @@ fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
                         .write(true)
                         .open(mount.join("log"))
                         .unwrap();
-                    for turn in 0..150 {
+                    for turn in 0..turns(150) {
                         file.lock().unwrap();
                         let end = file.seek(SeekFrom::End(0)).unwrap();
                         let before = written.fetch_add(1, Ordering::SeqCst);
@@ -450,7 +454,7 @@ fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
             for_files_at_once(4, |number| {
                 let name = format!("{number}");
                 File::create_new(two.a.join(&name)).unwrap();
-                for turn in 0..150u64 {
+                for turn in 0..turns(150) {
                     let (writer, reader) = match turn % 2 {
                         0 => (&two.a, &two.b),
                         _ => (&two.b, &two.a),
@@ -462,7 +466,9 @@ fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
             });
         });
         let text = fs::read_to_string(two.b.join("log")).unwrap();
-        let expected: String = (0..300).map(|record| format!("{record:07}\n")).collect();
+        let expected: String = (0..2 * turns(150))
+            .map(|record| format!("{record:07}\n"))
+            .collect();
         assert!(text == expected, "records are gone or out of order");
     }
 }
