@@ -355,7 +355,7 @@ impl From<ClusterError> for Error {
         let kind = ErrorKind::of_cluster(&error);
         let failure = match error {
             ClusterError::NoNode { peers, detail } => {
-                Self::new(format!("no metadata node answered at {peers} ({detail})"))
+                Self::new(format!("no metadata node responded at {peers} ({detail})"))
                     .hint("is one running (`heliofs meta`), and is the address right?")
             }
             ClusterError::NoLeader { peers, waited, detail } => Self::new(format!(
@@ -364,12 +364,12 @@ impl From<ClusterError> for Error {
             ))
             .hint("a majority of the nodes must run: `heliofs raft status` shows which do, and what to do"),
             ClusterError::Unknown { peer, call, detail } => Self::new(format!(
-                "{peer} did not answer {call}, which may have taken effect ({detail})"
+                "{peer} did not respond to {call}, which may have taken effect ({detail})"
             ))
             .hint("check with `heliofs status` before you retry"),
             ClusterError::TokenRefused { peer } => {
-                Self::new(format!("{peer} refused the cluster token"))
-                    .hint("pass the token that the node was started with: --token-file FILE or HELIOFS_TOKEN; for a mirror's source, --mirror-token-file FILE")
+                Self::new(format!("{peer} rejected the token"))
+                    .hint("pass a valid token of this cluster with --token-file FILE or HELIOFS_TOKEN; for a mirror's source, --mirror-token-file FILE")
             }
             ClusterError::Untrusted { peer, why } => {
                 Self::new(format!("no connection to {peer}: {why}")).hint(why.advice())

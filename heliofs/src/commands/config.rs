@@ -144,7 +144,7 @@ fn print(volume: VolumeInfo) -> Outcome {
             "read-only because",
             volume.not_writable_because.unwrap_or_default(),
         ),
-        ("core level", volume.core_level.to_string()),
+        ("feature version", volume.core_level.to_string()),
         ("trash days", volume.trash_days.to_string()),
         (
             "deletion grace",

@@ -61,7 +61,7 @@ pub(crate) fn print_nodes(nodes: &Nodes) -> Outcome {
     let (running, all) = (nodes.responding().count(), nodes.nodes.len());
     if running * 2 <= all {
         eprintln!(
-            "only {running} of {all} nodes answer: start the others; if their disks are permanently lost, see `heliofs raft recover --help`"
+            "only {running} of {all} nodes respond: start the others; if their disks are permanently lost, see `heliofs raft recover --help`"
         );
     }
     Ok(())

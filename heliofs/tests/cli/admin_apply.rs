@@ -119,7 +119,7 @@ fn a_file_with_a_fault_anywhere_changes_nothing() {
         ("regions:\n\t- code: paris\n", "line 4"),
         (
             "proxy-groups:\n- code: near\n  addresses:\n  - 10.0.0.1\n",
-            "line 6, `addresses`: `10.0.0.1` is no HOST:PORT",
+            "line 6, `addresses`: `10.0.0.1` is not in the form HOST:PORT",
         ),
         (
             "volume-proxy-groups:\n- volume: photos\n  proxy-group: near\n",

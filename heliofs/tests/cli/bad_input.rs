@@ -18,7 +18,7 @@ fn unreachable_peers_and_wrong_tokens_are_named() {
     command
         .args(["status", &nobody])
         .env("HELIOFS_TOKEN", "0123456789abcdef");
-    run(&mut command).failure(1, "no metadata node answered");
+    run(&mut command).failure(1, "no metadata node responded");
 
     let mut command = Command::new(HELIOFS);
     command
@@ -34,7 +34,7 @@ fn unreachable_peers_and_wrong_tokens_are_named() {
     command
         .args(["status", &cluster.url()])
         .env("HELIOFS_TOKEN", "another-token-of-some-length");
-    run(&mut command).failure(1, "refused the cluster token");
+    run(&mut command).failure(1, "rejected the token");
     // JSON for programs, on standard error.
     let mut command = Command::new(HELIOFS);
     command
@@ -85,7 +85,7 @@ fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
         .run(&["format", &url, "photos", "--bucket", "http://host/bucket"])
         .failure(2, "is not a directory");
     format(&cluster, &["--capacity", "1G"]).success();
-    format(&cluster, &[]).failure(1, "a volume `photos` already");
+    format(&cluster, &[]).failure(1, "already has a volume `photos`");
     // Another cluster, the same bucket and name.
     let other = Cluster::start();
     format(&other, &[]).failure(1, "another volume");

@@ -87,7 +87,7 @@ fn a_dump_that_was_made_while_others_write_is_loaded_by_another_cluster() {
     source.stop_node(0);
     target
         .run(&["load", &url, text(&cut)])
-        .failure(4, "cut off");
+        .failure(4, "truncated");
     assert_eq!(target.status()["volumes"].as_array().unwrap().len(), 0);
 
     target.run(&["load", &url, text(&packed)]).success();

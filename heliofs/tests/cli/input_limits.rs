@@ -36,27 +36,27 @@ fn huge_and_endless_files_are_rejected() {
     let node = node_command(&cluster);
     for file in ["huge", "/dev/zero"] {
         for (command, limit) in [
-            ("status META --token-file", "64 KiB"),
+            ("status META --token-file", "64.0 KiB"),
             (
                 "admin create token META --for admin --secret-file",
-                "64 KiB",
+                "64.0 KiB",
             ),
-            ("status META --tls-ca", "1 MiB"),
-            ("admin apply META -f", "1 MiB"),
+            ("status META --tls-ca", "1.0 MiB"),
+            ("admin apply META -f", "1.0 MiB"),
             (
                 "format META/vol --bucket b --encrypt --passphrase-file",
-                "1 MiB",
+                "1.0 MiB",
             ),
             (
                 "format META/vol --bucket b --encrypt --encrypt-key",
-                "1 MiB",
+                "1.0 MiB",
             ),
             (
                 "format META/vol --storage s3 --access-key a --secret-key-file",
-                "1 MiB",
+                "1.0 MiB",
             ),
-            (&format!("{node} --config"), "1 MiB"),
-            (&format!("{node} --seal-key-file"), "1 MiB"),
+            (&format!("{node} --config"), "1.0 MiB"),
+            (&format!("{node} --seal-key-file"), "1.0 MiB"),
         ] {
             assert_rejected(run(&cluster, &format!("{command} {file}")), limit);
         }
@@ -141,7 +141,7 @@ fn an_apply_file_beyond_a_limit_changes_nothing() {
             .collect::<Vec<_>>()
             .concat()
     };
-    assert_rejected(apply(named(3_000_000)), "1 MiB");
+    assert_rejected(apply(named(3_000_000)), "1.0 MiB");
     assert_rejected(apply(named(1025)), "1024 bytes");
     assert_rejected(
         apply(format!("- code: {}\n", "x".repeat(100_000))),

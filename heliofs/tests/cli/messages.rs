@@ -35,7 +35,7 @@ fn a_node_that_does_not_run_is_named_when_it_is_to_join() {
     let absent = format!("127.0.0.1:{}", free_ports(1)[0]);
     cluster
         .run(&["raft", "add", &cluster.url(), "2", &absent])
-        .failure(1, &format!("no metadata node answered at {absent}"));
+        .failure(1, &format!("no metadata node responded at {absent}"));
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_node_that_does_not_run_is_named_when_it_is_to_lead() {
     );
     cluster
         .run(&["raft", "transfer", &cluster.url(), &id])
-        .failure(1, &format!("no metadata node answered at {address}"));
+        .failure(1, &format!("no metadata node responded at {address}"));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn without_a_majority_the_nodes_status_says_what_to_do() {
     cluster.kill_node(1);
     assert_eq!(status(&cluster), "");
     cluster.kill_node(2);
-    assert!(status(&cluster).contains("only 1 of 3 nodes answer"));
+    assert!(status(&cluster).contains("only 1 of 3 nodes respond"));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn the_token_of_a_mirror_s_source_is_found_where_its_nodes_find_it() {
         &mirror.directory.join("wrong"),
         "another-token-of-some-length",
     );
-    verify(&wrong).failure(1, "refused the cluster token");
+    verify(&wrong).failure(1, "rejected the token");
     verify(source.token_file.to_str().unwrap()).success();
 }
 

@@ -252,7 +252,7 @@ fn man_pages_and_completions_come_from_the_program() {
     run(Command::new(HELIOFS).args(["manual", share])).success();
     for (file, said) in [
         ("man/man1/heliofs.1", "heliofs\\-mount(1)"),
-        ("man/man1/heliofs-raft-add.1", "catches up"),
+        ("man/man1/heliofs-raft-add.1", "has caught up"),
         ("bash-completion/completions/heliofs.bash", "--cache-size"),
         ("zsh/site-functions/_heliofs", "--cache-size"),
         ("fish/vendor_completions.d/heliofs.fish", "cache-size"),

@@ -64,7 +64,7 @@ fn all_nodes_move_one_after_the_other_and_everybody_finds_them() {
     }
     cluster
         .run(&["raft", "status", &old])
-        .failure(1, "no metadata node answered");
+        .failure(1, "no metadata node responded");
     by_saved_name(&cluster, &["status", VOLUME]);
     // Nobody is left who could say where the others are.
     let leader = cluster.leader();
@@ -95,7 +95,7 @@ fn a_node_moves_only_to_where_it_answers() {
     let url = cluster.url();
     let moves = |id: &str, address: &str| cluster.run(&["raft", "move", &url, id, address]);
     let absent = format!("127.0.0.1:{}", free_ports(1)[0]);
-    moves("2", &absent).failure(1, &format!("no metadata node answered at {absent}"));
+    moves("2", &absent).failure(1, &format!("no metadata node responded at {absent}"));
     moves("2", &cluster.nodes[2].address()).failure(1, "is node 3, not node 2");
     moves("2", &other.nodes[1].address()).failure(1, "a different disk");
     moves("9", &cluster.nodes[0].address()).failure(1, "heliofs raft add");
@@ -103,7 +103,7 @@ fn a_node_moves_only_to_where_it_answers() {
     moves("2", &cluster.nodes[1].address()).success();
     cluster
         .run(&["raft", "add", &url, "2", &absent])
-        .failure(1, "no metadata node answered");
+        .failure(1, "no metadata node responded");
     let status = cluster.run(&["raft", "status", &url, "--json"]).json();
     for (index, node) in cluster.nodes.iter().enumerate() {
         assert_eq!(

@@ -70,7 +70,7 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
 
     recover(&cluster, left, &[]).failure(1, "is running");
     cluster.kill_node(left);
-    recover(&cluster, left, &[]).failure(1, "answers");
+    recover(&cluster, left, &[]).failure(1, "responds");
     for index in &lost {
         cluster.kill_node(*index);
     }

@@ -147,7 +147,7 @@ fn the_nodes_secret_is_replaced_while_a_mount_writes() {
         .run_with(&["status", &url], |command| {
             command.env("HELIOFS_TOKEN_FILE", old);
         })
-        .failure(1, "refused the cluster token");
+        .failure(1, "rejected the token");
     mount.unmount();
     cluster.assert_replicas_equal(VOLUME);
 }

@@ -250,7 +250,7 @@ fn a_source_bucket_that_lost_its_marker_too_is_filled_if_it_is_known_to_be_the_o
     fs::write(&marker, &another).unwrap();
     fs::remove_file(regions.here.join(whole.first().unwrap())).unwrap();
     let refused = mirror.run(&["mirror", "worker", &mirror.volume_url(VOLUME), "--once"]);
-    refused.failure(1, "the second bucket is not the source's");
+    refused.failure(1, "the source bucket belongs to another volume");
     assert_eq!(fs::read_to_string(&marker).unwrap(), another);
 }
 

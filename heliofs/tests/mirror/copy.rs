@@ -646,7 +646,7 @@ fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
             "--force",
             "--i-know-the-source-is-dead",
         ])
-        .failure(1, "the source answers");
+        .failure(1, "the source responds");
     let [nobody] = support::free_ports(1)[..] else {
         panic!("one port")
     };

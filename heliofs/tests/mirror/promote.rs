@@ -229,7 +229,7 @@ fn a_forced_promotion_needs_a_dead_source_and_says_so() {
         "--json",
     ];
     let alive = mirror.run(&force);
-    assert!(alive.err.contains("the source answers"), "{alive:?}");
+    assert!(alive.err.contains("the source responds"), "{alive:?}");
     let mut mount = mount;
     mount.process.kill();
     source.kill_node(0);

@@ -131,7 +131,7 @@ pub async fn check_second(bucket: &Bucket, uuid: &str) -> Result {
     match tokio::time::timeout(SECOND_WITHIN, bucket.check_marker(uuid)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error @ StoreError::AlreadyExists { .. })) => Err(Error::new(format!(
-            "the second bucket is not the source's: {error}"
+            "the source bucket belongs to another volume: {error}"
         ))
         .hint("--bucket2 sets the address of the source bucket from this machine")),
         Ok(Err(error)) => {

@@ -242,7 +242,7 @@ fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outc
     if let Some((member, says)) = answers.first() {
         let members = survivor.others().len() + 1;
         let failure = Failure::new(format!(
-            "node {} at {} answers ({says}): the cluster may still be running",
+            "node {} at {} responds ({says}): the cluster may still be running",
             member.node, member.address
         ));
         return Err(match (answers.len() + 1) * 2 > members {

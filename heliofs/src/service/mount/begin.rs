@@ -88,8 +88,9 @@ impl Serving {
             let exposed = Exposed {
                 metrics: Box::new(client.metrics_source()),
                 unready: Box::new(move || {
-                    let cut_off =
-                        || "the lease is not live: cut off from the metadata cluster".to_owned();
+                    let cut_off = || {
+                        "the lease has expired: partitioned from the metadata cluster".to_owned()
+                    };
                     let has_lease = fs.upgrade().is_some_and(|fs| fs.session().lease_valid());
                     let unready = health.unready().map(str::to_owned);
                     unready.or_else(|| (!has_lease).then(cut_off))

@@ -60,7 +60,7 @@ async fn find_or_make_in(session: &Session, above: &Path, name: &std::ffi::OsStr
     let shown = format!("/{}", above.display());
     let parent = paths::walk(session, above)
         .await?
-        .ok_or_else(|| Error::no_file(&shown))?;
+        .ok_or_else(|| Error::no_file(&shown).hint("create the parent directory first"))?;
     let create = Op::Create(v1::Create {
         parent: parent.ino,
         name: Bytes::copy_from_slice(name.as_encoded_bytes()),

@@ -43,18 +43,18 @@ pub(super) async fn expect_dead(
     mirror: &v1::MirrorOf,
 ) -> Result<()> {
     match guard::presence(source, volume).await {
-        Presence::Present(_) => Err(Error::new("the source answers: it is not dead")
+        Presence::Present(_) => Err(Error::new("the source responds: it is not dead")
             .hint("omit --force: a planned promotion loses nothing")),
         // Without a majority nobody there is written to, and may be again: that is what the oath or the fence store is for.
         Presence::Unreachable(_) => Ok(()),
         // Nobody writes a volume that is not there. A successor may have it under another name.
         Presence::Absent if !mirror.was_handed_over() => Ok(()),
         Presence::Absent => Err(Error::new(format!(
-            "the successor answers, so it is not dead, but it has no volume `{volume}`"
+            "the successor responds, so it is not dead, but it has no volume `{volume}`"
         ))
         .hint("give the volume's name there with --source")),
         Presence::Rejected(error) => Err(Error::new(format!(
-            "the source answers with an error, so it is not dead: {error}"
+            "the source responds with an error, so it is not dead: {error}"
         ))
         .hint("give --source and --source-token-file as its own mounts use them")),
     }

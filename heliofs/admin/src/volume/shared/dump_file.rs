@@ -258,7 +258,7 @@ impl Reader {
         match self.text.last() {
             Some(b'\n') => Ok(()),
             _ => Err(bad(format_args!(
-                "it was cut off after line {}",
+                "it is truncated after line {}",
                 self.lines
             ))),
         }
