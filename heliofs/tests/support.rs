@@ -68,6 +68,7 @@ use rand::{RngCore, SeedableRng};
 pub fn wait_for<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + within;
     loop {
+        let began = Instant::now();
         if let Some(found) = look() {
             return found;
         }
@@ -75,7 +76,9 @@ pub fn wait_for<T>(what: &str, within: Duration, mut look: impl FnMut() -> Optio
             Instant::now() < deadline,
             "{what} did not happen within {within:?}"
         );
-        std::thread::sleep(Duration::from_millis(20));
+        // A look that starts a process would otherwise take the CPU from what it waits for.
+        let pause = 8 * began.elapsed();
+        std::thread::sleep(pause.clamp(Duration::from_millis(20), Duration::from_millis(250)));
     }
 }
 
