@@ -65,11 +65,27 @@ async fn with_quota() -> Cluster {
     let cluster = cluster(&[]);
     let volume = open(&cluster).await;
     volume.create_dir("small").await.unwrap();
-    volume.close().await.unwrap();
-    let place = format!("{}/small", cluster.volume_url(VOLUME));
+    let url = cluster.volume_url(VOLUME);
     cluster
-        .run(&["quota", "set", &place, "--capacity", "256K"])
+        .run(&[
+            "quota",
+            "set",
+            &url,
+            "--path",
+            "/small",
+            "--capacity",
+            "256K",
+        ])
         .success();
+    let is_enforced = async || {
+        volume
+            .write("small/probe", noise(1 << 20, 1))
+            .await
+            .is_err()
+    };
+    eventually("the quota", is_enforced).await;
+    volume.write("small/probe", "").await.unwrap();
+    volume.close().await.unwrap();
     cluster
 }
 
@@ -80,6 +96,7 @@ async fn assert_close_reports(volume: Volume, path: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn closing_a_volume_reports_a_dropped_file_that_did_not_fit() {
     let cluster = with_quota().await;
     let volume = open(&cluster).await;
@@ -96,6 +113,7 @@ async fn closing_a_volume_reports_a_dropped_file_that_did_not_fit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn writes_that_were_given_up_are_reported_as_lost_until_the_file_is_truncated() {
     let cluster = with_quota().await;
     let mut settings = config(&cluster.token_file);

@@ -13,8 +13,9 @@ use crate::support::token::token;
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_confine_the_library() {
     let cluster = cluster(&[]);
+    // The token's directory is created with it.
+    let tenant = token(&cluster, "tenant", &[VOLUME, "--directory", "/tenant"]);
     let admin = open(&cluster).await;
-    admin.create_dir("tenant").await.unwrap();
     admin.write("outside", "x").await.unwrap();
     admin.symlink("../outside", "tenant/link").await.unwrap();
 
@@ -26,7 +27,6 @@ async fn tokens_confine_the_library() {
     assert_eq!(kind(reader.remove_file("outside").await), ReadOnly);
     assert_eq!(kind(reader.hard_link("outside", "new").await), ReadOnly);
 
-    let tenant = token(&cluster, "tenant", &[VOLUME, "--directory", "/tenant"]);
     let tenant = open_with(&cluster, config(&tenant)).await.unwrap();
     assert_eq!(names(&tenant, "/..").await, ["link"]);
     assert_eq!(kind(tenant.read("../outside").await), NotFound);
@@ -39,6 +39,7 @@ async fn tokens_confine_the_library() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_write_beyond_a_quota_fails_and_removed_files_go_to_the_trash() {
     let cluster = cluster(&["--trash-days", "1"]);
     let volume = open(&cluster).await;
@@ -50,9 +51,9 @@ async fn a_write_beyond_a_quota_fails_and_removed_files_go_to_the_trash() {
     assert_eq!(volume.read(trashed).await.unwrap(), "kept");
 
     volume.create_dir("small").await.unwrap();
-    let place = format!("{}/small", cluster.volume_url(VOLUME));
+    let url = cluster.volume_url(VOLUME);
     cluster
-        .run(&["quota", "set", &place, "--capacity", "1M"])
+        .run(&["quota", "set", &url, "--path", "/small", "--capacity", "1M"])
         .success();
     let data = noise(3 << 20, 1);
     eventually("the quota", async || {
