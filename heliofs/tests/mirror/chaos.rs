@@ -22,7 +22,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use support::cluster::HELIOFS;
 use support::mirror::{assert_mirror_equal, catch_up, give_s3_bucket, mirror_of, tree};
-use support::{Cluster, Fault, FaultyS3, Lan, Mount, Process, Relay, S3, scratch};
+use support::{Cluster, Fault, FaultyS3, Lan, Mount, Process, Relay, S3, scratch, short_or_long};
 
 const VOLUME: &str = "history";
 
@@ -30,7 +30,14 @@ const VOLUME: &str = "history";
 const FILES: u64 = 12;
 
 /// A reader's pace: with caches it would fill the record with thousands of reads a second.
-const READ_EVERY: Duration = Duration::from_millis(1);
+fn read_pause() -> Duration {
+    Duration::from_millis(short_or_long(20, 1))
+}
+
+/// The writer's pace. Every fault lasts long enough to meet several writes.
+fn write_pause() -> Duration {
+    Duration::from_millis(short_or_long(50, 0))
+}
 
 /// The file that the `version`-th write of the history replaces.
 fn number(version: u64) -> u64 {
@@ -41,9 +48,11 @@ fn number(version: u64) -> u64 {
 fn content(version: u64) -> Vec<u8> {
     let mut random = StdRng::seed_from_u64(version);
     let mut bytes = version.to_le_bytes().to_vec();
+    // Large files cost most of the time, so the short test has fewer of them.
+    let may_be_large = version.is_multiple_of(short_or_long(3, 1));
     let length = match version % 7 {
         0 => random.random_range(0..200),
-        6 => random.random_range(1 << 20..5 << 20),
+        6 if may_be_large => random.random_range(1 << 20..5 << 20),
         _ => random.random_range(5_000..150_000),
     };
     let start = bytes.len();
@@ -79,6 +88,7 @@ impl Writer {
                         panic!("version {version}: {error}");
                     }
                 }
+                thread::sleep(write_pause());
             }
         });
         Self { stop, thread }
@@ -143,7 +153,7 @@ impl Reader {
                     Ok(version) => record(Kind::Ok, Some(version), None),
                     Err(why) => record(Kind::Fail, None, Some(why)),
                 }
-                thread::sleep(READ_EVERY);
+                thread::sleep(read_pause());
             }
         });
         Self { stop, thread }

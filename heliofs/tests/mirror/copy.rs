@@ -18,7 +18,7 @@ use support::mirror::{
     Regions, VOLUME, catch_up, give_bucket, give_s3_bucket, mirror_of, mirror_status, tree,
     wait_complete, wait_for_status,
 };
-use support::{Cluster, Mount, Process, S3, scratch, wait_for};
+use support::{Cluster, Mount, Process, S3, scratch, short_or_long, wait_for};
 
 /// Files whose bytes tell whose they are, of all sorts of sizes.
 fn write_files(root: &Path, seed: u64, files: usize) {
@@ -56,12 +56,13 @@ fn a_complete_mirror_lives_on_without_the_source_region() {
     source.format_s3(VOLUME, &theirs, &[]);
     let mirror = mirror_of(&source, &source.url(), 3, &[]);
     let written = source.mount(VOLUME);
-    write_files(&written.path, 1, 20);
+    let files = short_or_long(5, 20);
+    write_files(&written.path, 1, files);
     catch_up(&source, &mirror, VOLUME);
     give_s3_bucket(&mirror, VOLUME, &ours, &ours.bucket_url("ours"));
     // A mount copies in the background, what was there and what comes.
     let seen = mirror.mount(VOLUME);
-    write_files(&written.path, 2, 20);
+    write_files(&written.path, 2, files);
     wait_complete(&source, &mirror, VOLUME);
     let status = mirror_status(&mirror, VOLUME).unwrap();
     assert_eq!(status["complete"], status["applied"], "{status}");
@@ -368,7 +369,13 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     let pulled = regions.copies()["pulled_bytes"].as_u64().unwrap();
 
     regions.mirror.stop_node(0);
-    let writes = 8 * cap / FILE_BYTES as u64 / THREADS;
+    // Three times the cap loses the slot. Only a larger cap shows the room that the log takes, and that needs more.
+    let caps: u64 = if cap > 1 << 20 {
+        8
+    } else {
+        short_or_long(3, 8)
+    };
+    let writes = caps * cap / FILE_BYTES as u64 / THREADS;
     let writers: Vec<_> = (0..THREADS)
         .map(|thread| {
             let directory = written.join(format!("churn-{thread}"));
@@ -396,7 +403,7 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     println!(
         "{} MiB of log at most while {} MiB were written; the mirror's cap is {} MiB",
         most >> 20,
-        (8 * cap) >> 20,
+        (caps * cap) >> 20,
         cap >> 20
     );
     assert!(most < room, "{most} bytes of log; the cap is {cap}");
@@ -519,11 +526,12 @@ fn bad_ways_to_give_a_bucket_are_refused() {
     written.unmount();
 }
 
-/// `HELIOFS_TOKEN_TRIALS` trials, else 50: what was written before a token was taken is at the mirror, in its own bucket, when
+/// `HELIOFS_TOKEN_TRIALS` trials, else 12 or 50: what was written before a token was taken is at the mirror, in its own bucket, when
 /// the token was waited for with `--data`.
 #[test]
 fn a_token_waited_for_with_data_means_every_byte() {
-    let trials = std::env::var("HELIOFS_TOKEN_TRIALS").map_or(50, |trials| trials.parse().unwrap());
+    let trials = std::env::var("HELIOFS_TOKEN_TRIALS")
+        .map_or(short_or_long(12, 50), |trials| trials.parse().unwrap());
     let regions = Regions::start(1);
     regions.give_bucket(&[]).success();
     let written = regions.source.mount(VOLUME);

@@ -16,7 +16,7 @@ use rand::{Rng, SeedableRng};
 use support::mirror::{
     assert_mirror_equal, catch_up, mirror_of, mirror_status, tree, wait_for_status,
 };
-use support::{Cluster, Load, Relay, S3, wait_for};
+use support::{Cluster, Load, Relay, S3, short_or_long, wait_for};
 
 #[test]
 fn nodes_killed_on_both_sides_cost_no_entry() {
@@ -24,7 +24,7 @@ fn nodes_killed_on_both_sides_cost_no_entry() {
     let mut source = Cluster::start();
     source.format_s3("load", &s3, &[]);
     let mount = source.mount("load");
-    let load = Load::start(&mount.path, 3);
+    let load = Load::start(&mount.path, short_or_long(1, 3));
     load.wait_for_more(30, Duration::from_secs(60));
     // It begins while the source goes on writing.
     let mut mirror = mirror_of(&source, &source.url(), 3, &[]);
@@ -33,7 +33,8 @@ fn nodes_killed_on_both_sides_cost_no_entry() {
         status["state"] == "following"
     });
     let seen = mirror.mount("load");
-    for round in 0..2 {
+    let rounds = short_or_long(1, 2);
+    for round in 1..=rounds {
         load.wait_for_more(20, Duration::from_secs(30));
         let leader = mirror.leader();
         mirror.kill_node(leader);
@@ -43,7 +44,7 @@ fn nodes_killed_on_both_sides_cost_no_entry() {
         source.kill_node(leader);
         load.wait_for_more(20, Duration::from_secs(30));
         source.start_node(leader);
-        if round == 1 {
+        if round == rounds {
             for node in 0..3 {
                 mirror.stop_node(node);
             }
@@ -300,8 +301,10 @@ fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
     while Instant::now() < until {
         let status = mirror_status(&mirror, "cut").unwrap();
         assert!(status["lag_ms"].as_u64().unwrap() < 2500, "{status}");
+        // Each look starts a process.
+        std::thread::sleep(Duration::from_millis(200));
     }
-    let load = Load::start(&mount.path, 2);
+    let load = Load::start(&mount.path, short_or_long(1, 2));
     load.wait_for_more(20, Duration::from_secs(30));
     let cut_at = Instant::now();
     relay.cut();
@@ -492,7 +495,8 @@ fn change(root: &Path, rng: &mut impl Rng) {
 
 #[test]
 fn a_tree_is_equal_at_the_mirror_once_its_token_was_waited_for() {
-    let trials = std::env::var("HELIOFS_TRIALS").map_or(50, |text| text.parse().unwrap());
+    let trials =
+        std::env::var("HELIOFS_TRIALS").map_or(short_or_long(12, 50), |text| text.parse().unwrap());
     let seed =
         std::env::var("HELIOFS_SEED").map_or_else(|_| rand::random(), |text| text.parse().unwrap());
     println!("HELIOFS_SEED={seed}");

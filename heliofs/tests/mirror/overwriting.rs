@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use support::mirror::{Regions, VOLUME, catch_up, mirror_status, tree};
-use support::{Mount, wait_for};
+use support::{Mount, short_or_long, wait_for};
 
 /// Of the file that is overwritten; one request of the kernel, so that no flush finds a part of a version.
 const HOT_BYTES: usize = 100_000;
@@ -39,6 +39,8 @@ impl Overwriter {
             let (stop, turn, versions) = (stop.clone(), turn.clone(), versions.clone());
             move || {
                 while !stop.load(Ordering::Relaxed) {
+                    // Even with this pause, versions come many times faster than they may be copied.
+                    std::thread::sleep(Duration::from_millis(short_or_long(25, 0)));
                     let _turn = turn.lock().unwrap();
                     let version = versions.load(Ordering::Relaxed) + 1;
                     file.write_all_at(&content(version), 0).unwrap();

@@ -14,14 +14,19 @@ use support::mirror::{
     assert_mirror_equal, catch_up, give_bucket, mirror_of, mirror_status, tree, wait_complete,
     wait_for_status,
 };
-use support::{Cluster, Load, Mount, Relay, S3, scratch, wait_for};
+use support::{Cluster, Load, Mount, Relay, S3, scratch, short_or_long, wait_for};
 
 const VOLUME: &str = "again";
 
-/// With [`SMALL_BYTES`] more than the link lets through before it is cut, in metadata that can't be packed; and what it lets through
-/// is more than one frame of a copy.
-const SMALL_FILES: u32 = 1500;
-const SMALL_BYTES: usize = 3000;
+/// The number and the size of files that are kept inline, as metadata that can't be packed. Together they exceed [`passed_bytes`].
+fn small_files() -> (u32, usize) {
+    short_or_long((600, 4000), (1500, 3000))
+}
+
+/// What the link lets through before it is cut. It exceeds one frame of a copy, which has 1 MiB.
+fn passed_bytes() -> u64 {
+    short_or_long(1_800_000, 3_600_000)
+}
 
 fn write_synced(path: &Path, bytes: &[u8]) {
     let mut file = File::create_new(path).unwrap();
@@ -31,7 +36,7 @@ fn write_synced(path: &Path, bytes: &[u8]) {
 
 /// Loses the slot, and cuts the link in the middle of the copy that follows from that.
 fn break_a_load(source: &Cluster, mirror: &Cluster, link: &Relay) -> Value {
-    link.cut_after(3_600_000);
+    link.cut_after(passed_bytes());
     let url = source.volume_url(VOLUME);
     source.run(&["mirror", "delete", &url, "east"]).success();
     wait_for("the cut", Duration::from_secs(60), || {
@@ -52,12 +57,13 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
     let mut mirror = mirror_of(&source, &through, 3, &["--mirror-name", "east"]);
     let mount = source.mount(VOLUME);
     let mut rng = rand::rngs::SmallRng::seed_from_u64(1);
-    for n in 0..SMALL_FILES {
-        let mut bytes = vec![0; SMALL_BYTES];
+    let (files, file_bytes) = small_files();
+    for n in 0..files {
+        let mut bytes = vec![0; file_bytes];
         rng.fill_bytes(&mut bytes);
         fs::write(mount.join(format!("small-{n}")), &bytes).unwrap();
     }
-    for n in 0..SMALL_FILES {
+    for n in 0..files {
         let file = File::open(mount.join(format!("small-{n}"))).unwrap();
         file.sync_all().unwrap();
     }
@@ -279,7 +285,7 @@ fn a_mirror_that_can_t_keep_up_with_its_cap_says_so_and_does_not_load_without_en
     wait_for_status(&mirror, VOLUME, "its following", |status| {
         status["doing"] == "following" && status["loads"].as_u64() > Some(loads)
     });
-    load.wait_for_more(300, Duration::from_secs(60));
+    load.wait_for_more(short_or_long(100, 300), Duration::from_secs(60));
     let written = load.stop();
     written.assert_no_errors();
     assert_mirror_equal(&source, &mirror, VOLUME);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::hash::{DefaultHasher, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -233,7 +234,7 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
                 fs::read_link(&path).unwrap().to_string_lossy().into_owned()
             } else {
                 let bytes = fs::read(&path).unwrap();
-                format!("{} bytes, crc {:08x}", bytes.len(), crc(&bytes))
+                format!("{} bytes, hash {:016x}", bytes.len(), hash(&bytes))
             };
             let line = format!(
                 "{:o} {}:{} {} {}.{} {content}",
@@ -250,13 +251,8 @@ pub fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
     found
 }
 
-fn crc(bytes: &[u8]) -> u32 {
-    let mut crc = !0u32;
-    for byte in bytes {
-        crc ^= u32::from(*byte);
-        for _ in 0..8 {
-            crc = (crc >> 1) ^ (0xedb8_8320 & (crc & 1).wrapping_neg());
-        }
-    }
-    !crc
+fn hash(bytes: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(bytes);
+    hasher.finish()
 }
