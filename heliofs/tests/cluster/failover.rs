@@ -227,7 +227,8 @@ fn a_retried_mutation_takes_effect_once_across_leader_changes() {
             });
         };
         progress(20);
-        for round in 0..4 {
+        // The leader is killed in even rounds and only falls silent in odd ones.
+        for round in 0..support::short_or_long(2, 4) {
             if stop.load(Ordering::Relaxed) {
                 break;
             }

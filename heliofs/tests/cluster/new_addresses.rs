@@ -31,7 +31,7 @@ fn all_nodes_move_one_after_the_other_and_everybody_finds_them() {
     };
     by_saved_name(&cluster, &["auth", VOLUME, "--meta", &old]);
     let mount = cluster.mount(VOLUME);
-    let load = Load::start(&mount.path, 2);
+    let load = Load::light(&mount.path, 2);
     let leader = cluster.leader();
     // The leader last, as operators are told.
     for (step, index) in (1..=3).map(|step| (step, (leader + step) % 3)) {

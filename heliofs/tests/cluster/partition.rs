@@ -168,7 +168,7 @@ fn five_voters_with_uneven_logs_commit_only_what_a_majority_has() {
     cluster.format_file("uneven", &[]);
     let mount = cluster.mount("uneven");
     let load = Load::start(&mount.path, 2);
-    for _ in 0..3 {
+    for _ in 0..support::short_or_long(1, 3) {
         let leader = cluster.leader();
         let others: Vec<usize> = (0..5).filter(|node| *node != leader).collect();
         let freeze = |cluster: &Cluster, node: usize, signal: Signal| {

@@ -25,8 +25,8 @@ struct Servers {
     folder: tempfile::TempDir,
 }
 
-/// Who asks: the name of a token, its file, and whether with a certificate of another CA.
-struct Caller(&'static str, Option<PathBuf>, bool);
+/// Who asks: the name of a token, its file, whether with a certificate of another CA, and the token's secret key.
+struct Caller(&'static str, Option<PathBuf>, bool, String);
 
 impl Servers {
     fn start() -> Self {
@@ -115,6 +115,34 @@ impl Servers {
         )
     }
 
+    /// The node's answers to all calls without a body. One curl asks for all, because starting it costs more than a call.
+    fn all_calls(&self, caller: &Caller) -> Vec<String> {
+        const END: &str = "<end of the answer>";
+        let (last, others) = heliofs_proto::CALLS.split_last().unwrap();
+        let ([node, ..], bearer) = (self.addresses(), caller.bearer());
+        let urls: Vec<String> = others
+            .iter()
+            .map(|call| format!("https://{node}{call}"))
+            .collect();
+        let grpc = "content-type: application/grpc";
+        let mut more = vec![
+            "--http2",
+            "-H",
+            grpc,
+            "-H",
+            bearer.as_str(),
+            "-X",
+            "POST",
+            "-w",
+            END,
+        ];
+        more.extend(urls.iter().map(String::as_str));
+        let all = self.curl(caller, (0, *last), &more);
+        let answers: Vec<String> = all.split_terminator(END).map(str::to_owned).collect();
+        assert_eq!(answers.len(), heliofs_proto::CALLS.len(), "{all}");
+        answers
+    }
+
     fn proxy(&self, caller: &Caller, method: &str, path: &str) -> String {
         self.curl(caller, (1, path), &["-X", method, "-H", &caller.bearer()])
     }
@@ -172,6 +200,11 @@ impl Servers {
 }
 
 impl Caller {
+    fn new(name: &'static str, token: Option<PathBuf>, is_foreign: bool) -> Self {
+        let key = token.as_deref().map(secret_key).unwrap_or_default();
+        Self(name, token, is_foreign, key)
+    }
+
     /// Without a value curl leaves a header out.
     fn bearer(&self) -> String {
         let text = self
@@ -182,7 +215,7 @@ impl Caller {
     }
 
     fn key(&self) -> String {
-        self.1.as_deref().map(secret_key).unwrap_or_default()
+        self.3.clone()
     }
 }
 
@@ -216,15 +249,15 @@ fn no_server_gives_a_stranger_anything() {
     let servers = Servers::start();
     let cluster = &servers.edge.cluster;
     cluster.format_file("other", &[]);
-    let with = |name, flags: &[&str]| Caller(name, Some(token(cluster, name, flags)), false);
+    let with = |name, flags: &[&str]| Caller::new(name, Some(token(cluster, name, flags)), false);
     let wrong = cluster.directory.join("wrong");
     keep(&wrong, &"f".repeat(32));
     let unknown = [
         with("expired", &[VOLUME, "--expires", "3s"]),
         with("revoked", &[VOLUME]),
-        Caller("heliofs", Some(wrong), false),
-        Caller("nobody", None, false),
-        Caller("foreign", None, true),
+        Caller::new("heliofs", Some(wrong), false),
+        Caller::new("nobody", None, false),
+        Caller::new("foreign", None, true),
     ];
     let limited = [
         with("other", &["other"]),
@@ -242,15 +275,16 @@ fn no_server_gives_a_stranger_anything() {
     }
 
     let bucket = servers.edge.link.address().to_string();
-    for call in heliofs_proto::CALLS {
-        for caller in &unknown {
-            let answer = servers.node(caller, call, false);
+    for caller in &unknown {
+        for (call, answer) in heliofs_proto::CALLS.iter().zip(servers.all_calls(caller)) {
             assert!(
                 is_unknown(&answer) || caller.2 && answer.is_empty(),
                 "{call} to {}: {answer}",
                 caller.0
             );
         }
+    }
+    for call in heliofs_proto::CALLS {
         let [other, directory] = limited
             .each_ref()
             .map(|caller| servers.node(caller, call, true));
@@ -280,7 +314,7 @@ fn no_server_gives_a_stranger_anything() {
         .for_each(|address| babble(address));
 
     // All is still there, for who may have it.
-    let owner = Caller("heliofs", Some(cluster.token_file.clone()), false);
+    let owner = Caller::new("heliofs", Some(cluster.token_file.clone()), false);
     assert!(servers.node(&owner, settings, true).contains(&bucket));
     assert!(
         servers

@@ -57,7 +57,7 @@ fn tls_is_turned_on_node_by_node_while_mounts_write() {
 
     // Both: clients that know nothing of TLS go on.
     let clear = cluster.mount("secured");
-    let load = Load::start(&clear.path, 1);
+    let load = Load::light(&clear.path, 1);
     cluster.flags = flags(&directory, &[]);
     restart_all(&mut cluster, &load);
     let secured = Mount::of(&cluster, "secured", &["--tls-ca", ca.to_str().unwrap()]);
@@ -66,7 +66,7 @@ fn tls_is_turned_on_node_by_node_while_mounts_write() {
 
     // TLS only: clients have the CA by now.
     let root = secured.join("more");
-    let load = Load::start(&root, 1);
+    let load = Load::light(&root, 1);
     cluster.tls_ca = Some(ca);
     cluster.flags = flags(&directory, &["--tls-required"]);
     restart_all(&mut cluster, &load);

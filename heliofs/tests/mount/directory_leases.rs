@@ -122,6 +122,10 @@ fn bursts_of_changes_are_seen_at_once_by_another_mount() {
     let cluster = volume("bursts", 3);
     let (a, b) = (cluster.mount("bursts"), cluster.mount("bursts"));
     for round in 0..8 {
+        // The short version ends once the other mount has looked in each of four ways and there are enough batches.
+        if round >= support::short_or_long(4, 8) && commands(&cluster, "bursts", "batch") > 10 {
+            break;
+        }
         let top = format!("d{round}");
         fs::create_dir(a.join(&top)).unwrap();
         let mut expected = Vec::new();
@@ -323,6 +327,10 @@ fn whatever_two_mounts_do_by_turns_both_see_the_same() {
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     for round in 0..12 {
+        // How many batches a round makes is a matter of chance, so the short version goes on until there are enough.
+        if round >= support::short_or_long(3, 12) && commands(&cluster, "turns", "batch") > 20 {
+            break;
+        }
         let top = format!("top{round}");
         fs::create_dir(a.join(&top)).unwrap();
         let mut model = BTreeMap::new();
@@ -457,7 +465,7 @@ fn a_killed_leader_loses_and_repeats_nothing() {
     let mut cluster = volume("leader", 3);
     let mount = cluster.mount("leader");
     fs::create_dir(mount.join("d")).unwrap();
-    for round in 0..3 {
+    for round in 0..support::short_or_long(1, 3) {
         let top = mount.join("d").join(format!("{round}"));
         fs::create_dir(&top).unwrap();
         let leader = cluster.leader();

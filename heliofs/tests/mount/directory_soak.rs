@@ -2,7 +2,7 @@
 //! frozen, while leaders are killed and fall silent. Every directory's history of names is recorded; whatever anybody lists must be
 //! one of its states, and none before what was synced or seen by another mount.
 //!
-//! `HELIOFS_SOAK_SECONDS` sets how long (20), `HELIOFS_SOAK_SEED` what happens.
+//! `HELIOFS_SOAK_SECONDS` sets how long (8, or 20 in the long version), `HELIOFS_SOAK_SEED` what happens.
 
 use crate::support;
 
@@ -533,7 +533,7 @@ fn soak(with_faults: bool) {
     let setting = |name: &str, default: u64| {
         std::env::var(name).map_or(default, |value| value.parse().unwrap())
     };
-    let seconds = setting("HELIOFS_SOAK_SECONDS", 20);
+    let seconds = setting("HELIOFS_SOAK_SECONDS", support::short_or_long(8, 20));
     let seed = setting("HELIOFS_SOAK_SEED", rand::random());
     println!("HELIOFS_SOAK_SEED={seed}");
     let mut cluster = Cluster::with_dirs(3, |_, _| None, &[]);

@@ -355,7 +355,7 @@ fn a_mount_that_lost_its_session_stores_what_nobody_has_changed_since() {
 /// Either order of the two is right, and nothing of it fails.
 #[test]
 fn who_appends_beside_others_truncations_by_path_is_never_refused() {
-    const CUTS: usize = 400;
+    let cuts = support::short_or_long(150, 400);
     let two = Two::new("cut", 3, &[], &[]);
     let (here, there) = (two.a.join("log"), two.b.join("log"));
     File::create(&here).unwrap();
@@ -374,14 +374,14 @@ fn who_appends_beside_others_truncations_by_path_is_never_refused() {
             }
             appends
         });
-        for _ in 0..CUTS {
+        for _ in 0..cuts {
             nix::unistd::truncate(&there, 0).unwrap();
             std::thread::sleep(Duration::from_millis(20));
         }
         drop(end);
         writer.join().unwrap()
     });
-    println!("{appends} appends beside {CUTS} truncations");
+    println!("{appends} appends beside {cuts} truncations");
     let log = two.a.process.log();
     assert!(!log.contains("uncommitted data is not stored"), "{log}");
     File::open(&here).unwrap();

@@ -189,8 +189,10 @@ fn what_fsync_confirmed_in_a_large_copy_survives_sigkill() {
                     }
                 });
             }
+            // A quarter of the files has 6 MB, so even the short copy exceeds the buffer of 64 MiB.
+            let enough = support::short_or_long(45, 150);
             wait_for("a part of the copy", SOON, || {
-                (confirmed.lock().unwrap().len() > 150).then_some(())
+                (confirmed.lock().unwrap().len() > enough).then_some(())
             });
             mount.process.kill();
             over.store(true, Ordering::Relaxed);

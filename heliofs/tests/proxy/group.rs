@@ -238,7 +238,12 @@ fn a_mount_finds_the_nearest_group_of_its_volume_and_follows_the_operator() {
         let before = requests();
         wait_for("reads through the proxy", Duration::from_secs(60), || {
             assert!(read_anew(&mount.join("file")) == data);
-            (requests() > before).then_some(())
+            let has_served = requests() > before;
+            if !has_served {
+                // The mount takes its time to choose anew, and each look reads the whole file.
+                std::thread::sleep(Duration::from_secs(2));
+            }
+            has_served.then_some(())
         });
     };
     reads_through(&far);

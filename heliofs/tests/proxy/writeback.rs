@@ -246,7 +246,9 @@ fn others_read_dirty_data_at_once_and_mirrors_and_dumps_wait_for_the_bucket() {
 /// `HELIOFS_WIPES` sets the number of rounds.
 #[test]
 fn nothing_is_lost_when_one_member_after_the_other_is_killed_and_wiped() {
-    let rounds = std::env::var("HELIOFS_WIPES").map_or(6, |it| it.parse().unwrap());
+    // Each member has its turn at least once.
+    let usual = crate::support::short_or_long(3, 6);
+    let rounds = std::env::var("HELIOFS_WIPES").map_or(usual, |it| it.parse().unwrap());
     let disk = scratch();
     let mut region = Region::start(3, disk.path(), LATE);
     let (written, over) = (AtomicU64::new(0), AtomicBool::new(false));

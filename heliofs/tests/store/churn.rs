@@ -143,7 +143,10 @@ impl Churn {
 
 #[test]
 fn what_is_stored_stays_near_what_lives() {
-    let operations = setting("HELIOFS_CHURN_OPERATIONS", 6_000);
+    let operations = setting(
+        "HELIOFS_CHURN_OPERATIONS",
+        support::short_or_long(2_400, 6_000),
+    );
     let live_bytes = setting("HELIOFS_CHURN_LIVE_MIB", 16) << 20;
     let speed = SPEED.to_string();
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--stamp-speed", &speed]);

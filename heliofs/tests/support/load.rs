@@ -60,6 +60,17 @@ pub fn content(number: u64) -> Vec<u8> {
 impl Load {
     /// `threads` writers, each in a directory of its own below `root`.
     pub fn start(root: &Path, threads: u64) -> Self {
+        Self::with_pause(root, threads, Duration::ZERO)
+    }
+
+    /// As [`Load::start`], for tests that need steady writes but not many. The writers rest between files, except in the long
+    /// version, and so leave the processors to what the test waits for.
+    pub fn light(root: &Path, threads: u64) -> Self {
+        let pause = super::short_or_long(Duration::from_millis(80), Duration::ZERO);
+        Self::with_pause(root, threads, pause)
+    }
+
+    fn with_pause(root: &Path, threads: u64, pause: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let done = Arc::new(AtomicU64::new(0));
         let threads = (0..threads)
@@ -67,7 +78,7 @@ impl Load {
                 let directory = PathBuf::from(format!("writer-{thread}"));
                 fs::create_dir_all(root.join(&directory)).unwrap();
                 let (root, stop, done) = (root.to_owned(), Arc::clone(&stop), Arc::clone(&done));
-                std::thread::spawn(move || write(&root, &directory, thread, &stop, &done))
+                std::thread::spawn(move || write(&root, &directory, thread, pause, &stop, &done))
             })
             .collect();
         Self {
@@ -111,6 +122,7 @@ fn write(
     root: &Path,
     directory: &Path,
     thread: u64,
+    pause: Duration,
     stop: &AtomicBool,
     done: &AtomicU64,
 ) -> Thread {
@@ -148,6 +160,7 @@ fn write(
             result.files.remove(&path);
         }
         result.longest = result.longest.max(began.elapsed());
+        std::thread::sleep(pause);
     }
     unreachable!("the loop ends by returning")
 }
