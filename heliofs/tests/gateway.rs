@@ -56,6 +56,7 @@ async fn keys(store: &AmazonS3) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_are_objects_and_objects_are_files() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -116,6 +117,7 @@ fn files_are_objects_and_objects_are_files() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_upload_in_parts_is_one_file_whichever_gateway_is_asked() {
     let (cluster, mount) = volume();
     let gateways = [0, 1].map(|_| Gateway::of(&cluster, VOLUME, &[]));
@@ -148,6 +150,7 @@ fn an_upload_in_parts_is_one_file_whichever_gateway_is_asked() {
 
 /// Iceberg, Delta and Terraform commit by this.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn one_of_many_makes_an_object_that_is_not_there() {
     let (cluster, mount) = volume();
     let gateways = [0, 1].map(|_| Gateway::of(&cluster, VOLUME, &[]));
@@ -182,6 +185,7 @@ fn one_of_many_makes_an_object_that_is_not_there() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_gateway_that_is_killed_leaves_no_half_object_and_no_garbage() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "5s"]);
     cluster.format_file(VOLUME, &["--deletion-grace", "0s"]);
@@ -234,6 +238,7 @@ fn a_gateway_that_is_killed_leaves_no_half_object_and_no_garbage() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_key_does_what_its_token_may_for_as_long_as_that_is_good() {
     let (cluster, mount) = volume();
     fs::write(mount.join("bucket/file"), "text").unwrap();
@@ -281,6 +286,7 @@ fn a_key_does_what_its_token_may_for_as_long_as_that_is_good() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn swift_shows_the_same_objects() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(VOLUME, &[]);

@@ -57,6 +57,8 @@ pub use process::Process;
 pub use relay::Relay;
 pub use s3::S3;
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -120,12 +122,12 @@ pub fn scratch() -> tempfile::TempDir {
 
 /// What a process that serves metrics at `address` says of the sum or gauge `name`.
 pub fn metric(address: &str, name: &str) -> u64 {
-    let shown = cluster::run(std::process::Command::new("curl").args([
-        "-s",
-        "-f",
-        &format!("http://{address}/metrics"),
-    ]));
-    find_metric(&shown.success().out, name)
+    // Tests ask hundreds of times, and each start of curl costs more than the request.
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    assert_eq!(response.split(' ').nth(1), Some("200"), "{response}");
+    find_metric(&response, name)
 }
 
 /// The sum or gauge `name` in Prometheus' text format.

@@ -44,6 +44,7 @@ fn text(directory: &TempDir, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn programs_keep_what_they_were_promised_while_things_break() {
     let directory = TempDir::new().unwrap();
     let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-relocate,interrupts,combined --pause 100 --time 1 --seed 7";
@@ -61,6 +62,7 @@ fn programs_keep_what_they_were_promised_while_things_break() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority() {
     // Side by side: both wait most of their time.
     std::thread::scope(|scope| {
@@ -74,12 +76,14 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn closed_files_survive_an_outage_and_none_is_published_half_written() {
     let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --pause 100 --time 1 --seed 2";
     ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn operators_lose_nothing_with_every_feature_enabled() {
     let directory = TempDir::new().unwrap();
     let words = "--profile production run --nemesis promote,rotate,take-snapshot,restore-drill,fill-quota \
@@ -105,6 +109,7 @@ exec setpriv --reuid 65534 --regid 65534 --clear-groups env -i PATH=/usr/bin:/bi
 "#;
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
     let directory = TempDir::new().unwrap();
     let as_nobody = |code, words: &str| {
@@ -130,6 +135,7 @@ fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn ctrl_c_leaves_no_process_behind_though_a_disk_hangs() {
     let directory = TempDir::new().unwrap();
     let mut run = jepsen(&directory, "run --nemesis slow-disk --workload registers");
@@ -183,6 +189,7 @@ fn caught(script: &str, words: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn nodes_that_do_not_sync_are_caught_when_power_fails() {
     caught(
         r#"[ $1 = meta ] && exec env -u LD_PRELOAD eatmydata "$real" "$@""#,
@@ -191,6 +198,7 @@ fn nodes_that_do_not_sync_are_caught_when_power_fails() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
@@ -200,6 +208,7 @@ fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn mounts_that_give_up_closed_data_in_an_outage_are_caught() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
@@ -209,6 +218,7 @@ fn mounts_that_give_up_closed_data_in_an_outage_are_caught() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_drill_that_writes_to_the_bucket_is_caught() {
     let told = caught(
         r#"[ $1 = load ] && url=$2 dump=$3 && shift 4 && exec "$real" load "$url" "$dump" --force "$@""#,
@@ -218,6 +228,7 @@ fn a_drill_that_writes_to_the_bucket_is_caught() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_lock_that_is_granted_twice_is_caught() {
     let directory = TempDir::new().unwrap();
     let source = "int flock(int file, int how) { return 0; }";

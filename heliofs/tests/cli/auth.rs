@@ -75,6 +75,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_name_stands_for_the_url_the_token_and_the_keys_of_both_buckets() {
     support::need_root_and_fuse();
     let s3 = S3::start();
@@ -193,6 +194,7 @@ fn a_name_stands_for_the_url_the_token_and_the_keys_of_both_buckets() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn keys_of_another_bucket_in_the_environment_do_not_keep_a_name_from_being_mounted() {
     support::need_root_and_fuse();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

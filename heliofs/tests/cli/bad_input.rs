@@ -116,6 +116,7 @@ fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn wrong_keys_of_a_bucket_are_noticed_before_a_volume_exists() {
     let s3 = S3::start();
     let cluster = Cluster::start();
@@ -194,6 +195,7 @@ fn a_mount_point_must_be_an_empty_directory() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn quotas_refuse_what_goes_beyond_them_and_nothing_is_lost() {
     let cluster = Cluster::start();
     cluster.format_file(

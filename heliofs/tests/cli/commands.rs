@@ -12,6 +12,7 @@ use support::mount::is_mounted;
 use support::{Cluster, Process, S3, wait_for};
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_volume_from_format_to_destroy() {
     let s3 = S3::start();
     let mut cluster = Cluster::start();
@@ -137,6 +138,7 @@ fn a_volume_from_format_to_destroy() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_background_mount_is_there_when_the_command_returns_and_gone_after_umount() {
     support::need_root_and_fuse();
     let cluster = Cluster::start();
@@ -211,6 +213,7 @@ fn a_background_mount_is_there_when_the_command_returns_and_gone_after_umount() 
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_read_only_mount_refuses_changes() {
     let cluster = Cluster::start();
     cluster.format_file("readonly", &[]);
@@ -228,6 +231,7 @@ fn a_read_only_mount_refuses_changes() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn up_needs_nothing_and_keeps_what_was_written() {
     support::need_root_and_fuse();
     let scratch = support::scratch();
@@ -264,6 +268,7 @@ fn up_needs_nothing_and_keeps_what_was_written() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn metrics_and_readiness_are_served() {
     let cluster = Cluster::start();
     cluster.format_file("metrics", &[]);

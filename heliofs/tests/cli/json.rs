@@ -72,6 +72,7 @@ fn every_command_explains_itself_and_refuses_nonsense_as_json() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_clusters_life_is_told_in_json() {
     let scratch = support::scratch();
     let token = scratch.path().join("token");
@@ -226,6 +227,7 @@ fn a_clusters_life_is_told_in_json() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_followed_changelog_tells_what_happens_meanwhile() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("followed", &[]);
@@ -257,6 +259,7 @@ fn a_followed_changelog_tells_what_happens_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn umount_lazy_and_by_force_do_what_they_say() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("umounts", &[]);

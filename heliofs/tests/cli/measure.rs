@@ -7,6 +7,7 @@ use std::fs;
 use support::Cluster;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_summary_shows_where_most_lies_and_adds_up() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("summed", &[]);
@@ -61,6 +62,7 @@ fn a_summary_shows_where_most_lies_and_adds_up() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bench_measures_and_leaves_nothing() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("fast", &[]);

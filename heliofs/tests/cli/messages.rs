@@ -111,6 +111,7 @@ fn without_a_majority_the_nodes_status_says_what_to_do() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_hangs_is_unmounted_by_force_in_one_call() {
     let cluster = one_node();
     cluster.format_file("hangs", &[]);
@@ -147,6 +148,7 @@ fn the_token_of_a_mirror_s_source_is_found_where_its_nodes_find_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_are_read_as_windows_and_editors_save_them() {
     let cluster = one_node();
     let secret = fs::read_to_string(&cluster.token_file).unwrap();

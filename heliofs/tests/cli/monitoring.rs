@@ -60,6 +60,7 @@ fn every_alert_fires_and_is_documented() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_rules_the_dashboard_and_the_guide_name_only_metrics_that_exist() {
     let files = scratch();
     let tls = tls_flags(files.path(), "127.0.0.1");
@@ -94,6 +95,7 @@ fn the_rules_the_dashboard_and_the_guide_name_only_metrics_that_exist() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_leader_reports_the_fullest_quotas_and_when_tokens_expire() {
     let monitor = Monitor::on_free_port();
     let cluster = Cluster::with_dirs(1, |_, _| None, &monitor.flags());
@@ -128,6 +130,7 @@ fn the_leader_reports_the_fullest_quotas_and_when_tokens_expire() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_reports_its_copy_backlog_and_that_it_has_stalled() {
     let (monitor, pending) = (
         Monitor::on_free_port(),
@@ -151,6 +154,7 @@ fn a_mirror_reports_its_copy_backlog_and_that_it_has_stalled() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_with_a_replication_token_finds_a_differing_record_by_itself() {
     let (files, monitor) = (scratch(), Monitor::on_free_port());
     let tls = tls_flags(files.path(), "127.0.0.1");

@@ -142,6 +142,7 @@ fn a_mount_that_systemd_would_take_for_a_local_disk_is_warned_of() {
 
 /// Where autofs has asked for the mount, it lets the mounter's process group alone look at the place meanwhile.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_in_the_background_stays_in_its_group_until_it_stands() {
     need_root_and_fuse();
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);

@@ -97,6 +97,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn a_tree_goes_to_a_bucket_and_back_and_then_only_what_differs() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -164,6 +165,7 @@ fn a_tree_goes_to_a_bucket_and_back_and_then_only_what_differs() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn patterns_ranges_and_limits_choose_and_a_dry_run_only_says() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -270,6 +272,7 @@ fn patterns_ranges_and_limits_choose_and_a_dry_run_only_says() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn single_objects_are_copied_by_their_names() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -315,6 +318,7 @@ fn single_objects_are_copied_by_their_names() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn a_killed_run_goes_on_where_it_was() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -375,6 +379,7 @@ fn a_killed_run_goes_on_where_it_was() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn a_damaged_copy_is_found_when_all_is_compared() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -407,6 +412,7 @@ fn a_damaged_copy_is_found_when_all_is_compared() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn what_cannot_work_is_said_clearly() {
     let s3 = S3::start();
     let scratch = scratch();
@@ -466,6 +472,7 @@ fn what_cannot_work_is_said_clearly() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_mirrors_bucket_is_filled_in_advance() {
     let s3 = S3::start();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);

@@ -7,6 +7,7 @@ use std::fs;
 use support::{Cluster, Mount, S3};
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_warmed_up_is_read_without_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("warm", &["--compress", "lz4"]);
@@ -59,6 +60,7 @@ fn what_was_warmed_up_is_read_without_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn a_store_is_measured_and_left_clean() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = S3::start();

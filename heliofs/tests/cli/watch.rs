@@ -26,6 +26,7 @@ fn lsof(cluster: &Cluster, places: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn lsof_names_who_has_a_file_open_or_locked() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("used", &[]);
@@ -103,6 +104,7 @@ fn lsof_names_who_has_a_file_open_or_locked() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn stats_show_what_a_mount_does_without_metrics_being_served() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("busy", &[]);
@@ -174,6 +176,7 @@ fn value(served: &str, start: &str) -> Option<f64> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn free_space_and_the_lag_of_a_mirror_are_exported() {
     let addresses: Vec<String> = free_ports(3)
         .into_iter()

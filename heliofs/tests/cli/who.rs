@@ -51,6 +51,7 @@ fn read_until(log: &mut File, part: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_reader_of_the_access_log_sees_who_does_what_from_its_open_on() {
     let (cluster, mut mount) = shared("seen", &[]);
     let path = mount.join(".accesslog");
@@ -150,6 +151,7 @@ fn a_reader_of_the_access_log_sees_who_does_what_from_its_open_on() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_of_the_volume_comes_before_the_access_log() {
     let (_cluster, mount) = shared("own", &[]);
     fs::write(mount.join("other"), b"mine").unwrap();
@@ -160,6 +162,7 @@ fn a_file_of_the_volume_comes_before_the_access_log() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_changelog_names_the_user_and_the_mount_of_a_change() {
     let (cluster, first) = shared("told", &[]);
     as_user(&first.join("shared"), "echo 1 > one; sync one; rm one");
@@ -203,6 +206,7 @@ fn the_changelog_names_the_user_and_the_mount_of_a_change() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_line_about_a_file_says_which_one_and_of_which_volume() {
     let (cluster, mount) = shared("named", &["--io-timeout", "1s"]);
     Outage::begin(&cluster.directory.join("bucket/named"));

@@ -127,6 +127,7 @@ fn a_node_keeps_its_certificate_when_peers_would_reject_the_renewal() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_running_mount_reaches_nodes_and_proxies_under_a_new_ca() {
     let (old, new) = (Ca::new("old"), Ca::new("new"));
     let [node, cache, client] = [(); 3].map(|()| Server::new(&old));

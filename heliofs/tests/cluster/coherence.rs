@@ -47,6 +47,7 @@ fn two(volume: &str, user: u32) -> Two {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_kernel_walks_by_itself_through_a_directory_that_the_other_mount_has_changed() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("walks", &[]);
@@ -71,6 +72,7 @@ fn the_kernel_walks_by_itself_through_a_directory_that_the_other_mount_has_chang
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_sees_the_last_close_of_the_other_mount() {
     for two in as_root_and_as_user("close-to-open") {
         for turn in 0..50usize {
@@ -91,6 +93,7 @@ fn an_open_sees_the_last_close_of_the_other_mount() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_sees_the_file_that_took_another_one_s_place() {
     for two in as_root_and_as_user("replaced") {
         let (writer, reader) = (&two.a, &two.b);
@@ -118,6 +121,7 @@ fn an_open_sees_the_file_that_took_another_one_s_place() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_opens_a_name_does_not_reach_the_file_that_lost_it() {
     for two in as_root_and_as_user("rotated") {
         let (writer, reader) = (&two.a, &two.b);
@@ -139,6 +143,7 @@ fn who_opens_a_name_does_not_reach_the_file_that_lost_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_name_whose_file_is_replaced_all_the_time_can_always_be_opened() {
     for two in as_root_and_as_user("polled") {
         let (writer, reader) = (&two.a, &two.b);
@@ -158,7 +163,7 @@ fn a_name_whose_file_is_replaced_all_the_time_can_always_be_opened() {
             });
             {
                 let _end = SetAtEnd(&done);
-                for turn in 1..turns(2000) {
+                for turn in 1..support::short_or_long(100, 2000) {
                     fs::write(writer.join("next"), turn.to_string()).unwrap();
                     fs::rename(writer.join("next"), writer.join("status")).unwrap();
                 }
@@ -181,6 +186,7 @@ fn for_files_at_once(count: usize, work: impl Fn(usize) + Sync) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_name_that_was_missing_is_opened_as_soon_as_the_other_mount_has_closed_it() {
     for two in as_root_and_as_user("missing") {
         for turn in 0..50 {
@@ -194,6 +200,7 @@ fn a_name_that_was_missing_is_opened_as_soon_as_the_other_mount_has_closed_it() 
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
     for two in as_root_and_as_user("anew") {
         let (writer, reader) = (two.b.join("pid"), two.a.join("pid"));
@@ -221,6 +228,7 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
     for two in as_root_and_as_user("vanishing") {
         let (over, was_there) = (AtomicBool::new(false), &AtomicBool::new(false));
@@ -267,6 +275,7 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_name_that_is_moved_away_and_back_while_it_is_listed_is_listed_once() {
     for two in as_root_and_as_user("listed-once") {
         let (here, there) = (two.a.join("d"), two.b.join("d"));
@@ -289,6 +298,7 @@ fn a_name_that_is_moved_away_and_back_while_it_is_listed_is_listed_once() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_stat_follows_each_change_of_the_other_mount_however_many_files_are_in_use() {
     for two in as_root_and_as_user("followed") {
         for_files_at_once(5, |number| {
@@ -314,6 +324,7 @@ fn a_stat_follows_each_change_of_the_other_mount_however_many_files_are_in_use()
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_opens_a_file_after_the_others_close_reads_all_of_it_and_appends_at_its_end() {
     for two in as_root_and_as_user("turns") {
         for_files_at_once(8, |number| {
@@ -341,6 +352,7 @@ fn who_opens_a_file_after_the_others_close_reads_all_of_it_and_appends_at_its_en
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_reads_while_the_other_mount_appends_reads_less_but_never_what_nobody_wrote() {
     for two in as_root_and_as_user("tail") {
         let done = AtomicBool::new(false);
@@ -377,6 +389,7 @@ fn who_reads_while_the_other_mount_appends_reads_less_but_never_what_nobody_wrot
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_one_mount_changes_is_pushed_to_the_other() {
     for two in as_root_and_as_user("pushed") {
         let (a, b) = (&two.a, &two.b);
@@ -424,6 +437,7 @@ fn what_one_mount_changes_is_pushed_to_the_other() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
     for two in as_root_and_as_user("kept-open") {
         let written = std::sync::atomic::AtomicU64::new(0);
@@ -474,6 +488,7 @@ fn records_appended_under_a_lock_by_who_keeps_the_file_open_are_all_there() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn appends_from_two_mounts_do_not_overwrite_each_other_when_locked() {
     for two in as_root_and_as_user("locked") {
         File::create_new(two.a.join("log")).unwrap();

@@ -12,6 +12,7 @@ use support::{Cluster, Disk, Load, wait_for};
 /// While no node runs, the mount waits; what it can't finish within its deadline it reports, so errors are allowed here, lies are
 /// not.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     let mut cluster = Cluster::start();
     cluster.format_file("crash", &[]);
@@ -92,28 +93,33 @@ fn power_loss_of(victims: &[usize], stand_still: bool) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn power_loss_of_the_leader_loses_nothing_acknowledged() {
     power_loss_of(&[0], true);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn power_loss_of_two_nodes_loses_nothing_acknowledged() {
     power_loss_of(&[0, 1], true);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn power_loss_of_all_nodes_loses_nothing_acknowledged() {
     power_loss_of(&[0, 1, 2], true);
 }
 
 /// The node goes on for a moment, and what its disk tells it may be wrong: the others have it.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_disk_that_dies_under_a_running_follower_loses_nothing_acknowledged() {
     power_loss_of(&[1], false);
 }
 
 /// What the tests above rest on: of a process that stands still when the power goes, the disk has everything that was synced.
 #[test]
+#[ignore = "needs root"]
 fn a_disk_without_power_has_what_a_frozen_process_had_synced() {
     let writer = "import os, sys\n\
         fd = os.open(sys.argv[1], os.O_WRONLY | os.O_CREAT | os.O_APPEND)\n\
@@ -177,6 +183,7 @@ fn write_ahead_logs(data_dir: &Path) -> Vec<PathBuf> {
 
 /// What a crash leaves of a record that was being written: its beginning. Nobody was told that it is durable.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_torn_last_record_is_cut_off_and_the_node_catches_up() {
     let mut cluster = Cluster::start();
     cluster.format_file("torn", &[]);
@@ -217,6 +224,7 @@ fn a_torn_last_record_is_cut_off_and_the_node_catches_up() {
 /// A disk that lied: what was acknowledged as synced is gone from the end of one log. It can't be told from a torn write, so the
 /// node starts; that costs no acknowledged write as long as it is the only one.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_cut_end_of_one_log_costs_no_acknowledged_write() {
     let mut cluster = Cluster::start();
     cluster.format_file("cut", &[]);
@@ -251,6 +259,7 @@ fn a_cut_end_of_one_log_costs_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_flipped_bit_in_the_middle_of_a_log_is_refused() {
     let mut cluster = Cluster::start();
     cluster.format_file("flipped", &[]);
@@ -353,6 +362,7 @@ fn an_id_with_an_empty_disk_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_full_disk_on_one_node_does_not_stop_the_cluster() {
     let disk = Disk::new(256);
     let place = |id: u64, _: &Path| (id == 1).then(|| disk.path().join("node"));
@@ -434,16 +444,19 @@ fn a_disk_hangs(of_leader: bool) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_disk_of_the_leader_that_hangs_does_not_stop_the_cluster() {
     a_disk_hangs(true);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_disk_of_a_follower_that_hangs_does_not_stop_the_cluster() {
     a_disk_hangs(false);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_dead_mount_is_cleared_away_and_its_synced_data_is_there() {
     let cluster = Cluster::start();
     cluster.format_file("dead", &[]);

@@ -56,6 +56,7 @@ fn kind<T: std::fmt::Debug>(result: std::io::Result<T>) -> ErrorKind {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn tenants_see_only_their_own() {
     let mut cluster = Cluster::start();
     format(&cluster);
@@ -148,6 +149,7 @@ fn tenants_see_only_their_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_token_shows_its_directory_and_mounts_keep_to_theirs() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let url = cluster.url();

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use support::{Cluster, Load, LostReplies, S3, wait_for};
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn leaders_killed_under_load_cost_no_error_and_no_byte() {
     let s3 = S3::start();
     let mut cluster = Cluster::start();
@@ -44,6 +45,7 @@ fn leaders_killed_under_load_cost_no_error_and_no_byte() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_leader_whose_process_died_is_replaced_long_before_the_timers_would() {
     // Timers that alone would take at least 35 s.
     let flags = ["--election-min", "15s", "--election-max", "20s"];
@@ -78,6 +80,7 @@ fn a_leader_whose_process_died_is_replaced_long_before_the_timers_would() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_mounted_inside_survives_a_leader_s_death() {
     let mut cluster = Cluster::start();
     cluster.format_file("nested", &[]);
@@ -101,6 +104,7 @@ fn what_is_mounted_inside_survives_a_leader_s_death() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_unlinked_file_survives_a_leader_kill_and_is_reaped_after_its_close() {
     let mut cluster = Cluster::with_dirs(3, |_, _| None, &["--session-timeout", "4s"]);
     cluster.format_file("orphans", &[]);
@@ -201,6 +205,7 @@ fn exactly_once_loop(directory: &Path, stop: &AtomicBool, done: &AtomicU64) -> R
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_retried_mutation_takes_effect_once_across_leader_changes() {
     let mut cluster = Cluster::start();
     cluster.format_file("once", &[]);
@@ -263,6 +268,7 @@ fn a_retried_mutation_takes_effect_once_across_leader_changes() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_leader_hands_over_when_it_is_told_to_and_when_it_stops() {
     let mut cluster = Cluster::start();
     cluster.format_file("handover", &[]);

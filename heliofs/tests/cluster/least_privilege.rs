@@ -134,6 +134,7 @@ fn a_replication_token_reaches_its_volume_in_a_second_meta_store() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn tokens_registered_at_a_mirror_work_before_and_after_its_promotion() {
     let source = one_node(&[]);
     source.format_file("photos", &[]);
@@ -231,6 +232,7 @@ fn assert_only_reads(told: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 async fn readers_and_mirrors_never_get_credentials_that_write() {
     let (s3, source) = (S3::start(), one_node(&[]));
     let (bucket, fence) = (s3.bucket_url("photos"), s3.bucket_url("fence"));
@@ -304,6 +306,7 @@ async fn readers_and_mirrors_never_get_credentials_that_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 async fn sealed_read_only_credentials_survive_a_restart_and_a_forced_promotion() {
     let (s3, files) = (S3::start(), scratch());
     let seal = files.path().join("seal");

@@ -42,6 +42,7 @@ fn info(at: &Cluster, volume: &str, token: &Path) -> Ran {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_volume_of_a_further_store_is_used_through_the_first_and_outlives_it() {
     let (mut first, mut second) = (of_one_node(), Cluster::start());
     first.format_file("near", &[]);
@@ -175,6 +176,7 @@ fn names_and_references_hold_across_stores() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn one_process_hosts_two_stores_and_one_file_makes_the_deployment() {
     let first = of_one_node();
     let s3 = OddS3::start(&[Habit::Keys("old".to_owned())]);

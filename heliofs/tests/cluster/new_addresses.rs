@@ -16,6 +16,7 @@ use support::{Cluster, Load, Process, free_ports, scratch, wait_for};
 const VOLUME: &str = "photos";
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn all_nodes_move_one_after_the_other_and_everybody_finds_them() {
     let mut cluster = Cluster::start();
     cluster.format_file(VOLUME, &[]);

@@ -48,6 +48,7 @@ fn changes(cluster: &Cluster, nodes: &[usize], volume: &str, trash_days: u32) ->
 /// openraft #2080: five voters; the old leader reaches one node only, which two others reach. Those three are a majority, but the
 /// heartbeats of the old leader kept the one between them from voting.
 #[test]
+#[ignore = "needs root"]
 fn a_majority_elects_another_leader_although_one_of_it_still_hears_the_old_one() {
     let lan = Lan::new(5);
     let cluster = Cluster::in_lan(&lan, &TIMINGS);
@@ -86,6 +87,7 @@ fn a_majority_elects_another_leader_although_one_of_it_still_hears_the_old_one()
 /// openraft #1898 and #1747: a leader that lost its quorum must not take writes nor answer reads from what it has. #1761: a write
 /// that waits in its log while a snapshot replaces that part of the log ended the node.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_leader_that_is_cut_off_promises_nothing_and_comes_back_by_snapshot() {
     let lan = Lan::new(3);
     let settings = support::scratch();
@@ -162,6 +164,7 @@ fn a_leader_that_is_cut_off_promises_nothing_and_comes_back_by_snapshot() {
 
 /// openraft #1802: with five voters whose logs are at different places the commit index could pass what a majority had.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn five_voters_with_uneven_logs_commit_only_what_a_majority_has() {
     let lan = Lan::new(5);
     let mut cluster = Cluster::in_lan(&lan, &TIMINGS);
@@ -224,6 +227,7 @@ fn five_voters_with_uneven_logs_commit_only_what_a_majority_has() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mirror_leaves_a_source_node_that_has_lost_its_quorum() {
     let lan = Lan::new(3);
     let source = Cluster::in_lan(&lan, &TIMINGS);

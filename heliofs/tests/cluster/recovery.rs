@@ -54,6 +54,7 @@ fn store_again(path: &Path, content: &str) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
     let mut cluster = Cluster::start();
     cluster.format_file("left", &[]);
@@ -131,6 +132,7 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
 
 /// The node that is left was away when the last changes were made.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_only_the_lost_nodes_had_is_gone_and_mounts_learn_it() {
     let mut cluster = Cluster::start();
     cluster.format_file("tail", &[]);
@@ -169,6 +171,7 @@ fn what_only_the_lost_nodes_had_is_gone_and_mounts_learn_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_recovery_that_is_killed_at_any_moment_is_repeated() {
     let mut cluster = Cluster::start();
     cluster.format_file("killed", &[]);

@@ -46,6 +46,7 @@ fn raise(cluster: &Cluster, volume: &str) -> support::Ran {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
     let mut cluster = Cluster::with_dirs(3, |_, _| None, &[KEEP]);
     let older = cluster.follower();
@@ -91,6 +92,7 @@ fn a_member_of_an_earlier_release_stops_at_what_it_does_not_know() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_of_an_earlier_release_waits_at_the_position_before() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &OLDER);
     source.format_file("rolled", &[]);
@@ -153,6 +155,7 @@ fn answers_ahead(cluster: &Cluster, directory: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_volume_gets_the_new_level_by_itself_when_the_last_node_and_mirror_know_it() {
     const RELEASED: [&str; 2] = ["--pretend-core-level", "7"];
     let mut source = Cluster::with_dirs(3, |_, _| None, &RELEASED);
@@ -255,6 +258,7 @@ fn a_mirror_loads_copies_with_nodes_only_that_know_how() {
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     let s3 = S3::start();
     let fence = s3.bucket_url("fence");

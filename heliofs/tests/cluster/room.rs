@@ -22,6 +22,7 @@ fn is_full(error: &io::Error) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn full_disks_refuse_what_is_new_and_go_on_when_there_is_room() {
     let disks: Vec<_> = (0..3).map(|_| Disk::new(320)).collect();
     let place = |id: u64, _: &Path| Some(disks[id as usize - 1].path().join("node"));
@@ -72,6 +73,7 @@ fn full_disks_refuse_what_is_new_and_go_on_when_there_is_room() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_node_on_a_full_disk_asks_for_room_and_not_for_another_node() {
     let disk = Disk::new(128);
     let place = |_: u64, _: &Path| Some(disk.path().join("node"));

@@ -43,6 +43,7 @@ fn write(mount: &Mount, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_running_cluster_is_sealed_node_by_node_and_gets_another_key() {
     let (s3, files) = (OddS3::start(&[]), scratch());
     let [settings, key_file] = ["meta.toml", "seal-key"].map(|name| files.path().join(name));

@@ -245,6 +245,7 @@ fn babble(address: &str) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn no_server_gives_a_stranger_anything() {
     let servers = Servers::start();
     let cluster = &servers.edge.cluster;

@@ -48,6 +48,7 @@ fn finish(load: Load, root: &Path) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn tls_is_turned_on_node_by_node_while_mounts_write() {
     let mut cluster = Cluster::start();
     cluster.format_file("secured", &[]);
@@ -160,6 +161,7 @@ fn what_is_wrong_with_a_certificate_is_said_and_a_new_one_is_taken_without_a_res
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_follows_a_source_that_speaks_tls_only() {
     let files = scratch();
     certify(files.path(), HOST, &[]);
@@ -239,6 +241,7 @@ fn overheard(tls: bool) -> Vec<(&'static str, bool)> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn with_tls_alone_nobody_on_the_way_reads_names_contents_or_tokens() {
     for tls in [false, true] {
         for (what, is_heard) in overheard(tls) {

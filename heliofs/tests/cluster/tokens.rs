@@ -20,6 +20,7 @@ fn errno<T: std::fmt::Debug>(result: std::io::Result<T>) -> ErrorKind {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_can_do_what_its_token_allows() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(VOLUME, &[]);
@@ -71,6 +72,7 @@ fn a_mount_can_do_what_its_token_allows() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_whose_token_is_revoked_keeps_its_data_until_it_has_another() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file(VOLUME, &[]);
@@ -114,6 +116,7 @@ fn errno_of_create(path: &Path) -> Option<ErrorKind> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_nodes_secret_is_replaced_while_a_mount_writes() {
     let mut cluster = Cluster::start();
     cluster.format_file(VOLUME, &[]);

@@ -27,6 +27,7 @@ fn permissions(path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn new_metadata_leaves_the_file_that_a_program_writes_to() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -61,6 +62,7 @@ fn new_metadata_leaves_the_file_that_a_program_writes_to() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_object_opens_to_nobody_more_than_the_file_that_it_replaces() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -85,6 +87,7 @@ fn an_object_opens_to_nobody_more_than_the_file_that_it_replaces() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_upload_in_parts_inherits_from_its_directory_as_any_file_does() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -121,6 +124,7 @@ fn an_upload_in_parts_inherits_from_its_directory_as_any_file_does() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn conditions_keep_what_a_program_has_written() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -149,6 +153,7 @@ fn conditions_keep_what_a_program_has_written() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_is_an_object_without_bytes() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);

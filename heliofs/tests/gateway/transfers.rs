@@ -20,6 +20,7 @@ fn wait_for_objects(cluster: &Cluster, count: u64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_data_of_a_deleted_upload_leaves_the_bucket_while_the_gateway_runs() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
@@ -35,6 +36,7 @@ fn the_data_of_a_deleted_upload_leaves_the_bucket_while_the_gateway_runs() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_slow_download_gets_all_of_an_object_that_is_deleted_and_others_are_told_to_wait() {
     let (cluster, mount) = volume();
     let (log, metrics) = (
@@ -81,6 +83,7 @@ fn a_slow_download_gets_all_of_an_object_that_is_deleted_and_others_are_told_to_
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_serves_the_same_etags_from_its_own_bucket_and_changes_nothing() {
     let regions = Regions::start(1);
     regions.give_bucket(&[]).success();
@@ -112,6 +115,7 @@ fn a_mirror_serves_the_same_etags_from_its_own_bucket_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_gateway_reads_through_its_proxy_group() {
     let edge = Edge::start(Duration::from_millis(20));
     let data = edge.write(&["file"], 4).remove(0);

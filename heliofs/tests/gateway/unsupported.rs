@@ -24,6 +24,7 @@ fn send(method: &str, url: &str, headers: &[&str]) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn unknown_s3_operations_get_501() {
     let (cluster, mount) = volume();
     fs::write(mount.join("bucket/file"), "precious").unwrap();
@@ -95,6 +96,7 @@ fn unknown_s3_operations_get_501() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_presigned_upload_accepts_no_unsigned_amz_header() {
     let (cluster, mount) = volume();
     fs::write(mount.join("bucket/private"), "private").unwrap();
@@ -121,6 +123,7 @@ fn a_presigned_upload_accepts_no_unsigned_amz_header() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn unknown_swift_features_are_rejected() {
     let (cluster, mount) = volume();
     fs::write(mount.join("bucket/file"), "precious").unwrap();

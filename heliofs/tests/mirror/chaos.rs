@@ -300,6 +300,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn readers_at_a_mirror_see_a_prefix_whatever_happens() {
     let setting = |name: &str, default: u64| {
         std::env::var(name).map_or(default, |value| value.parse().unwrap())

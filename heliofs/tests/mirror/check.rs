@@ -103,6 +103,7 @@ fn regions() -> Regions {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_either_bucket_lost_comes_back_from_the_other_and_what_was_removed_does_not() {
     let regions = regions();
     let (source, mirror) = (&regions.source, &regions.mirror);
@@ -176,6 +177,7 @@ fn what_either_bucket_lost_comes_back_from_the_other_and_what_was_removed_does_n
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_emptied_source_bucket_is_filled_from_the_mirrors_and_readers_notice_nothing() {
     let regions = regions();
     let (source, mirror) = (&regions.source, &regions.mirror);
@@ -212,6 +214,7 @@ fn an_emptied_source_bucket_is_filled_from_the_mirrors_and_readers_notice_nothin
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_source_bucket_that_lost_its_marker_too_is_filled_if_it_is_known_to_be_the_one() {
     let regions = regions();
     let (source, mirror) = (&regions.source, &regions.mirror);
@@ -255,6 +258,7 @@ fn a_source_bucket_that_lost_its_marker_too_is_filled_if_it_is_known_to_be_the_o
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn keys_that_may_only_read_report_what_the_source_lost() {
     let s3 = S3::start();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);

@@ -51,6 +51,7 @@ fn write_synced(mut file: &File, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_planned_promotion_takes_writers_along() {
     let (source, mirror) = mirrored(Cluster::url);
     let mount = Mount::of_all(&[(&source, SOURCE), (&mirror, MIRROR)], &[]);
@@ -102,6 +103,7 @@ fn lose_bucket(source: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn writers_go_along_to_a_region_with_a_bucket_of_its_own() {
     let (mut source, mirror) = mirrored(Cluster::url);
     let own = scratch();
@@ -131,6 +133,7 @@ fn writers_go_along_to_a_region_with_a_bucket_of_its_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn after_a_forced_promotion_the_mount_goes_on_and_says_what_is_lost() {
     let relay = std::cell::OnceCell::new();
     let (mut source, mirror) = mirrored(|source| {
@@ -187,6 +190,7 @@ fn after_a_forced_promotion_the_mount_goes_on_and_says_what_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_begins_where_the_volume_is_written_and_leaves_a_superseded_source() {
     let relay = std::cell::OnceCell::new();
     let (mut source, mirror) = mirrored(|source| {
@@ -221,6 +225,7 @@ fn a_mount_begins_where_the_volume_is_written_and_leaves_a_superseded_source() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn while_nobody_writes_the_volume_it_is_read_at_the_mirror() {
     let (mut source, mirror) = mirrored(Cluster::url);
     let near = source.mount(SOURCE);
@@ -243,6 +248,7 @@ fn while_nobody_writes_the_volume_it_is_read_at_the_mirror() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn writes_after_a_promotion_add_nothing_to_the_copy_backlog() {
     let (source, mirror) = mirrored(Cluster::url);
     let own = scratch();

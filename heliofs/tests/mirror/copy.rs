@@ -50,6 +50,7 @@ fn flip(object: &Path) {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_complete_mirror_lives_on_without_the_source_region() {
     let (theirs, ours) = (S3::start(), S3::start());
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -80,6 +81,7 @@ fn a_complete_mirror_lives_on_without_the_source_region() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn reads_fall_back_to_the_source_and_what_they_bring_becomes_the_copy() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
@@ -142,6 +144,7 @@ fn reads_fall_back_to_the_source_and_what_they_bring_becomes_the_copy() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn workers_share_the_work_and_kills_lose_nothing() {
     let regions = Regions::start(3);
     let written = regions.source.mount(VOLUME);
@@ -197,6 +200,7 @@ fn workers_share_the_work_and_kills_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
@@ -260,6 +264,7 @@ fn bad_copies_heal_and_what_is_bad_at_the_source_is_in_nobodys_way() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_the_source_removes_goes_from_the_mirrors_bucket_too() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
@@ -299,6 +304,7 @@ fn what_the_source_removes_goes_from_the_mirrors_bucket_too() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_loads_anew_keeps_the_objects_it_has() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
@@ -345,6 +351,7 @@ fn disk_bytes(directory: &Path) -> u64 {
 /// `HELIOFS_CAP_MIB=256` makes 2 GiB of log at the source meanwhile; with little, RocksDB's own room hides what the log takes, and
 /// only the slot and the objects are checked.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
     const FILE_BYTES: usize = 4000;
     const THREADS: u64 = 4;
@@ -438,6 +445,7 @@ fn a_mirror_away_past_its_cap_costs_the_source_no_room_and_keeps_its_objects() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_promoted_mirror_writes_into_its_own_bucket_and_failback_copies_differences_only() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);
@@ -485,6 +493,7 @@ fn a_promoted_mirror_writes_into_its_own_bucket_and_failback_copies_differences_
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn bad_ways_to_give_a_bucket_are_refused() {
     let regions = Regions::start(1);
     let (url, theirs) = (regions.mirror_url(), regions.bucket("source"));
@@ -529,6 +538,7 @@ fn bad_ways_to_give_a_bucket_are_refused() {
 /// `HELIOFS_TOKEN_TRIALS` trials, else 12 or 50: what was written before a token was taken is at the mirror, in its own bucket, when
 /// the token was waited for with `--data`.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_token_waited_for_with_data_means_every_byte() {
     let trials = std::env::var("HELIOFS_TOKEN_TRIALS")
         .map_or(short_or_long(12, 50), |trials| trials.parse().unwrap());
@@ -578,6 +588,7 @@ fn a_token_waited_for_with_data_means_every_byte() {
 /// The source dies while copies wait. A mount that is shown what is complete goes on, and sees what all others see once the volume
 /// is written here.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
     let mut regions = Regions::start(1);
     regions.give_bucket(&[]).success();
@@ -636,6 +647,7 @@ fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
 /// Cut apart, both regions are written to. What the old one acknowledged is never seen in the new epoch; it is exported when the
 /// old one comes back, which then pulls only what it lacks.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
     // Like an earlier release, this mirror does not tell its source of the promotion.
     let mut regions = Regions::with_flags(1, &[], &["--keep-core-level"]);
@@ -783,6 +795,7 @@ fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
 /// With `--mirror-read complete` a mount shows the volume as it was when the region's own bucket had all of it, moves forward with
 /// that and never back, also across a change of leader.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_reads_what_is_complete_needs_nothing_from_the_source() {
     let mut regions = Regions::start(3);
     let written = regions.source.mount(VOLUME);
@@ -921,6 +934,7 @@ impl Standing {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_change_of_leader_while_copies_wait_shows_no_less() {
     let mut standing = Standing::new();
     for _ in 0..2 {
@@ -935,6 +949,7 @@ fn a_change_of_leader_while_copies_wait_shows_no_less() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_restart_of_all_nodes_while_the_source_is_away_shows_no_less() {
     let mut standing = Standing::new();
     let nodes = standing.regions.mirror.nodes.iter();

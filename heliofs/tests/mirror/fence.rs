@@ -67,6 +67,7 @@ fn format_fenced(cluster: &Cluster, name: &str, s3: &S3, fence: &str, lease: &st
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn of_two_regions_that_are_cut_apart_only_one_acknowledges() {
     let s3 = S3::start();
     let (to_fence, direct) = (s3_relay(&s3), format!("{}/fence", s3.url));
@@ -209,6 +210,7 @@ fn rejoin(source: &Cluster, mirror: &Cluster, volume: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_fence_store_that_is_away_makes_a_volume_read_only_until_it_is_back() {
     let s3 = S3::start();
     let to_fence = s3_relay(&s3);
@@ -268,6 +270,7 @@ fn a_fence_store_that_is_away_makes_a_volume_read_only_until_it_is_back() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_planned_promotion_hands_the_marker_over_at_once() {
     let s3 = S3::start();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -354,6 +357,7 @@ fn take_marker_for(mirror: &Cluster, source: &Cluster, volume: &str, epoch: u32)
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_planned_promotion_that_came_to_nothing_is_undone_with_or_without_the_marker() {
     let s3 = S3::start();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -466,6 +470,7 @@ fn a_planned_promotion_that_came_to_nothing_is_undone_with_or_without_the_marker
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_a_fence_store_each_divergent_change_is_exported_and_none_is_merged() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("parts", &[]);
@@ -512,6 +517,7 @@ fn without_a_fence_store_each_divergent_change_is_exported_and_none_is_merged() 
 
 /// Whoever changes the fence store leaves nothing behind that a mirror could be promoted by, and the mirror learns of it.
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_fence_store_that_was_changed_fences_no_more() {
     let s3 = S3::start();
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -593,6 +599,7 @@ fn a_fence_store_that_was_changed_fences_no_more() {
 /// Data that waits under a write lease while the fence store is away is kept, and so is the lease: whoever looks at the file
 /// waits for it, and does not see the file without it.
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_lease_is_not_returned_without_its_data_while_the_volume_is_read_only() {
     let s3 = S3::start();
     let to_fence = s3_relay(&s3);

@@ -19,6 +19,7 @@ use support::mirror::{
 use support::{Cluster, Load, Relay, S3, short_or_long, wait_for};
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn nodes_killed_on_both_sides_cost_no_entry() {
     let s3 = S3::start();
     let mut source = Cluster::start();
@@ -144,6 +145,7 @@ fn mutations(file: Ino) -> Vec<Op> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn every_kind_of_write_is_refused_by_the_kernel_and_by_the_server() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("quiet", &[]);
@@ -286,6 +288,7 @@ fn a_mirror_that_was_destroyed_stays_away_until_somebody_asks_for_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("cut", &[]);
@@ -345,6 +348,7 @@ fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_was_away_past_its_cap_loads_anew_and_one_that_was_not_does_not() {
     let settings = support::scratch();
     let config = settings.path().join("meta.toml");
@@ -415,6 +419,7 @@ fn a_mirror_that_was_away_past_its_cap_loads_anew_and_one_that_was_not_does_not(
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_paused_mirror_waits_and_goes_on() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("pause", &[]);
@@ -494,6 +499,7 @@ fn change(root: &Path, rng: &mut impl Rng) {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_tree_is_equal_at_the_mirror_once_its_token_was_waited_for() {
     let trials =
         std::env::var("HELIOFS_TRIALS").map_or(short_or_long(12, 50), |text| text.parse().unwrap());
@@ -527,6 +533,7 @@ fn a_tree_is_equal_at_the_mirror_once_its_token_was_waited_for() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_changelog_is_packed_on_its_way() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("packed", &[]);

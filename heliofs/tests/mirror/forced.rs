@@ -86,6 +86,7 @@ fn exported(source: &mut Cluster, mirror: &Cluster, last: u64) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);
@@ -176,6 +177,7 @@ fn what_a_paused_mirror_had_heard_of_is_counted_exactly() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn what_nobody_heard_of_is_not_called_nothing_and_its_files_are_named() {
     let (theirs, ours) = (S3::start(), scratch());
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -263,6 +265,7 @@ fn what_nobody_heard_of_is_not_called_nothing_and_its_files_are_named() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_never_heard_of_its_source_says_that_the_loss_is_not_known() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);
@@ -281,6 +284,7 @@ fn a_mirror_that_never_heard_of_its_source_says_that_the_loss_is_not_known() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_source_that_is_killed_under_load_has_lost_what_is_printed_and_less_than_a_second_s_work_more()
 {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -323,6 +327,7 @@ fn a_source_that_is_killed_under_load_has_lost_what_is_printed_and_less_than_a_s
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn all_volumes_are_promoted_by_one_command_and_one_that_fails_keeps_no_other_from_it() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &["--mirror-name", "east"]);
@@ -374,6 +379,7 @@ fn all_volumes_are_promoted_by_one_command_and_one_that_fails_keeps_no_other_fro
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn by_force_all_volumes_come_at_once_and_the_files_that_are_not_complete_are_named() {
     let volumes = ["left", "right"];
     let ours = scratch();

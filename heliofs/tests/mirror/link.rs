@@ -10,6 +10,7 @@ use support::mirror::{catch_up, give_bucket, mirror_of, mirror_status, wait_comp
 use support::{Cluster, Fault, FaultyS3, Mount, S3, noise, wait_for};
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn an_object_that_arrives_damaged_again_and_again_is_not_given_up() {
     let (s3, source) = (S3::start(), Cluster::with_dirs(1, |_, _| None, &[]));
     let link = FaultyS3::start(&s3.url, 1);

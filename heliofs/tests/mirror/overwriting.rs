@@ -75,6 +75,7 @@ fn content(version: u32) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_complete_moves_on_while_a_file_is_overwritten_faster_than_it_is_copied() {
     let mut regions = Regions::start(3);
     let written = Mount::of(&regions.source, VOLUME, &["--no-bgjob"]);
@@ -153,6 +154,7 @@ fn what_is_complete_moves_on_while_a_file_is_overwritten_faster_than_it_is_copie
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_copied_though_it_was_removed_is_no_leak_and_kept_at_the_source_until_then() {
     let regions = Regions::start(1);
     let written = regions.source.mount(VOLUME);

@@ -15,6 +15,7 @@ use support::mirror::{
 use support::{Clocked, Cluster, Load, Mount, Outage, Process, Relay, wait_for};
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_planned_promotion_loses_nothing_and_can_be_undone_the_same_way() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("moves", &["--deletion-grace", "0s"]);
@@ -138,6 +139,7 @@ fn assert_back(source: &Cluster, mirror: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_that_were_closed_before_a_planned_promotion_are_whole_at_the_new_source() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("closed", &[]);
@@ -167,6 +169,7 @@ fn files_that_were_closed_before_a_planned_promotion_are_whole_at_the_new_source
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_can_t_store_its_data_is_named_and_holds_a_planned_promotion_up() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("held", &[]);
@@ -206,6 +209,7 @@ fn a_mount_that_can_t_store_its_data_is_named_and_holds_a_planned_promotion_up()
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_forced_promotion_needs_a_dead_source_and_says_so() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("dies", &[]);
@@ -251,6 +255,7 @@ fn a_forced_promotion_needs_a_dead_source_and_says_so() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_does_not_get_there_is_not_promoted_and_the_source_is_written_again() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("stays", &["--deletion-grace", "0s"]);
@@ -343,6 +348,7 @@ fn a_mirror_that_does_not_get_there_is_not_promoted_and_the_source_is_written_ag
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_source_that_lives_on_deletes_nothing_that_the_later_epoch_refers_to() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("shared", &["--deletion-grace", "0s", "--trash-days", "0"]);
@@ -415,6 +421,7 @@ fn a_source_that_lives_on_deletes_nothing_that_the_later_epoch_refers_to() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("follows", &["--trash-days", "0"]);
@@ -486,6 +493,7 @@ fn a_mount_that_follows_takes_changes_once_the_mirror_is_promoted() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn of_two_who_promote_and_take_back_in_the_same_moment_one_is_refused() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("both", &[]);
@@ -550,6 +558,7 @@ fn of_two_who_promote_and_take_back_in_the_same_moment_one_is_refused() {
 const PAUSE_MAX_MS: &str = "HELIOFS_PAUSE_MAX_MS";
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn three_nodes_hand_over_to_three_far_away_under_load_and_nothing_is_lost() {
     let source = Cluster::start();
     source.format_file("far", &[]);

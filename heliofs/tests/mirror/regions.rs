@@ -113,6 +113,7 @@ fn restart(region: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn other_mirrors_move_once_the_new_bucket_is_filled_and_stay_after_a_restart() {
     let mut a = source();
     write(&a, "old");
@@ -140,6 +141,7 @@ fn other_mirrors_move_once_the_new_bucket_is_filled_and_stay_after_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_was_down_during_a_forced_promotion_finds_the_new_source() {
     let mut a = source();
     let (b, mut c) = (mirror(&a), mirror(&a));
@@ -154,6 +156,7 @@ fn a_mirror_that_was_down_during_a_forced_promotion_finds_the_new_source() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_is_ahead_of_the_promoted_one_keeps_its_data_until_it_rejoins() {
     let mut a = source();
     let (b, link) = distant_mirror(&a);
@@ -176,6 +179,7 @@ fn a_mirror_that_is_ahead_of_the_promoted_one_keeps_its_data_until_it_rejoins() 
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_partitioned_source_stops_at_the_bucket_marker_and_learns_its_successor_later() {
     let a = source();
     let (b, link) = distant_mirror(&a);
@@ -208,6 +212,7 @@ fn a_source_that_cannot_read_its_bucket_stops_when_the_promoted_cluster_reaches_
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_clean_rejoin_warns_of_nothing_and_survives_a_restart() {
     let mut a = source();
     let b = mirror(&a);
@@ -230,6 +235,7 @@ fn a_clean_rejoin_warns_of_nothing_and_survives_a_restart() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn three_regions_fail_over_and_back_with_tls_and_replication_tokens() {
     let keys = scratch();
     let create = ["cert", "create", "127.0.0.1", "--dir", text(keys.path())];
@@ -310,6 +316,7 @@ fn a_replication_token_stops_the_former_source_but_cannot_redirect_its_clients()
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn mounts_of_the_other_regions_read_from_the_new_bucket_without_a_remount() {
     let a = source();
     let (b, c) = (mirror(&a), mirror(&a));
@@ -373,6 +380,7 @@ fn assert_gave_way(b: &Cluster, c: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_promoted_region_that_is_superseded_stops_and_exports_its_whole_epoch() {
     let [_a, b, c] = rivals(true, false);
     wait_doing(&b, "handed-over");
@@ -381,6 +389,7 @@ fn a_promoted_region_that_is_superseded_stops_and_exports_its_whole_epoch() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_operator_chooses_between_two_regions_in_the_same_epoch() {
     let [_a, b, c] = rivals(false, true);
     rejoin(&b, &b, &["--force"]).failure(1, "no later epoch");
@@ -390,6 +399,7 @@ fn the_operator_chooses_between_two_regions_in_the_same_epoch() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_promoted_region_learns_the_new_address_of_the_bucket_that_it_copies_from() {
     let a = source();
     write(&a, "old");

@@ -73,6 +73,7 @@ fn assert_went_on(status: &Value) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn regions_take_turns_and_only_what_changed_crosses_the_link() {
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);
@@ -156,6 +157,7 @@ fn regions_take_turns_and_only_what_changed_crosses_the_link() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn writers_go_along_to_the_other_region_and_back() {
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);
@@ -202,6 +204,7 @@ fn objects(bucket: &Path) -> BTreeMap<PathBuf, u64> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bucket_of_before_is_not_looked_through_and_what_was_dead_leaves_it() {
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &["--deletion-grace", "0s", "--trash-days", "0"]);
@@ -259,6 +262,7 @@ fn a_bucket_of_before_is_not_looked_through_and_what_was_dead_leaves_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_region_is_not_destroyed_while_the_other_reads_from_its_bucket() {
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);
@@ -287,6 +291,7 @@ fn a_region_is_not_destroyed_while_the_other_reads_from_its_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_copy_is_loaded_when_the_log_was_trimmed_meanwhile() {
     let settings = scratch();
     let config = settings.path().join("meta.toml");
@@ -322,6 +327,7 @@ fn a_copy_is_loaded_when_the_log_was_trimmed_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn three_nodes_go_on_whichever_of_them_dies() {
     let mut here = Cluster::start();
     here.format_file(VOLUME, &[]);
@@ -357,6 +363,7 @@ fn three_nodes_go_on_whichever_of_them_dies() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_promotion_by_force_that_lost_nothing_needs_no_copy_either() {
     let mut here = Cluster::with_dirs(1, |_, _| None, &[]);
     here.format_file(VOLUME, &[]);

@@ -48,6 +48,7 @@ fn break_a_load(source: &Cluster, mirror: &Cluster, link: &Relay) -> Value {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
     let (theirs, ours) = (S3::start(), scratch());
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -145,6 +146,7 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
 
 /// What waited for deletion is not known any more after a load; readers may be shown what refers to it all the same.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn gc_after_a_reload_leaves_what_readers_are_still_shown() {
     let buckets = scratch();
     let theirs = buckets.path().join("theirs");
@@ -219,6 +221,7 @@ fn gc_after_a_reload_leaves_what_readers_are_still_shown() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_was_to_be_loaded_anew_when_its_source_died_is_promoted_as_any_other() {
     let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);
@@ -249,6 +252,7 @@ fn a_mirror_that_was_to_be_loaded_anew_when_its_source_died_is_promoted_as_any_o
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_that_can_t_keep_up_with_its_cap_says_so_and_does_not_load_without_end() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file(VOLUME, &[]);

@@ -199,11 +199,13 @@ fn repack(format: &[&str], mount_flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_compacted_segment_is_built_from_what_the_mirror_has() {
     repack(&[], &[]);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn so_it_is_in_an_encrypted_volume_without_its_key() {
     let scratch = scratch();
     let passphrase = scratch.path().join("passphrase");

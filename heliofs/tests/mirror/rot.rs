@@ -38,6 +38,7 @@ pub(crate) fn flip(node: &Node) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_flipped_bit_on_a_follower_is_found_by_itself_and_shown() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     source.format_file("rots", &[]);
@@ -105,6 +106,7 @@ fn assert_named(found: &serde_json::Value, inode: u64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn verify_compares_at_one_position_under_load_and_names_what_differs() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let (mount, inode) = with_marker(&source, "busy");
@@ -157,6 +159,7 @@ fn verify_compares_at_one_position_under_load_and_names_what_differs() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_leader_that_finds_its_own_rot_stops_and_verify_names_the_record() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let (mount, inode) = with_marker(&source, "rots");

@@ -68,11 +68,13 @@ fn adopts_changes(mirror_flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn changes_made_while_the_mirror_is_down_or_just_before_its_promotion_are_adopted() {
     adopts_changes(&[]);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_without_a_stored_baseline_adopts_them_too() {
     adopts_changes(&["--keep-core-level"]);
 }
@@ -121,6 +123,7 @@ fn a_rejected_token_is_reported_until_its_file_is_corrected() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn volumes_of_further_meta_stores_are_mirrored_or_named() {
     let (mut first, second) = (cluster(&[]), cluster(&[]));
     first.format_file(VOLUME, &[]);

@@ -34,6 +34,7 @@ fn read_only<T: std::fmt::Debug>(result: std::io::Result<T>) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_shows_the_source_s_snapshots_and_quotas_and_changes_none() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let mirror = mirror_of(&source, &source.url(), 1, &[]);

@@ -118,6 +118,7 @@ fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn bursts_of_changes_are_seen_at_once_by_another_mount() {
     let cluster = volume("bursts", 3);
     let (a, b) = (cluster.mount("bursts"), cluster.mount("bursts"));
@@ -320,6 +321,7 @@ fn change(rng: &mut StdRng, root: &Path, model: &mut BTreeMap<PathBuf, Option<St
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn whatever_two_mounts_do_by_turns_both_see_the_same() {
     let cluster = volume("turns", 1);
     let (a, b) = (cluster.mount("turns"), cluster.mount("turns"));
@@ -393,6 +395,7 @@ fn whatever_two_mounts_do_by_turns_both_see_the_same() {
 
 /// Others move and remove the directories in which somebody creates: what was created is where they were moved to.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_others_move_or_remove_loses_nothing() {
     let cluster = volume("moved", 3);
     let (a, b) = (cluster.mount("moved"), cluster.mount("moved"));
@@ -461,6 +464,7 @@ fn what_others_move_or_remove_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_killed_leader_loses_and_repeats_nothing() {
     let mut cluster = volume("leader", 3);
     let mount = cluster.mount("leader");
@@ -509,6 +513,7 @@ fn prefix(path: &Path) -> usize {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn of_a_killed_mount_a_prefix_is_left_and_everything_that_was_synced() {
     let cluster = volume("killed", 1);
     let other = cluster.mount("killed");
@@ -541,6 +546,7 @@ fn of_a_killed_mount_a_prefix_is_left_and_everything_that_was_synced() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn links_attributes_and_directories_that_are_in_use_go_the_usual_way() {
     let cluster = volume("usual", 1);
     let (a, b) = (cluster.mount("usual"), cluster.mount("usual"));
@@ -596,6 +602,7 @@ fn links_attributes_and_directories_that_are_in_use_go_the_usual_way() {
 /// `tar x` and `cp -a` set owner, mode and times of every file that they have written and not closed: nobody waits for that, and what
 /// is stored later leaves the times as they are.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_tar_and_cp_do_to_new_files_waits_for_nobody() {
     let cluster = volume("tar", 1);
     let (a, b) = (cluster.mount("tar"), cluster.mount("tar"));
@@ -658,6 +665,7 @@ fn what_tar_and_cp_do_to_new_files_waits_for_nobody() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn with_dir_sync_or_a_trash_every_change_waits_for_the_cluster() {
     let cluster = volume("sync", 1);
     let mount = Mount::of(&cluster, "sync", &["-o", "dirsync"]);
@@ -679,6 +687,7 @@ fn with_dir_sync_or_a_trash_every_change_waits_for_the_cluster() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_limit_holds_at_once_in_a_directory_that_was_private() {
     let cluster = volume("limited", 1);
     let mount = cluster.mount("limited");
@@ -704,6 +713,7 @@ fn work_until_private(cluster: &Cluster, volume: &str, directory: &Path) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_leader() {
     let mut cluster = volume("again", 3);
     let (a, b) = (cluster.mount("again"), cluster.mount("again"));
@@ -762,6 +772,7 @@ fn a_directory_is_private_again_when_others_have_left_and_after_a_change_of_lead
 /// A mount opens what only it can know without asking. The cluster learns of it before the file loses its name, and
 /// after a while.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_open_lives_on_whoever_removes_it() {
     let cluster = volume("open", 1);
     let (a, b) = (cluster.mount("open"), cluster.mount("open"));
@@ -844,6 +855,7 @@ fn what_is_open_lives_on_whoever_removes_it() {
 
 /// `rmr` of a tree in which a mount is at work takes along what is below, and nothing else.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_tree_that_is_removed_takes_nothing_else_along() {
     let cluster = volume("removed", 1);
     let (a, other) = (cluster.mount("removed"), cluster.mount("removed"));

@@ -520,11 +520,13 @@ fn faults(cluster: &mut Cluster, mounts: &[&Mount], rng: &mut StdRng, until: Ins
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_synced_or_seen_stays_and_nothing_else_is_ever_seen() {
     soak(true);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_faults_every_change_succeeds_and_nothing_is_lost() {
     soak(false);
 }

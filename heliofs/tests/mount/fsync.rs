@@ -15,6 +15,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(2);
 const BOUND: Duration = Duration::from_secs(15);
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("truth", &[]);
@@ -73,6 +74,7 @@ fn without_a_bucket_fsync_fails_again_and_again_until_the_data_is_stored() {
 
 /// The kernel writes a mapped page back once, whatever it is answered.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mapped_page_that_is_changed_while_the_bucket_fails_is_stored_later() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("mapped", &[]);
@@ -105,6 +107,7 @@ assert is_synced() or is_synced()
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("full", &["--capacity", "16M", "--deletion-grace", "0s"]);
@@ -140,6 +143,7 @@ fn a_full_volume_says_so_and_takes_data_again_after_a_removal() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_large_file_is_stored_while_it_is_written() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("large", &[]);
@@ -163,6 +167,7 @@ fn a_large_file_is_stored_while_it_is_written() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_saved_file_is_stored_before_it_changes_places_with_another() {
     use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

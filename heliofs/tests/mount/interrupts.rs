@@ -113,6 +113,7 @@ fn node(cluster: &Cluster) -> &Process {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn calls_that_wait_for_the_cluster_end_on_sigkill_and_ctrl_c() {
     let (cluster, writer) = start(&["--close-sync"]);
     fs::write(writer.join("file"), [7; 100_000]).unwrap();
@@ -142,6 +143,7 @@ fn calls_that_wait_for_the_cluster_end_on_sigkill_and_ctrl_c() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn harmless_signals_cause_no_eintr_and_do_not_hide_a_later_sigkill() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
@@ -168,6 +170,7 @@ f = dirty(str(os.getpid()))";
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_killed_close_stores_the_data_and_then_releases_the_locks() {
     let (cluster, mount) = start(&["--close-sync"]);
     let other = cluster.mount("signals");
@@ -185,6 +188,7 @@ fn a_killed_close_stores_the_data_and_then_releases_the_locks() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_interrupted_write_can_be_repeated_without_writing_twice() {
     let (cluster, mount) = start(&["--buffer-size", "4M"]);
     let outage = outage(&cluster);
@@ -205,6 +209,7 @@ os.fsync(f)";
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn later_calls_do_not_overtake_an_interrupted_rename() {
     let (cluster, mount) = start(&[]);
     fs::create_dir(mount.join("elsewhere")).unwrap();
@@ -232,6 +237,7 @@ assert open('file').read(1) == 'p'";
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_rename_that_is_killed_before_its_upload_has_no_effect() {
     let (cluster, mount) = start(&[]);
     fs::create_dir(mount.join("work")).unwrap();
@@ -254,6 +260,7 @@ fn a_rename_that_is_killed_before_its_upload_has_no_effect() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_handled_signal_does_not_repeat_a_synchronous_append() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
@@ -274,6 +281,7 @@ f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_SYNC)";
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_exchange_that_a_retry_would_undo_ignores_a_handled_signal() {
     let (cluster, mount) = start(&[]);
     fs::write(mount.join("old"), "old").unwrap();
@@ -290,6 +298,7 @@ fn an_exchange_that_a_retry_would_undo_ignores_a_handled_signal() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn cached_pages_are_dropped_when_an_abandoned_change_completes() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
@@ -307,6 +316,7 @@ while pages[0] != 0: time.sleep(.01)";
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_abandoned_open_neither_truncates_nor_keeps_a_file() {
     let (cluster, mount) = start(&[]);
     let other = cluster.mount("signals");
@@ -324,6 +334,7 @@ fn an_abandoned_open_neither_truncates_nor_keeps_a_file() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn callers_outside_the_pid_namespace_of_the_mount_can_be_interrupted() {
     let (cluster, mount) = start(&[]);
     let unshare = ["unshare", "--pid", "--fork", "--kill-child"];

@@ -48,6 +48,7 @@ fn bad_mount_points_are_refused_with_advice() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_shows_sensible_names_and_numbers() {
     let cluster = cluster("names");
     let mount = cluster.mount("names");
@@ -78,6 +79,7 @@ fn a_mount_shows_sensible_names_and_numbers() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_whose_process_was_killed_is_replaced_and_synced_data_is_there() {
     let cluster = cluster("killed");
     let mut mount = Mount::of(&cluster, "killed", &[]);
@@ -134,6 +136,7 @@ fn waits_for_the_kernel(pid: nix::unistd::Pid) -> bool {
 /// The kernel alone does not end it: the thread never comes back while the directory is locked, and the directory is locked until the
 /// process is gone.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
     let cluster = cluster("lock");
     let mut mount = cluster.mount("lock");
@@ -168,6 +171,7 @@ fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_signal_ends_a_mount_with_everything_stored() {
     let cluster = cluster("signal");
     let mut mount = cluster.mount("signal");
@@ -181,6 +185,7 @@ fn a_signal_ends_a_mount_with_everything_stored() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_in_use_is_not_unmounted() {
     let cluster = cluster("busy");
     let mount = cluster.mount("busy");
@@ -238,6 +243,7 @@ fn umount(mount: &Mount, flags: &[&str]) -> support::cluster::Ran {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
     let cluster = cluster("stays");
     let mut mount = Mount::of(&cluster, "stays", IMPATIENT);
@@ -255,6 +261,7 @@ fn a_volume_stays_mounted_while_its_data_can_t_be_stored() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
     let cluster = cluster("behind");
     for flags in [MntFlags::empty(), MntFlags::MNT_DETACH] {
@@ -281,6 +288,7 @@ fn a_mount_that_the_kernel_let_go_stores_everything_before_it_ends() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn only_an_unmount_by_force_gives_data_up_and_it_names_the_files() {
     let cluster = cluster("force");
     let mut mount = Mount::of(&cluster, "force", IMPATIENT);
@@ -303,6 +311,7 @@ fn only_an_unmount_by_force_gives_data_up_and_it_names_the_files() {
 
 /// Whoever writes on is told that nothing is taken any more.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_signal_ends_a_mount_in_use_with_everything_stored() {
     let cluster = cluster("used");
     let mut mount = cluster.mount("used");
@@ -331,6 +340,7 @@ fn a_signal_ends_a_mount_in_use_with_everything_stored() {
 
 /// As a container has it: the mount point can be unmounted, and the kernel does not let go.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
     struct Bound(tempfile::TempDir);
     impl Drop for Bound {
@@ -358,6 +368,7 @@ fn a_signal_ends_a_mount_that_is_bound_elsewhere_with_everything_stored() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
     let cluster = cluster("refused");
     let mount = Mount::of(
@@ -384,6 +395,7 @@ fn an_unmount_names_a_file_whose_data_turns_out_to_be_refused() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_read_only_mount_changes_nothing() {
     let cluster = cluster("readonly");
     let mount = cluster.mount("readonly");

@@ -71,6 +71,7 @@ fn assert_complete(read: JoinHandle<io::Result<Vec<u8>>>) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn readers_wait_through_an_outage_and_a_leader_restart_while_listings_go_on() {
     let mut hosts = Hosts::start(&[], &[]);
     fs::write(hosts.writer.join("out"), noise(SIZE, 1)).unwrap();
@@ -85,6 +86,7 @@ fn readers_wait_through_an_outage_and_a_leader_restart_while_listings_go_on() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_goes_back_without_the_bucket_and_its_files_stay_protected() {
     let hosts = Hosts::start(&[], &[]);
     let directory = hosts.writer.join("job");
@@ -112,6 +114,7 @@ fn a_directory_goes_back_without_the_bucket_and_its_files_stay_protected() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn listings_follow_a_writeback_writer_whose_fsync_keeps_working() {
     let hosts = Hosts::start(&["--writeback", "--upload-delay", "1h"], &[]);
     let mut log = File::create(hosts.writer.join("log")).unwrap();
@@ -127,6 +130,7 @@ fn listings_follow_a_writeback_writer_whose_fsync_keeps_working() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn listings_do_not_fail_a_writer_whose_bucket_is_unreachable() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = OddS3::start(&[]);
@@ -170,11 +174,13 @@ fn a_returning_writer_protects_its_data_again(hosts: &Hosts, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_revoked_delegation_is_reclaimed() {
     a_returning_writer_protects_its_data_again(&Hosts::start(&[], &[]), "out");
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_session_reclaims_delegations_with_a_directory_token() {
     let mut hosts = Hosts::start(&[], &["--session-timeout", "3s"]);
     let url = hosts.cluster.url();
@@ -199,6 +205,7 @@ fn a_new_session_reclaims_delegations_with_a_directory_token() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_session_does_not_wait_for_another_mounts_unflushed_file() {
     let hosts = Hosts::start(&[], &["--session-timeout", "3s"]);
     let _open = File::create(hosts.other.join("out")).unwrap();
@@ -217,6 +224,7 @@ fn a_new_session_does_not_wait_for_another_mounts_unflushed_file() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn truncating_on_the_writer_frees_a_file_that_can_never_be_flushed() {
     let hosts = Hosts::start(&[], &[]);
     fs::write(hosts.writer.join("out"), noise(SIZE, 1)).unwrap();

@@ -87,6 +87,7 @@ fn refused(lock: &str, path: &Path) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn locks_exclude_across_mounts_and_end_with_their_holder() {
     let two = two("locks");
     let scratch = support::scratch();
@@ -117,6 +118,7 @@ fn locks_exclude_across_mounts_and_end_with_their_holder() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn flock_and_fcntl_locks_ignore_each_other() {
     let two = two("kinds");
     let scratch = support::scratch();
@@ -143,6 +145,7 @@ fn flock_and_fcntl_locks_ignore_each_other() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn ranges_are_split_and_tested() {
     let two = two("ranges");
     let scratch = support::scratch();
@@ -165,6 +168,7 @@ fn ranges_are_split_and_tested() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
     let two = two("blocked");
     let scratch = support::scratch();
@@ -217,6 +221,7 @@ fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_circle_of_waiting_processes_is_a_deadlock() {
     let two = two("deadlock");
     fs::write(two.a.join("file"), b"x").unwrap();
@@ -248,6 +253,7 @@ fn a_circle_of_waiting_processes_is_a_deadlock() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_written_under_a_lock_is_seen_by_the_next_holder() {
     let two = two("handover");
     fs::write(two.a.join("counter"), b"00000000").unwrap();
@@ -275,6 +281,7 @@ const OF_A_FILE: &str = "import struct\n\
 const FLOCK: &str = "def lock(f): fcntl.flock(f,fcntl.LOCK_EX|fcntl.LOCK_NB)\n";
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_lock_that_belongs_to_an_open_file_is_free_once_that_is_closed() {
     let two = two("closed");
     fs::write(two.a.join("image"), b"x").unwrap();
@@ -294,6 +301,7 @@ fn a_lock_that_belongs_to_an_open_file_is_free_once_that_is_closed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_lock_that_belongs_to_an_open_file_lasts_until_its_last_descriptor_is_closed() {
     let two = two("descriptors");
     fs::write(two.a.join("image"), b"x").unwrap();
@@ -321,6 +329,7 @@ fn until(path: &Path) -> String {
 
 /// A machine that is moved or swaps stands still for longer than others wait for what it has written.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_stands_still_for_a_while_keeps_its_locks_and_its_open_files() {
     let two = two("pause");
     let scratch = support::scratch();
@@ -365,6 +374,7 @@ fn a_mount_that_stands_still_for_a_while_keeps_its_locks_and_its_open_files() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_gets_a_lock_finds_what_was_closed_before_it_was_given_up_though_that_mount_is_silent() {
     let cluster = Cluster::start();
     cluster.format_file("handed-on", &[]);
@@ -399,6 +409,7 @@ fn who_gets_a_lock_finds_what_was_closed_before_it_was_given_up_though_that_moun
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_has_lost_a_lock_is_told_by_every_call_until_he_closes_the_file() {
     let two = two_with("lost", &["--session-timeout", "3s"]);
     let scratch = support::scratch();
@@ -440,6 +451,7 @@ fn holding(script: &str, path: &Path) -> Holder {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_lock_that_is_weakened_or_given_up_by_another_descriptor_leaves_nothing_unstored() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("weakened", &[]);
@@ -464,6 +476,7 @@ fn a_lock_that_is_weakened_or_given_up_by_another_descriptor_leaves_nothing_unst
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("unstored", &[]);
@@ -477,6 +490,7 @@ fn a_close_that_ends_a_lock_fails_when_the_data_is_not_stored() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_copy_that_began_before_its_lock_was_lost_covers_nothing_of_the_next_holder() {
     let two = two_with("copied", &["--session-timeout", "3s"]);
     let scratch = support::scratch();

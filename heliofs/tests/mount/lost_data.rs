@@ -101,6 +101,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_a_partitioned_writer_loses_can_be_recovered() {
     let site = Site::start();
     let writer = site.writer();
@@ -132,6 +133,7 @@ fn what_a_partitioned_writer_loses_can_be_recovered() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_forced_unmount_saves_its_data_and_the_next_mount_reports_that() {
     let site = Site::start();
     let mut writer = site.writer();

@@ -88,6 +88,7 @@ fn list(directory: &std::path::Path) -> usize {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_entries_of_a_huge_directory_are_listed_each_once_also_while_others_come_and_go() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("million", &[]);

@@ -83,6 +83,7 @@ fn path_of(directory: &File) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_next_holder_of_a_lock_sees_that_the_lock_file_was_removed() {
     in_busy_directories(|near, far| {
         // The second turn finds the directory contended.
@@ -99,6 +100,7 @@ fn the_next_holder_of_a_lock_sees_that_the_lock_file_was_removed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_removed_name_can_be_created_exclusively_at_once() {
     in_busy_directories(|near, far| {
         for _ in 0..2 {
@@ -109,6 +111,7 @@ fn a_removed_name_can_be_created_exclusively_at_once() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_write_does_not_land_in_a_directory_that_was_renamed() {
     in_busy_directories(|near, far| {
         fs::create_dir(near.join("out")).unwrap();
@@ -122,6 +125,7 @@ fn a_write_does_not_land_in_a_directory_that_was_renamed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_delegated_directory_is_not_reached_through_a_renamed_ancestor() {
     in_busy_directories(|near, far| {
         fs::create_dir(near.join("top")).unwrap();
@@ -138,6 +142,7 @@ fn a_delegated_directory_is_not_reached_through_a_renamed_ancestor() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_follows_the_symlink_that_replaced_another() {
     in_busy_directories(|near, far| {
         for release in ["1", "2", "3"] {
@@ -151,6 +156,7 @@ fn an_open_follows_the_symlink_that_replaced_another() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_rename_does_not_carry_a_replaced_symlink_to_its_new_name() {
     let Hosts { near, far, .. } = &hosts();
     for turn in 0..10 {
@@ -170,6 +176,7 @@ fn a_rename_does_not_carry_a_replaced_symlink_to_its_new_name() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_directory_keeps_its_path() {
     in_busy_directories(|near, far| {
         for job in 0..8 {
@@ -185,6 +192,7 @@ fn a_new_directory_keeps_its_path() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_keeps_its_path_when_the_stream_breaks() {
     let Hosts {
         near, far, link, ..
@@ -201,6 +209,7 @@ fn a_directory_keeps_its_path_when_the_stream_breaks() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_paused_mount_does_not_block_a_removal_and_sees_it_afterwards() {
     let Hosts { near, far, .. } = &hosts();
     fs::create_dir(near.join("old")).unwrap();
@@ -213,6 +222,7 @@ fn a_paused_mount_does_not_block_a_removal_and_sees_it_afterwards() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn two_hosts_can_remove_each_others_files_at_the_same_time() {
     let Hosts { near, far, .. } = &hosts();
     for turn in 0..10 {
@@ -237,6 +247,7 @@ fn two_hosts_can_remove_each_others_files_at_the_same_time() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_in_use_is_found_where_it_was_moved_while_other_programs_rename() {
     let Hosts { near, far, .. } = &hosts();
     let _user = User::nobody();
@@ -260,6 +271,7 @@ fn a_directory_in_use_is_found_where_it_was_moved_while_other_programs_rename() 
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_ordinary_user_can_always_create_a_file_that_others_keep_removing() {
     let Hosts { near, far, .. } = &hosts();
     let _user = User::nobody();
@@ -279,6 +291,7 @@ fn an_ordinary_user_can_always_create_a_file_that_others_keep_removing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_loser_of_a_race_to_create_a_private_file_cannot_open_it() {
     let Hosts { near, far, .. } = &hosts();
     let start = &Barrier::new(2);
@@ -307,6 +320,7 @@ fn the_loser_of_a_race_to_create_a_private_file_cannot_open_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_open_directory_can_be_changed_after_its_removal() {
     const XATTRS: &str = "import os, sys; \
 d = sys.argv[1]; \

@@ -64,6 +64,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_of_all_sizes_read_back_here_and_after_a_remount() {
     let Lab { mount, cluster } = lab("sizes");
     let sizes = [
@@ -99,6 +100,7 @@ fn files_of_all_sizes_read_back_here_and_after_a_remount() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn overwrites_truncations_and_holes_agree_with_a_byte_array() {
     let Lab {
         mount,
@@ -185,6 +187,7 @@ fn unsafe_free_punch(file: &File, offset: u64, length: u64) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn every_kind_of_write_by_others_clears_setuid_at_once() {
     let Lab {
         mount,
@@ -249,6 +252,7 @@ fn every_kind_of_write_by_others_clears_setuid_at_once() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_write_removes_capabilities_and_one_that_came_before_them_does_not() {
     let Lab {
         mount,
@@ -276,6 +280,7 @@ fn a_write_removes_capabilities_and_one_that_came_before_them_does_not() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn times_are_fine_and_may_lie_before_1970() {
     let Lab {
         mount,
@@ -350,6 +355,7 @@ fn times_are_fine_and_may_lie_before_1970() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unlinked_or_replaced_file_stays_usable_while_it_is_open() {
     let Lab {
         mount,
@@ -388,6 +394,7 @@ fn an_unlinked_or_replaced_file_stays_usable_while_it_is_open() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn listings_show_each_name_once_while_names_change() {
     let Lab {
         mount,
@@ -448,6 +455,7 @@ fn listings_show_each_name_once_while_names_change() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn chmod_takes_away_what_an_acl_has_given() {
     let Lab {
         mount,
@@ -469,6 +477,7 @@ fn chmod_takes_away_what_an_acl_has_given() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_acl_takes_setgid_from_a_file_unless_its_owner_is_in_the_group() {
     let Lab {
         mount,
@@ -491,6 +500,7 @@ fn an_acl_takes_setgid_from_a_file_unless_its_owner_is_in_the_group() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn names_links_and_renames_give_the_errors_that_programs_expect() {
     let Lab {
         mount,
@@ -573,6 +583,7 @@ fn libc_of(name: &str) -> i32 {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn special_files_acls_and_attributes_work() {
     let Lab {
         mount,
@@ -638,6 +649,7 @@ fn special_files_acls_and_attributes_work() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn sparse_files_know_their_data_and_holes() {
     let Lab {
         mount,
@@ -694,6 +706,7 @@ fn sparse_files_know_their_data_and_holes() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn ten_thousand_random_extents_in_a_sparse_tebibyte_read_back() {
     let Lab { mount, cluster } = lab("extents");
     let path = mount.join("file");
@@ -740,6 +753,7 @@ fn ten_thousand_random_extents_in_a_sparse_tebibyte_read_back() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn mapped_files_are_written_back() {
     let Lab { mount, cluster } = lab("mapped");
     let script = "import mmap,os,sys\n\
@@ -764,6 +778,7 @@ fn mapped_files_are_written_back() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn open_flags_mean_what_they_say() {
     let Lab {
         mount,

@@ -78,6 +78,7 @@ fn overtake(cluster: &Cluster, writer: &Mount, deferred: impl FnOnce(), meanwhil
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn published_and_synced_files_survive_the_death_of_their_writer() {
     let (_cluster, mut a, b) = mounts();
     put(&a, "d/rename/aside");
@@ -112,6 +113,7 @@ fn published_and_synced_files_survive_the_death_of_their_writer() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_rename_on_another_host_commits_the_files_below_the_directory() {
     let (_cluster, mut a, b) = mounts();
     // The leader walks a small tree, and searches a large one through the open files.
@@ -130,6 +132,7 @@ fn a_rename_on_another_host_commits_the_files_below_the_directory() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bucket_outage_fails_only_the_calls_that_cover_unflushed_files() {
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
@@ -147,6 +150,7 @@ fn a_bucket_outage_fails_only_the_calls_that_cover_unflushed_files() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_whose_newest_link_was_removed_is_published_whole() {
     let (_cluster, mut a, b) = mounts();
     fs::create_dir(a.join("d/staging")).unwrap();
@@ -160,6 +164,7 @@ fn a_file_whose_newest_link_was_removed_is_published_whole() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unflushed_file_with_two_links_blocks_only_renames_above_it() {
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
@@ -175,6 +180,7 @@ fn an_unflushed_file_with_two_links_blocks_only_renames_above_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_rejected_operation_costs_only_what_depends_on_it() {
     let (cluster, a, b) = mounts();
     let deferred = || {
@@ -206,6 +212,7 @@ fn a_rejected_operation_costs_only_what_depends_on_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn rejected_data_is_reported_and_not_published() {
     let (cluster, a, b) = mounts();
     put(&a, "d/staging/file");
@@ -229,6 +236,7 @@ fn rejected_data_is_reported_and_not_published() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_rename_that_is_killed_during_its_upload_never_takes_effect() {
     // The second mount has the default I/O timeout, so its upload outlasts the outage.
     let (cluster, other, writer) = mounts();
@@ -249,6 +257,7 @@ fn a_rename_that_is_killed_during_its_upload_never_takes_effect() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_copy_that_failed_for_lack_of_quota_does_not_block_directory_renames() {
     let (cluster, a, _b) = mounts();
     let limited = a.join("d/first");

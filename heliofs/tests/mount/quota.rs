@@ -53,6 +53,7 @@ fn used(quota: &Value) -> (u64, u64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_s_quota_counts_what_is_there_refuses_more_and_outlives_the_leader() {
     let mut cluster = Cluster::start();
     cluster.format_file("limited", &["--deletion-grace", "0s"]);
@@ -133,6 +134,7 @@ fn a_directory_s_quota_counts_what_is_there_refuses_more_and_outlives_the_leader
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_fills_the_buffer_learns_of_his_quota_and_is_in_nobody_s_way() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("stuck", &["--deletion-grace", "0s"]);
@@ -166,6 +168,7 @@ fn who_fills_the_buffer_learns_of_his_quota_and_is_in_nobody_s_way() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn nested_quotas_are_charged_together_and_a_tree_moves_by_copying() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("nested", &[]);
@@ -220,6 +223,7 @@ fn nested_quotas_are_charged_together_and_a_tree_moves_by_copying() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn users_and_groups_are_charged_for_what_they_own() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("owned", &[]);
@@ -286,6 +290,7 @@ fn users_and_groups_are_charged_for_what_they_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_tree_comes_back_from_the_trash_across_quotas() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("back", &["--trash-days", "1"]);
@@ -330,6 +335,7 @@ fn a_tree_comes_back_from_the_trash_across_quotas() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_fragmented_file_is_overwritten_under_a_full_quota() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("full", &[]);

@@ -51,6 +51,7 @@ fn committed_bytes(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn close_fails_when_another_host_has_filled_the_volume() {
     let cluster = volume(&["--capacity", "1M"]);
     let (plain, other) = (cluster.mount("vol"), cluster.mount("vol"));
@@ -67,6 +68,7 @@ fn close_fails_when_another_host_has_filled_the_volume() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_quota_rejects_the_file_that_exceeds_it_under_a_directory_token() {
     let cluster = volume(&[]);
     let token = support::token::token(&cluster, "team", &["vol", "--directory", "/team"]);
@@ -86,6 +88,7 @@ fn a_quota_rejects_the_file_that_exceeds_it_under_a_directory_token() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_reservation_outlives_the_leader() {
     let mut cluster = Cluster::start();
     cluster.format_file("vol", &["--capacity", "100K"]);
@@ -101,6 +104,7 @@ fn a_reservation_outlives_the_leader() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn closed_data_survives_a_new_limit_a_lowered_limit_and_a_chown() {
     let cluster = volume(&[]);
     let (writer, other) = (Mount::of(&cluster, "vol", LAZY), cluster.mount("vol"));
@@ -120,6 +124,7 @@ fn closed_data_survives_a_new_limit_a_lowered_limit_and_a_chown() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_idle_reservation_keeps_nobody_from_filling_the_volume() {
     let cluster = volume(&["--capacity", "5M"]);
     let (idle, other) = (Mount::of(&cluster, "vol", LAZY), cluster.mount("vol"));
@@ -130,6 +135,7 @@ fn an_idle_reservation_keeps_nobody_from_filling_the_volume() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn rejected_files_block_neither_other_hosts_nor_snapshots_nor_unmounting() {
     let cluster = volume(&["--trash-days", "7"]);
     let (writer, other) = (cluster.mount("vol"), cluster.mount("vol"));
@@ -153,6 +159,7 @@ fn rejected_files_block_neither_other_hosts_nor_snapshots_nor_unmounting() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn close_waits_for_more_than_the_upload_limit_passes_in_a_second() {
     let cluster = volume(&[]);
     let mount = Mount::of(
@@ -167,6 +174,7 @@ fn close_waits_for_more_than_the_upload_limit_passes_in_a_second() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn after_a_failed_upload_close_and_a_write_unlock_report_the_error() {
     let cluster = volume(&[]);
     let mount = Mount::of(&cluster, "vol", LAZY);

@@ -17,6 +17,7 @@ fn erofs<T: std::fmt::Debug>(outcome: std::io::Result<T>) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_snapshot_keeps_what_was_there_and_nobody_changes_it() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("kept", &["--deletion-grace", "0s", "--trash-days", "3"]);
@@ -153,6 +154,7 @@ impl Drop for OnDrop<'_> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_in_a_snapshot_taken_beside_writers_are_whole() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("busy", &[]);
@@ -217,6 +219,7 @@ fn files_in_a_snapshot_taken_beside_writers_are_whole() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_that_were_closed_on_any_mount_before_a_snapshot_are_whole_in_it() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("whole", &[]);

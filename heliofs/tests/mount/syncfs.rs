@@ -26,6 +26,7 @@ impl Drop for LoopDevice {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn files_that_were_closed_before_syncfs_survive_a_crash() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let version = release

@@ -20,6 +20,7 @@ fn one(volume: &str) -> (Mount, Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn setting_and_removing_an_extended_attribute_changes_ctime() {
     let (mount, _cluster) = one("xattr-ctime");
     let path = mount.join("file");
@@ -52,6 +53,7 @@ fn mtime(path: &Path) -> (i64, i64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn relatime_notes_the_first_read_since_a_change_and_leaves_ctime_alone() {
     let cluster = Cluster::start();
     cluster.format_file("relatime", &[]);
@@ -75,6 +77,7 @@ fn relatime_notes_the_first_read_since_a_change_and_leaves_ctime_alone() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn relatime_notes_who_lists_a_directory_and_who_follows_a_symlink() {
     let cluster = Cluster::start();
     cluster.format_file("relatime-names", &[]);
@@ -98,6 +101,7 @@ fn relatime_notes_who_lists_a_directory_and_who_follows_a_symlink() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_first_write_after_a_mount_has_its_own_time() {
     let (mount, cluster) = one("first-write");
     fs::write(mount.join("file"), "before").unwrap();
@@ -120,6 +124,7 @@ fn the_first_write_after_a_mount_has_its_own_time() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_that_was_renamed_over_can_still_be_used() {
     let (mount, cluster) = one("rename-over");
     let other = cluster.mount("rename-over");
@@ -146,6 +151,7 @@ fn a_file_that_was_renamed_over_can_still_be_used() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn times_before_1970_are_kept_to_the_nanosecond() {
     let (mount, cluster) = one("old-times");
     let path = mount.join("file");
@@ -162,6 +168,7 @@ fn times_before_1970_are_kept_to_the_nanosecond() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn every_change_of_a_directory_changes_its_mtime() {
     let (mount, _cluster) = one("dir-mtime");
     let dir = mount.join("d");
@@ -184,6 +191,7 @@ fn every_change_of_a_directory_changes_its_mtime() {
 
 /// What others think of as open: a directory, a fifo, what O_PATH holds.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_held_lives_on_without_a_name_also_if_it_is_no_file() {
     let (mount, cluster) = one("held");
     let other = cluster.mount("held");
@@ -280,6 +288,7 @@ finally:
 "#;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_read_sees_an_asynchronous_direct_write_that_has_ended() {
     let (mount, _cluster) = one("direct");
     let script = Command::new("python3")

@@ -60,6 +60,7 @@ fn wait_for_inodes(mount: &Mount, used: u64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_is_invisible_until_it_is_linked_and_is_never_put_in_the_trash() {
     let (cluster, mount) = start(1, &[], &["--trash-days", "1"]);
     let other = cluster.mount(VOLUME);
@@ -78,6 +79,7 @@ fn a_file_is_invisible_until_it_is_linked_and_is_never_put_in_the_trash() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_crash_keeps_a_linked_file_whole_and_frees_an_unnamed_one() {
     let (cluster, mut mount) = start(1, &["--session-timeout", "5s"], &[]);
     fs::create_dir(mount.join("new")).unwrap();
@@ -92,6 +94,7 @@ fn a_crash_keeps_a_linked_file_whole_and_frees_an_unnamed_one() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unnamed_file_survives_a_leader_change_and_reaches_the_mirror() {
     let (mut cluster, mount) = start(3, &[], &[]);
     let mirror = mirror_of(&cluster, &cluster.url(), 1, &[]);
@@ -117,6 +120,7 @@ fn an_unnamed_file_survives_a_leader_change_and_reaches_the_mirror() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_user_of_a_directory_token_inherits_the_group_and_the_default_acl() {
     let (cluster, whole) = start(1, &[], &[]);
     let token = token(&cluster, "ann", &[VOLUME, "--directory", "/ann"]);
@@ -145,6 +149,7 @@ fn a_user_of_a_directory_token_inherits_the_group_and_the_default_acl() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unnamed_file_counts_against_the_quota_of_its_directory() {
     let (cluster, mount) = start(1, &[], &[]);
     let team = mount.join("team");
@@ -167,6 +172,7 @@ fn an_unnamed_file_counts_against_the_quota_of_its_directory() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn it_is_unsupported_until_the_feature_version_is_raised() {
     let (cluster, mount) = start(1, &["--keep-core-level"], &[]);
     assert_eq!(

@@ -30,6 +30,7 @@ fn trashed(trash: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_removed_is_kept_comes_back_and_expires() {
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("tidy", &["--trash-days", "1", "--deletion-grace", "0s"]);
@@ -114,6 +115,7 @@ fn what_is_removed_is_kept_comes_back_and_expires() {
 
 /// What SQLite keeps beside a database while it writes, and removes when it is done. Brought back, it would undo everything since.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_databases_and_editors_are_done_with_stays_in_the_trash() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("shop", &["--trash-days", "1"]);
@@ -156,6 +158,7 @@ fn what_databases_and_editors_are_done_with_stays_in_the_trash() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn users_name_what_comes_back_and_see_it_before() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("named", &["--trash-days", "1"]);
@@ -208,6 +211,7 @@ fn users_name_what_comes_back_and_see_it_before() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn hard_links_and_long_names_come_back_whole() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("links", &["--trash-days", "1"]);

@@ -92,6 +92,7 @@ impl Two {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_waits_after_close_is_seen_by_open_stat_listing_and_truncation() {
     let two = Two::new("seen", 1, &["--flush-age", NEVER], &[]);
     let (a, b) = (&two.a, &two.b);
@@ -136,6 +137,7 @@ fn what_waits_after_close_is_seen_by_open_stat_listing_and_truncation() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn two_mounts_that_take_turns_see_each_others_every_close() {
     let two = Two::new("turns", 3, &["--flush-age", NEVER], &[]);
     for turn in 0..200usize {
@@ -162,6 +164,7 @@ fn two_mounts_that_take_turns_see_each_others_every_close() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn others_wait_for_what_a_mount_holds_back_that_stands_still_for_some_seconds() {
     let two = Two::new("standstill", 1, &["--flush-age", NEVER], &[]);
     for number in 0..3 {
@@ -184,6 +187,7 @@ fn others_wait_for_what_a_mount_holds_back_that_stands_still_for_some_seconds() 
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn small_files_share_objects() {
     let two = Two::new("shared", 1, &["--flush-age", NEVER], &[]);
     const FILES: usize = 600;
@@ -209,6 +213,7 @@ fn small_files_share_objects() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn those_who_wait_share_objects() {
     const THREADS: usize = 16;
     const EACH: usize = 20;
@@ -242,15 +247,21 @@ fn those_who_wait_share_objects() {
     );
     // With --close-sync a close is as good as an fsync.
     a.process.kill();
-    for thread in 0..THREADS {
-        for number in 0..EACH {
-            let read = fs::read(b.join(format!("{thread}-{number}"))).unwrap();
-            assert!(read == content(number, 8_000));
+    std::thread::scope(|scope| {
+        for thread in 0..THREADS {
+            let b = &b;
+            scope.spawn(move || {
+                for number in 0..EACH {
+                    let read = fs::read(b.join(format!("{thread}-{number}"))).unwrap();
+                    assert!(read == content(number, 8_000));
+                }
+            });
         }
-    }
+    });
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_fsync_or_a_replacing_rename_confirmed_survives_the_mount() {
     let two = Two::new(
         "survives",
@@ -272,6 +283,7 @@ fn what_fsync_or_a_replacing_rename_confirmed_survives_the_mount() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn leases_outlive_the_leader() {
     let mut two = Two::new("failover", 3, &["--flush-age", NEVER], &[]);
     for number in 0..20 {
@@ -286,6 +298,7 @@ fn leases_outlive_the_leader() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_leader_waits_for_a_holder_that_comes_back_seconds_late() {
     let mut two = Two::new("slow", 3, &["--flush-age", NEVER], &[]);
     fs::write(two.a.join("file"), content(1, 20_000)).unwrap();
@@ -303,6 +316,7 @@ fn a_new_leader_waits_for_a_holder_that_comes_back_seconds_late() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_lost_its_session_stores_what_nobody_has_changed_since() {
     let two = Two::new(
         "expired",
@@ -354,6 +368,7 @@ fn a_mount_that_lost_its_session_stores_what_nobody_has_changed_since() {
 
 /// Either order of the two is right, and nothing of it fails.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_appends_beside_others_truncations_by_path_is_never_refused() {
     let cuts = support::short_or_long(150, 400);
     let two = Two::new("cut", 3, &[], &[]);
@@ -389,6 +404,7 @@ fn who_appends_beside_others_truncations_by_path_is_never_refused() {
 
 /// Storing what is appended takes longer than the pause between two appends.
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn who_truncates_by_path_gets_a_turn_however_often_the_file_is_opened() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "turn", Duration::from_millis(80));
@@ -428,6 +444,7 @@ fn ports_to(pid: i32, port: u16) -> Vec<u16> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_was_stopped_between_put_and_commit_stores_its_data_again() {
     let two = Two::new(
         "between",
@@ -491,6 +508,7 @@ fn a_mount_that_was_stopped_between_put_and_commit_stores_its_data_again() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_that_is_written_aside_has_its_name_only_with_its_data() {
     let two = Two::new("aside", 1, &["--flush-age", NEVER], &[]);
     // Others look there.
@@ -504,6 +522,7 @@ fn a_file_that_is_written_aside_has_its_name_only_with_its_data() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
     let two = Two::new(
         "down",
@@ -548,6 +567,7 @@ fn without_a_bucket_others_see_the_size_and_the_writer_learns_it() {
 
 /// A header that a program rewrites all the time, while each upload takes far longer than that.
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn what_is_overwritten_faster_than_it_is_stored_is_stored_all_the_same() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = far_bucket(&cluster, "header", Duration::from_millis(40));
@@ -661,16 +681,19 @@ fn a_late_commit(volume: &str, theirs: Theirs, after_break: bool) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_on_its_way_when_the_leader_died_does_not_cover_what_others_wrote_since() {
     a_late_commit("overdue", Theirs::Synced, false);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn nor_does_it_cover_what_others_have_closed_and_hold_back() {
     a_late_commit("closed", Theirs::Closed, false);
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn nor_does_it_when_the_stream_had_broken_before() {
     a_late_commit("broken", Theirs::Synced, true);
 }
@@ -687,6 +710,7 @@ fn write_status(path: &Path, record: u8, synced: bool) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_late_mount_does_not_take_others_bytes_for_its_own() {
     let two = Two::new(
         "alike",
@@ -715,6 +739,7 @@ fn a_late_mount_does_not_take_others_bytes_for_its_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_small_commit_whose_answer_got_lost_with_the_session_is_one_s_own() {
     let two = Two::new(
         "unanswered",
@@ -756,6 +781,7 @@ fn a_small_commit_whose_answer_got_lost_with_the_session_is_one_s_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_lies_in_the_metadata_waits_for_no_bucket() {
     let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
     let flags = ["--flush-age", "100ms", "--metrics", &address];
@@ -778,6 +804,7 @@ fn what_lies_in_the_metadata_waits_for_no_bucket() {
 
 /// Longer than a bucket is waited for that takes nothing.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn others_wait_for_what_is_being_stored_however_long_that_takes() {
     let two = Two::new("limited", 1, &["--upload-limit", "1M"], &[]);
     let (a, b) = (&two.a, &two.b);
@@ -789,6 +816,7 @@ fn others_wait_for_what_is_being_stored_however_long_that_takes() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_slow_link_to_the_bucket_is_not_taken_for_a_dead_one() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let _bucket = bucket_behind(&cluster, "slow", |address| Relay::slow(address, 1 << 20));

@@ -150,6 +150,7 @@ fn read_anew(path: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_fsync_confirmed_in_a_large_copy_survives_sigkill() {
     for (volume, format, flags) in [
         (
@@ -219,6 +220,7 @@ fn what_fsync_confirmed_in_a_large_copy_survives_sigkill() {
 
 /// The cluster has not heard that the file is open.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_fsync_confirmed_of_an_old_file_in_a_private_directory_survives_sigkill() {
     let set = Writeback::new("reopened", &[]);
     let mut mount = set.mount(HELD);
@@ -246,6 +248,7 @@ fn flush_and_unmount(mut mount: Mount) {
 
 /// Several are on their way at once, so that neighbours may change places.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn after_a_crash_what_was_staged_first_is_stored_first() {
     const FILES: usize = 40;
     let set = Writeback::new("order", &[]);
@@ -294,6 +297,7 @@ fn after_a_crash_what_was_staged_first_is_stored_first() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_a_bucket_fsync_is_quick_and_the_data_follows() {
     let set = Writeback::new("down", &[]);
     let mount = set.mount(&["--writeback", "--io-timeout", "2s", "--buffer-size", "32M"]);
@@ -332,6 +336,7 @@ fn without_a_bucket_fsync_is_quick_and_the_data_follows() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn umount_flush_waits_for_the_bucket_and_a_plain_one_leaves_it_to_the_next_mount() {
     let set = Writeback::new("ending", &[]);
     let flags = ["--writeback", "--io-timeout", "1s"];
@@ -370,6 +375,7 @@ fn umount_flush_waits_for_the_bucket_and_a_plain_one_leaves_it_to_the_next_mount
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn others_see_what_is_staged_and_other_changes_come_after_it() {
     let set = Writeback::new("others", &[]);
     let mount = set.mount(HELD);
@@ -428,6 +434,7 @@ fn others_see_what_is_staged_and_other_changes_come_after_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_crash_between_commits_brings_back_nothing_old() {
     let set = Writeback::new("between", &[]);
     let mount = set.mount(HELD);
@@ -472,6 +479,7 @@ fn a_crash_between_commits_brings_back_nothing_old() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away() {
     let set = Writeback::new("conflict", &[]);
     let mut mount = set.mount(HELD);
@@ -502,6 +510,7 @@ fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away()
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
     let set = Writeback::new("damaged", &[]);
     let mut mount = set.mount(HELD);
@@ -526,6 +535,7 @@ fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
 
 /// Small files share objects: those beside one that can't be read any more are stored.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_record_that_rots_keeps_no_other_file_from_the_bucket() {
     let set = Writeback::new("rots", &[]);
     let mut mount = set.mount(HELD);
@@ -552,6 +562,7 @@ fn a_record_that_rots_keeps_no_other_file_from_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_can_t_be_stored_can_be_truncated_to_nothing() {
     let set = Writeback::new("emptied", &[]);
     let mut mount = set.mount(&[HELD, &["--io-timeout", "1s"]].concat());
@@ -573,6 +584,7 @@ fn what_can_t_be_stored_can_be_truncated_to_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_full_staging_disk_leaves_it_to_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("full", &["--trash-days", "0"]);
@@ -594,6 +606,7 @@ fn a_full_staging_disk_leaves_it_to_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_staging_folder_is_one_mounts() {
     let set = Writeback::new("shared", &[]);
     let _mount = set.mount(HELD);
@@ -615,6 +628,7 @@ fn a_staging_folder_is_one_mounts() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn who_wants_to_see_staged_data_waits_while_the_bucket_is_away() {
     let set = Writeback::new("recalled", &[]);
     let mount = set.mount(&[HELD, &["--io-timeout", "2s"]].concat());
@@ -637,6 +651,7 @@ fn who_wants_to_see_staged_data_waits_while_the_bucket_is_away() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_taken_over_beside_another_mount_does_not_lie_over_its_newer_data() {
     let set = Writeback::new("beside", &[]);
     let mut mount = set.mount(HELD);
@@ -672,6 +687,7 @@ fn what_was_taken_over_beside_another_mount_does_not_lie_over_its_newer_data() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_synced_later_does_not_carry_older_staged_data_over_that_of_others() {
     let set = Writeback::new("carried", &[]);
     let mut mount = set.mount(HELD);
@@ -787,6 +803,7 @@ fn with_an_answer_lost<T>(
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_commit_whose_answer_got_lost_with_the_session_is_known_as_one_s_own() {
     let set = Writeback::new("unanswered", &[]);
     let mount = set.mount(&["--writeback", "--upload-delay", "3s"]);
@@ -809,6 +826,7 @@ fn a_commit_whose_answer_got_lost_with_the_session_is_known_as_one_s_own() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_that_several_mounts_have_open_is_stored_by_fsync() {
     let set = Writeback::new("several", &[]);
     let mount = set.mount(&[HELD, &["--io-timeout", "1s"]].concat());
@@ -840,6 +858,7 @@ fn copy_within(path: &Path, from: u64, length: u64) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_others_put_together_from_one_s_own_segments_is_theirs() {
     let set = Writeback::new("shared", &[]);
     let whole = content(1, 300_000);
@@ -899,6 +918,7 @@ fn what_others_put_together_from_one_s_own_segments_is_theirs() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_commit_that_others_built_on_while_its_answer_was_lost_is_not_repeated() {
     let set = Writeback::new("built-on", &[]);
     let mount = set.mount(&["--writeback", "--upload-delay", "3s"]);
@@ -926,6 +946,7 @@ fn a_commit_that_others_built_on_while_its_answer_was_lost_is_not_repeated() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn staged_data_that_the_bucket_does_not_take_is_waited_for_so_long() {
     let set = Writeback::new("given-up", &[]);
     let flags = ["--io-timeout", "1s", "--recall-wait", "5s"];

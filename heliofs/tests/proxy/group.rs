@@ -24,6 +24,7 @@ use support::{
 const MOUNTS: usize = 10;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_ten_mounts_read_at_once_is_fetched_once_and_kept_over_a_restart() {
     let edge = Edge::start(Duration::from_millis(20));
     let data = edge.write(&["file"], 24).remove(0);
@@ -69,6 +70,7 @@ fn read_anew(path: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn reads_go_on_while_a_proxy_is_stopped_or_dead_and_it_is_asked_again_when_it_is_back() {
     let edge = Edge::start(Duration::from_millis(5));
     let data = edge.write(&["file"], 12).remove(0);
@@ -100,6 +102,7 @@ fn reads_go_on_while_a_proxy_is_stopped_or_dead_and_it_is_asked_again_when_it_is
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_a_proxy_answers_wrongly_or_not_to_the_end_comes_from_the_bucket() {
     let faults = [
         ("wrong", Fault::WrongBytes),
@@ -126,6 +129,7 @@ fn what_a_proxy_answers_wrongly_or_not_to_the_end_comes_from_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_proxy_with_a_full_disk_passes_on_what_it_can_t_keep() {
     let edge = Edge::start(Duration::ZERO);
     let data = edge.write(&["file"], 12).remove(0);
@@ -142,6 +146,7 @@ fn a_proxy_with_a_full_disk_passes_on_what_it_can_t_keep() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn only_who_knows_the_token_gets_an_answer_and_it_is_what_the_bucket_has() {
     let edge = Edge::start(Duration::ZERO);
     edge.write(&["file"], 1);
@@ -196,6 +201,7 @@ fn only_who_knows_the_token_gets_an_answer_and_it_is_what_the_bucket_has() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_finds_the_nearest_group_of_its_volume_and_follows_the_operator() {
     let edge = Edge::start(Duration::from_millis(5));
     let data = edge.write(&["file"], 6).remove(0);
@@ -289,6 +295,7 @@ fn a_mount_finds_the_nearest_group_of_its_volume_and_follows_the_operator() {
 const OBJECTS: usize = 1000;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
     let edge = Edge::start(Duration::ZERO);
     let written = edge.cluster.mount(edge::VOLUME);
@@ -327,7 +334,7 @@ fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
     let of = ["--volume", edge::VOLUME, "--proxy-group", "near"];
     admin(&[&["create", "volume-proxy-group", &url][..], &of].concat());
 
-    let metrics = free_ports(2)
+    let metrics = free_ports(support::short_or_long(1, 2))
         .into_iter()
         .map(|port| format!("127.0.0.1:{port}"));
     let mounts = metrics.map(|metrics| {
@@ -400,6 +407,7 @@ fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_proxy_speaks_tls_and_takes_the_tokens_of_its_volume() {
     let mut edge = Edge::start(Duration::ZERO);
     let data = edge.write(&["file"], 6).remove(0);
@@ -448,6 +456,7 @@ fn a_proxy_speaks_tls_and_takes_the_tokens_of_its_volume() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mirror_s_proxy_has_what_is_still_in_the_source_s_bucket_only() {
     let regions = Regions::start(1);
     regions.give_bucket(&[]).success();

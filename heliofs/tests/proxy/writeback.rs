@@ -161,6 +161,7 @@ impl Region {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn writes_go_on_without_the_bucket_and_each_byte_crosses_once() {
     let disk = scratch();
     let region = Region::start(3, disk.path(), &[]);
@@ -196,6 +197,7 @@ fn writes_go_on_without_the_bucket_and_each_byte_crosses_once() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn others_read_dirty_data_at_once_and_mirrors_and_dumps_wait_for_the_bucket() {
     let disk = scratch();
     let mut region = Region::start(2, disk.path(), LATE);
@@ -245,6 +247,7 @@ fn others_read_dirty_data_at_once_and_mirrors_and_dumps_wait_for_the_bucket() {
 
 /// `HELIOFS_WIPES` sets the number of rounds.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn nothing_is_lost_when_one_member_after_the_other_is_killed_and_wiped() {
     // Each member has its turn at least once.
     let usual = crate::support::short_or_long(3, 6);
@@ -289,6 +292,7 @@ fn nothing_is_lost_when_one_member_after_the_other_is_killed_and_wiped() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_power_cut_of_all_members_and_one_rotten_copy_lose_nothing() {
     let disk = Disk::new(128);
     let mut region = Region::start(2, disk.path(), LATE);
@@ -318,6 +322,7 @@ fn a_power_cut_of_all_members_and_one_rotten_copy_lose_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn members_whose_keys_are_revoked_keep_what_they_have_and_take_no_more() {
     let disk = scratch();
     let region = Region::start(
@@ -343,6 +348,7 @@ fn members_whose_keys_are_revoked_keep_what_they_have_and_take_no_more() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_bucket_takes_what_two_disks_can_not() {
     let disk = Disk::new(64);
     let region = Region::start(2, disk.path(), LATE);
@@ -370,6 +376,7 @@ fn the_bucket_takes_what_two_disks_can_not() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn when_both_holders_are_lost_the_operator_learns_which_files_and_goes_on() {
     let disk = scratch();
     let mut region = Region::start(2, disk.path(), LATE);
@@ -399,6 +406,7 @@ fn when_both_holders_are_lost_the_operator_learns_which_files_and_goes_on() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn nothing_is_taken_from_readers_nor_beside_a_mount_of_an_earlier_release() {
     let disk = scratch();
     let region = Region::start(2, disk.path(), LATE);

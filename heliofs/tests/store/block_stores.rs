@@ -34,6 +34,7 @@ fn store(mount: &Mount, name: &str) -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn volumes_of_a_block_store_and_their_mounts_follow_its_keys_and_address() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = OddS3::start(&[Habit::Keys("first".to_owned())]);
@@ -144,6 +145,7 @@ fn volumes_of_a_block_store_and_their_mounts_follow_its_keys_and_address() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn block_stores_outlive_restarts_and_come_with_a_snapshot() {
     let settings = support::scratch();
     let file = settings.path().join("meta.toml");

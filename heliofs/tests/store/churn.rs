@@ -142,6 +142,7 @@ impl Churn {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_is_stored_stays_near_what_lives() {
     let operations = setting(
         "HELIOFS_CHURN_OPERATIONS",

@@ -68,6 +68,7 @@ fn works(cluster: &Cluster, volume: &str, flags: &[&str], cache: Option<&Path>) 
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn compressed_volumes_are_smaller_and_may_change_their_codec() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let s3 = S3::start();
@@ -98,6 +99,7 @@ fn compressed_volumes_are_smaller_and_may_change_their_codec() {
 
 /// Also where a file was written in pieces whose lengths are no multiple of anything.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_random_read_of_a_cold_file_fetches_128_kib_at_most() {
     const PIECE: usize = 300_001;
     const PIECES: usize = 60;
@@ -179,6 +181,7 @@ fn openssl(arguments: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_rsa_key_opens_a_volume_that_was_formatted_with_its_public_half() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let generate = [
@@ -261,6 +264,7 @@ AGE-SECRET-KEY-1GQ9778VQXMMJVE8SK7J6VT8UJ4HDQAJUVSFCWCM02D8GEWQ72PVQ2Y5J33
 const RECIPIENT: &str = "age1t7rxyev2z3rw82stdlrrepyc39nvn86l5078zqkf5uasdy86jp6svpy7pa\n";
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_age_recipient_wraps_a_volume_s_key_and_only_its_identity_mounts_it() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let identity = secret_file(&cluster, "identity.txt", IDENTITY);
@@ -303,6 +307,7 @@ fn an_age_recipient_wraps_a_volume_s_key_and_only_its_identity_mounts_it() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_encrypted_volume_shows_nothing_to_whoever_has_only_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     let right = secret_file(&cluster, "right", "open sesame\n");

@@ -62,6 +62,7 @@ fn flip_a_bit_in_the_middle(path: &Path) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_corrupt_cache_file_is_replaced_from_the_bucket() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("cached", &[]);
@@ -97,6 +98,7 @@ fn a_corrupt_cache_file_is_replaced_from_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("objects", &[]);
@@ -152,6 +154,7 @@ fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn another_volumes_bucket_or_an_empty_one_is_not_mounted() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("first", &[]);

@@ -186,6 +186,7 @@ fn fsx(directory: &Path, until: Instant) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn no_fault_of_the_store_costs_a_byte_or_hangs() {
     let full = std::env::var("HELIOFS_FAULTS_SECONDS").ok();
     let seconds: u64 = full.as_ref().map_or(4, |seconds| seconds.parse().unwrap());
@@ -332,6 +333,7 @@ fn no_fault_of_the_store_costs_a_byte_or_hangs() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_volume_is_not_taken_over_where_conditional_puts_are_unknown() {
     let s3 = S3::start();
     let relay = FaultyS3::start(&s3.url, 1);

@@ -119,6 +119,7 @@ fn the_environment_gives_keys_and_nothing_else() {
 
 /// Without any network: should it ask somebody, nobody is there.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn without_keys_nobody_is_asked_for_them() {
     support::need_root_and_fuse();
     let copy = scratch();
@@ -132,6 +133,7 @@ fn without_keys_nobody_is_asked_for_them() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_key_that_may_not_list_is_enough_for_a_mount() {
     let cluster = one_node();
     let s3 = OddS3::start(&[Habit::NoListing]);
@@ -166,6 +168,7 @@ fn a_key_that_may_not_list_is_enough_for_a_mount() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_takes_up_new_keys_and_another_bucket() {
     let cluster = one_node();
     let s3 = OddS3::start(&[]);
@@ -214,6 +217,7 @@ fn a_mount_takes_up_new_keys_and_another_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bucket_with_object_lock_gets_the_checksums_that_it_wants() {
     let cluster = one_node();
     let s3 = OddS3::start(&[Habit::Lock]);
@@ -230,6 +234,7 @@ fn a_bucket_with_object_lock_gets_the_checksums_that_it_wants() {
 
 /// What it wrote to the old one nobody else would find.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_cannot_reach_the_new_bucket_stores_nothing_until_it_can() {
     let cluster = one_node();
     let (old, new) = (OddS3::start(&[]), OddS3::start(&[]));

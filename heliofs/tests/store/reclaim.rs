@@ -71,6 +71,7 @@ fn fsck(cluster: &Cluster, volume: &str, more: &[&str]) -> Ran {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn gc_deletes_leaks_and_nothing_that_may_still_be_needed() {
     let mut cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("leaky", &[]);
@@ -157,6 +158,7 @@ fn gc_deletes_leaks_and_nothing_that_may_still_be_needed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn fsck_finds_what_is_missing_or_damaged_names_the_files_and_saves_what_it_can() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("sick", &["--compress", "lz4"]);
@@ -271,6 +273,7 @@ fn repair(cluster: &Cluster, volume: &str, cache: &Path) -> Ran {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_repair_uses_the_cache_of_each_mount_however_old() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("shared", &[]);
@@ -297,6 +300,7 @@ fn a_repair_uses_the_cache_of_each_mount_however_old() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_that_stays_open_is_whole_after_its_repair() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("mended", &[]);
@@ -320,6 +324,7 @@ fn a_file_that_stays_open_is_whole_after_its_repair() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn sparse_segments_are_compacted_under_readers_and_writers() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("churned", &["--deletion-grace", "0s", "--compress", "lz4"]);
@@ -425,6 +430,7 @@ fn sparse_segments_are_compacted_under_readers_and_writers() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn compaction_by_hand_while_files_are_written() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("handy", &["--deletion-grace", "0s"]);
@@ -465,6 +471,7 @@ fn compaction_by_hand_while_files_are_written() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_uploaded_and_overwritten_before_a_commit_leaves_nothing() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("hasty", &["--deletion-grace", "0s"]);
@@ -501,6 +508,7 @@ fn what_was_uploaded_and_overwritten_before_a_commit_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_interrupted_check_says_how_to_go_on() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("long", &[]);

@@ -31,6 +31,7 @@ fn options(deadline: Duration) -> StoreOptions {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs SeaweedFS"]
 async fn everything_works_over_a_real_s3_server() {
     let s3 = S3::start();
     let options = options(Duration::from_secs(20));

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 /// nextest passes `--ignored` exactly for marked tests, so `make test` finds a forgotten mark.
 fn assert_marked(needs: &str) {
     let is_marked = std::env::args().any(|argument| argument == "--ignored");
+    // The chaos harness is a program that shares these modules.
+    let is_under_nextest = cfg!(test) && std::env::var_os("NEXTEST").is_some();
     assert!(
-        is_marked || std::env::var_os("NEXTEST").is_none(),
+        is_marked || !is_under_nextest,
         "mark this test with #[ignore = \"needs {needs}\"]"
     );
 }

@@ -15,6 +15,14 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
     )
 }
 
+/// How many of `long` seeds to run: all in `make test-long`, and a fifth in `make test`.
+fn seeds(long: u32) -> String {
+    match std::env::var_os("HELIOFS_LONG") {
+        Some(_) => long.to_string(),
+        None => (long / 5).max(20).to_string(),
+    }
+}
+
 #[test]
 fn a_seed_gives_the_same_trace_each_time_and_another_seed_another() {
     let trace = |seed: u64| simulate(&["--trace", "--seed", &seed.to_string()]).1;
@@ -31,7 +39,7 @@ fn a_seed_gives_the_same_trace_each_time_and_another_seed_another() {
 
 #[test]
 fn schedules_with_faults_break_no_promise() {
-    let (is_valid, said) = simulate(&["--seeds", "1000", "--jobs", "1"]);
+    let (is_valid, said) = simulate(&["--seeds", &seeds(1000), "--jobs", "1"]);
     assert!(is_valid, "{said}");
 }
 
@@ -91,8 +99,8 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
     }
 }
 
-fn holds(scene: &str, seeds: u32) {
-    let (is_valid, said) = simulate(&["--scene", scene, "--seeds", &seeds.to_string()]);
+fn holds(scene: &str, long: u32) {
+    let (is_valid, said) = simulate(&["--scene", scene, "--seeds", &seeds(long)]);
     assert!(is_valid, "{said}");
 }
 

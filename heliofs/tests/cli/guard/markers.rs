@@ -54,6 +54,7 @@ async fn reclaim_gets_no_permission_in_the_prefix_of_another_volume() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_prefix_without_a_sound_marker_is_neither_adopted_nor_emptied() {
     let production = Production::start();
     let Production {
@@ -89,6 +90,7 @@ fn a_prefix_without_a_sound_marker_is_neither_adopted_nor_emptied() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bucket_that_cannot_be_read_is_abandoned_only_on_request() {
     let Production {
         cluster,

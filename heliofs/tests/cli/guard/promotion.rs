@@ -19,6 +19,7 @@ fn affected<'a>(report: &'a Value, kind: &str) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_dry_run_reports_what_would_break_and_changes_nothing() {
     let mut production = Production::start();
     let source = &production.cluster;
@@ -152,6 +153,7 @@ fn assert_writable(s3: &OddS3, promoted: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_planned_promotion_takes_writable_credentials_from_the_source() {
     let (s3, _source, mirror) = least_privilege();
     let url = mirror.volume_url("vol");
@@ -165,6 +167,7 @@ fn a_planned_promotion_takes_writable_credentials_from_the_source() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_forced_promotion_needs_credentials_that_can_write() {
     let (s3, mut source, mirror) = least_privilege();
     source.kill_node(0);
@@ -176,6 +179,7 @@ fn a_forced_promotion_needs_credentials_that_can_write() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
 fn a_mirror_with_a_replication_token_needs_credentials_for_the_fence_store() {
     let (s3, mut source) = (S3::start(), one_node());
     source.format_s3(
@@ -222,6 +226,7 @@ fn a_mirror_with_a_replication_token_needs_credentials_for_the_fence_store() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_planned_promotion_stops_at_a_later_epoch_in_the_bucket() {
     let production = Production::start();
     let source = &production.cluster;

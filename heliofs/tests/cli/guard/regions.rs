@@ -30,6 +30,7 @@ fn rejoin(old: &Cluster, new: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_only_copy_of_an_object_survives_two_promotions() {
     let production = Production::start();
     let a = &production.cluster;
@@ -48,6 +49,7 @@ fn the_only_copy_of_an_object_survives_two_promotions() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_bucket_that_two_former_sources_share_is_not_emptied_by_one() {
     let production = Production::start();
     let a = &production.cluster;
@@ -73,6 +75,7 @@ fn a_bucket_that_two_former_sources_share_is_not_emptied_by_one() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_promoted_mirror_is_superseded_neither_by_its_peer_nor_by_an_old_dump() {
     let mut production = Production::start();
     let a = &production.cluster;

@@ -18,6 +18,7 @@ fn partition(cluster: &mut Cluster, node: usize) -> TcpListener {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_drill_copy_is_read_checked_and_destroyed_without_touching_the_bucket() {
     let mut production = Production::start();
     let _silent = partition(&mut production.cluster, 0);
@@ -78,6 +79,7 @@ fn a_drill_copy_is_read_checked_and_destroyed_without_touching_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn load_takes_neither_a_rejected_token_nor_a_timeout_for_a_dead_cluster() {
     let mut production = Production::start();
     let (test, before) = (one_node(), production.objects());
@@ -107,6 +109,7 @@ fn load_takes_neither_a_rejected_token_nor_a_timeout_for_a_dead_cluster() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_volume_taken_from_a_stopped_cluster_keeps_its_objects_until_that_is_confirmed() {
     let mut production = Production::start();
     let test = one_node();

@@ -23,6 +23,7 @@ const TOKENS: &[(&str, &[&str])] = &[
 ];
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn no_destructive_command_changes_a_bucket_without_authority() {
     let mut production = Production::start();
     let Production {

@@ -8,6 +8,7 @@ use crate::support::mirror::{VOLUME, catch_up, mirror_status, tree, wait_complet
 use crate::support::token::token;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn read_only_tokens_copy_nothing_and_both_the_log_and_the_status_say_so() {
     let mut site = Deployment::start();
     site.add_replica_bucket();
@@ -45,6 +46,7 @@ fn read_only_tokens_copy_nothing_and_both_the_log_and_the_status_say_so() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_running_mount_fills_and_cleans_a_new_replica_bucket_and_spares_the_source_bucket() {
     let site = Deployment::start();
     site.a

@@ -16,6 +16,7 @@ use crate::support::{free_ports, metric};
 const FORCE: [&str; 2] = ["--force", "--i-know-the-source-is-dead"];
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
     let site = Deployment::start();
     site.add_replica_bucket();
@@ -65,6 +66,7 @@ fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn gateways_mounts_and_proxy_groups_follow_a_forced_promotion() {
     let mut site = Deployment::start();
     site.add_replica_bucket();
@@ -124,6 +126,7 @@ fn gateways_mounts_and_proxy_groups_follow_a_forced_promotion() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn clients_that_cannot_follow_report_it_and_a_gateway_serves_nothing_stale() {
     let site = Deployment::start();
     site.b.admin("delete token client").success();
@@ -158,6 +161,7 @@ fn clients_that_cannot_follow_report_it_and_a_gateway_serves_nothing_stale() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn clients_work_without_the_former_source_s_directory_and_use_it_when_it_is_back() {
     let mut site = Deployment::start();
     site.add_replica_bucket();

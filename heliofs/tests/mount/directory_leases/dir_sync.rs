@@ -5,6 +5,7 @@ use support::relay::Relay;
 use super::*;
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_leader() {
     let mut cluster = volume("once", 3);
     let other = Mount::of(&cluster, "once", &["--dir-sync"]);
@@ -34,6 +35,7 @@ fn a_new_name_takes_one_round_trip_where_the_mount_is_alone_also_under_a_new_lea
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
     let cluster = volume("far", 1);
     let relay = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(25));
@@ -53,6 +55,7 @@ fn a_far_mount_finds_at_once_what_another_has_made_in_its_directory() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
     let cluster = volume("paused", 1);
     let a = Mount::of(&cluster, "paused", &["--dir-sync"]);
@@ -68,6 +71,7 @@ fn a_mount_that_was_paused_finds_what_others_have_made_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_in_which_nothing_is_made_is_returned_unasked() {
     let cluster = volume("unused", 1);
     let mount = Mount::of(&cluster, "unused", &["-o", "sync"]);

@@ -19,6 +19,7 @@ fn append(path: PathBuf, text: &str) {
 
 /// The files are another mount's, which has them in its caches and has left.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn appends_to_old_files_wait_for_nobody_and_are_seen_at_once() {
     let cluster = volume("appends", 1);
     let (a, b) = (cluster.mount("appends"), cluster.mount("appends"));
@@ -46,6 +47,7 @@ fn appends_to_old_files_wait_for_nobody_and_are_seen_at_once() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_appended_goes_along_when_its_file_leaves_the_directory() {
     let cluster = volume("leaves", 1);
     let (a, b) = (cluster.mount("leaves"), cluster.mount("leaves"));

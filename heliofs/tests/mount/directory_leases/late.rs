@@ -4,6 +4,7 @@ use super::*;
 
 /// A mount that was away when others were let in by a new leader: what it had answered is not lost, and does not touch what they made.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_answered_reaches_a_new_leader_that_has_let_others_in() {
     let mut cluster = volume("late", 3);
     let (a, b) = (cluster.mount("late"), cluster.mount("late"));
@@ -33,6 +34,7 @@ fn what_was_answered_reaches_a_new_leader_that_has_let_others_in() {
 
 /// A removal that comes late does not take away what others have written to the same file since.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since() {
     let mut cluster = volume("since", 3);
     let (a, b) = (cluster.mount("since"), cluster.mount("since"));
@@ -66,6 +68,7 @@ fn what_was_removed_ahead_and_comes_late_leaves_what_others_have_written_since()
 
 /// Others have only looked: nothing speaks against what a mount has answered before it stood still.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_removed_ahead_and_comes_late_takes_effect_where_others_have_only_looked() {
     let mut cluster = volume("looked", 3);
     let (a, b) = (cluster.mount("looked"), cluster.mount("looked"));
@@ -90,6 +93,7 @@ fn what_was_removed_ahead_and_comes_late_takes_effect_where_others_have_only_loo
 
 /// One batch is on its way when the mount falls silent, and takes effect unheard; the others have not left.
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_answered_takes_effect_once_although_its_session_has_ended() {
     const MADE: usize = 150;
     let cluster = Cluster::with_dirs(1, |_, _| None, &["--session-timeout", "3s"]);

@@ -36,6 +36,7 @@ fn crash(mut mount: Mount) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_closed_before_an_unlock_survives_sigkill() {
     let set = Writeback::new("unlocked", &[]);
     let mount = set.mount(&[HELD, &["--flush-age", "60s"]].concat());
@@ -45,6 +46,7 @@ fn what_was_closed_before_an_unlock_survives_sigkill() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_mount_that_only_takes_staged_data_over_stores_before_an_unlock() {
     let set = Writeback::new("taken-over", &[]);
     let mount = set.mount(HELD);
@@ -68,6 +70,7 @@ fn store(file: &File) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unmount_leaves_no_record_that_is_older_than_a_stored_part_of_its_file() {
     let set = Writeback::new("partly", &["--compress", "lz4"]);
     // The bucket has room for the first segment, which shrinks, and not for the second.
@@ -112,6 +115,7 @@ fn chattr(change: &str, disk: &Disk) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn an_unmount_waits_for_a_record_that_can_t_be_removed() {
     let (set, disk) = (Writeback::new("waits", &[]), Disk::new(256));
     let mount = || Mount::with_cache(&set.cluster, set.volume, Some(disk.path()), HELD);
@@ -128,6 +132,7 @@ fn an_unmount_waits_for_a_record_that_can_t_be_removed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_record_that_can_t_be_removed_covers_nothing_that_fsync_confirmed() {
     let (set, disk) = (Writeback::new("stuck", &[]), Disk::new(256));
     let mount = || Mount::with_cache(&set.cluster, set.volume, Some(disk.path()), HELD);
@@ -148,6 +153,7 @@ fn a_record_that_can_t_be_removed_covers_nothing_that_fsync_confirmed() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn staged_data_has_the_time_of_its_write_unless_another_was_set_later() {
     let set = Writeback::new("times", &[]);
     let mount = set.mount(HELD);

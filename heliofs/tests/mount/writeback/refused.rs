@@ -22,6 +22,7 @@ fn write_under_lock(file: &File, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has_written() {
     let none: &[&str] = &[];
     for (node_flags, flags) in [
@@ -61,6 +62,7 @@ fn what_was_not_stored_under_its_lock_is_stored_later_unless_the_next_holder_has
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_file_whose_staged_data_was_put_aside_replaces_no_other() {
     let set = Writeback::new("saved", &[]);
     let flags = ["--writeback", "--io-timeout", "1s", "--recall-wait", "1s"];

@@ -19,6 +19,7 @@ fn permissions(mount: &Mount, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_snapshot_admits_only_those_who_could_reach_its_source() {
     let (cluster, mount) = mounted(&[]);
     let url = cluster.volume_url(VOLUME);
@@ -68,6 +69,7 @@ fn a_snapshot_admits_only_those_who_could_reach_its_source() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn copies_inherit_no_acl_or_group_from_their_new_directory() {
     let (cluster, mount) = mounted(&[]);
     let url = cluster.volume_url(VOLUME);
@@ -90,6 +92,7 @@ fn copies_inherit_no_acl_or_group_from_their_new_directory() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn root_can_close_the_snapshot_directory_from_feature_version_12_on() {
     let cluster = cluster(&["--keep-core-level"]);
     cluster.format_file(VOLUME, &[]);
@@ -118,6 +121,7 @@ fn root_can_close_the_snapshot_directory_from_feature_version_12_on() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn the_trash_is_closed_even_below_a_root_with_a_default_acl() {
     let (_cluster, mount) = mounted(&["--trash-days", "1"]);
     let script = "mkdir -m 700 home; echo removed >home/file; sync home/file
@@ -128,6 +132,7 @@ fn the_trash_is_closed_even_below_a_root_with_a_default_acl() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn only_root_lists_trusted_attributes() {
     let (_cluster, mount) = mounted(&[]);
     let python = |user, code: &str| {

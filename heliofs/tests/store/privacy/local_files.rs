@@ -15,6 +15,7 @@ fn write_file(mount: Mount) {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_directory_bucket_is_private_unless_it_was_shared_deliberately() {
     let cluster = cluster(&[]);
     for (name, prepare, is_shared) in [
@@ -58,6 +59,7 @@ fn a_directory_bucket_is_private_unless_it_was_shared_deliberately() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn caches_spools_and_dumps_are_private_in_public_directories() {
     let cluster = cluster(&[]);
     cluster.format_file(VOLUME, &[]);

@@ -29,6 +29,7 @@ fn inline_extents(cluster: &Cluster) -> usize {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn no_writer_stores_a_small_file_in_clear_text() {
     let cluster = cluster(&[]);
     let (url, passphrase) = (cluster.volume_url(VOLUME), format(&cluster));
@@ -91,6 +92,7 @@ fn no_writer_stores_a_small_file_in_clear_text() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_running_mount_encrypts_once_the_version_is_raised_and_keeps_old_inline_data() {
     let cluster = cluster(&["--keep-core-level"]);
     let (url, passphrase) = (cluster.volume_url(VOLUME), format(&cluster));
