@@ -1,10 +1,10 @@
 //! The heliofs command: one binary for metadata nodes, mounts and operators.
 //!
 //! - [`cli`]: what can be typed, and which command runs; [`commands`]: one file per command, imported by [`cli`] only
-//! - [`target`]: how to reach a volume, a node, a bucket or a path; [`volume`]: what several commands do with a volume
+//! - [`target`]: how to reach a volume, a node, a bucket or a path; [`volume`]: flags that several commands share
 //! - [`service`]: background, signals, logs, metrics, fstab; a node or a mount in this process
 //! - [`show`]: tables, units, progress, failures
-//! - [`directories`]: where a user's files lie by default; [`whole_file`]: how small ones are written
+//! - [`directories`]: where a user's files lie by default
 
 mod cli;
 mod commands;
@@ -19,7 +19,6 @@ mod volume;
 use std::process::ExitCode;
 
 use clap::Parser;
-use heliofs_sdk::internal::whole_file;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::Cli;

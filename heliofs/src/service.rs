@@ -13,5 +13,3 @@ pub(crate) mod signals;
 pub(crate) mod tls;
 pub(crate) mod tls_metrics;
 pub(crate) mod verify_mirrors;
-
-pub(crate) use heliofs_sdk::internal::copying;

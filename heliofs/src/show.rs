@@ -1,6 +1,5 @@
 //! What people and programs read: tables, units, progress, failures.
 
-pub(crate) mod build;
 pub(crate) mod changelog;
 pub(crate) mod cluster;
 pub(crate) mod failure;

@@ -11,6 +11,3 @@ pub(crate) mod paths;
 pub(crate) mod regions;
 pub(crate) mod saved;
 pub(crate) mod storage;
-
-pub(crate) use heliofs_admin::volume::{deployment, lookup};
-pub(crate) use heliofs_sdk::internal::{health, readdress};

@@ -1,13 +1,10 @@
 //! Flags and conversions that several commands on a volume share.
 
-pub(crate) mod create;
 pub(crate) mod fencing;
-pub(crate) mod gateway_keys;
 pub(crate) mod read_only_credentials;
 
 use blockstore::KeyOpener;
 use heliofs_admin::volume::{ClusterAccess, Lazy};
-pub(crate) use heliofs_admin::volume::{guard, segments};
 use serde::Serialize;
 
 use crate::show::failure::{Outcome, While};

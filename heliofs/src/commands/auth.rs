@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
+use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use meta_client::url::{parse_list, show_list};
 use meta_client::{Cluster, ClusterOptions, MetaUrl, Token};
 use serde_json::json;
@@ -15,7 +16,6 @@ use crate::show::output;
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::{self, Access};
 use crate::target::saved::{Saved, directory, find, is_name};
-use crate::whole_file::{PRIVATE, write};
 
 /// A name can be saved before its cluster runs.
 const ASKED_WITHIN: Duration = Duration::from_secs(2);

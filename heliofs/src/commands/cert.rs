@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
+use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use meta_transport::Certificate;
 use meta_transport::certificate::is_host;
 use rcgen::{
@@ -15,7 +16,6 @@ use serde_json::{Value, json};
 
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
-use crate::whole_file::{PRIVATE, write};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

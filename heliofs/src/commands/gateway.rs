@@ -17,6 +17,7 @@ use heliofs_proxy::door::{self, Line, Observer};
 use heliofs_proxy::objects::Objects;
 use heliofs_proxy::s3;
 use heliofs_proxy::swift::Swift;
+use heliofs_sdk::internal::health;
 use meta_client::Session;
 use meta_core::limits::CORE_LEVEL_OBJECTS;
 use parking_lot::Mutex;
@@ -35,7 +36,7 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::Access;
-use crate::target::{health, regions};
+use crate::target::regions;
 
 /// How long answers under way may take when it is told to stop.
 const STOP_WITHIN: Duration = Duration::from_secs(10);

@@ -4,6 +4,7 @@ mod recover;
 
 use clap::Subcommand;
 use heliofs_admin::cluster::nodes::{self, ask_all};
+use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::{NodeId, Position};
 use indicatif::ProgressBar;
 use meta_client::Cluster;
@@ -14,7 +15,6 @@ use crate::show::cluster::print_nodes;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, progress, units};
 use crate::target::connect::{Access, Target};
-use crate::target::lookup;
 use crate::target::nodes::Place;
 
 /// What to do with the cluster's nodes.

@@ -9,6 +9,7 @@ use blockstore::{SegmentStore, StoreOptions};
 use clap::{Args, Subcommand};
 use fuse_client::write::staging::conflicts;
 use fuse_client::write::staging::look::{self, Found};
+use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::Ino;
 use meta_client::Session;
 use serde_json::{Value, json};
@@ -17,7 +18,6 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::show::output;
 use crate::show::units::{show_millis, show_size};
 use crate::target::connect::Access;
-use crate::target::lookup;
 use crate::target::passphrase::PassphraseSource;
 
 /// Ranges of a record that are shown to people.

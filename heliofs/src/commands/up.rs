@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use heliofs_admin::volume::format;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::{StorageConfig, VolumeCreate, VolumeSettings};
 use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl, Region, Token};
@@ -23,7 +24,6 @@ use crate::target::connect::{self, Access};
 use crate::target::control::Control;
 use crate::target::mounts::MountNote;
 use crate::target::storage;
-use crate::volume::create;
 
 /// The volume's name.
 const VOLUME: &str = "local";
@@ -175,5 +175,5 @@ async fn ensure_volume(cluster: &Cluster, data_dir: &Path) -> Outcome {
         }),
         ..Default::default()
     };
-    create::create(cluster, volume, false).await.map(drop)
+    format::create(cluster, volume, false).await.map(drop)
 }

@@ -8,7 +8,7 @@ use meta_client::Cluster;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::whole_file::{PRIVATE, write};
+use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 
 /// How often somebody who runs for long writes down what has changed.
 const SAVE_EVERY: Duration = Duration::from_secs(5);

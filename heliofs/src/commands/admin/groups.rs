@@ -2,6 +2,7 @@
 
 use clap::Args;
 use heliofs_admin::cluster::objects::{Kind, all, find, store};
+use heliofs_admin::volume::deployment;
 use heliofs_proto::v1::{self, AdminObject, Volume, admin_object::Is};
 use heliofs_proxy::MemberName;
 use meta_client::Cluster;
@@ -11,7 +12,6 @@ use super::{Place, stores};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::progress::Bars;
-use crate::target::deployment;
 
 /// Who has data centres.
 #[derive(Args)]

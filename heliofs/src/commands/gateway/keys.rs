@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use fuse_client::Fs;
+use heliofs_admin::cluster::tokens::{gateway_secret as secret, is_gateway_key as is_key};
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::admin_object::Is;
 use heliofs_proto::v1::{AdminObject, TokenKind};
 use heliofs_proxy::keys::{Holder, Keys};
+use heliofs_sdk::internal::health;
 use meta_client::{Cluster, ClusterError, Session};
 
 use super::now;
 use crate::show::units::hex;
-use crate::target::health;
-use crate::volume::gateway_keys::{is_key, secret};
 
 /// The access key of the gateway's own token.
 pub(super) const OWN: &str = "heliofs";

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use heliofs_sdk::internal::whole_file::PRIVATE;
 use meta_client::Token;
 
 use super::Report;
@@ -11,7 +12,6 @@ use super::systemd::{self, Service};
 use crate::show::failure::{Failure, Outcome};
 use crate::target::buckets::find_keys;
 use crate::target::connect::secret_of;
-use crate::whole_file::PRIVATE;
 
 /// The token that nodes and mounts look for, unless they are told of another one.
 pub(super) const TOKEN: &str = "/etc/heliofs/token";

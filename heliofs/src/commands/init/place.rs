@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
+use heliofs_sdk::internal::whole_file::write_for;
 use meta_client::text;
 
 use super::Report;
 use crate::show::failure::{Failure, Outcome, While};
-use crate::whole_file::write_for;
 
 /// The user of the units, as packages make it.
 const USER: &str = include_str!("../../../../packaging/sysusers.conf");

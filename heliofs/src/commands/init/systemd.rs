@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::slice;
 
 use clap::{Args, Parser, Subcommand};
+use heliofs_sdk::internal::whole_file::PRIVATE;
 use meta_client::url::{parse_list, parse_peer};
 
 use super::creds::TOKEN;
@@ -12,7 +13,6 @@ use super::place::{Place, parse_name};
 use super::{Report, variables};
 use crate::cli::Cli;
 use crate::show::failure::{Failure, Outcome, While};
-use crate::whole_file::PRIVATE;
 
 /// A node's settings as packages ship them.
 const SETTINGS: &str = include_str!("../../../../packaging/etc/node.toml");

@@ -92,7 +92,7 @@ impl Options {
             None => own.clone(),
         };
         let slot = self.mirror_name.as_deref().unwrap_or_default();
-        if !slot.is_empty() && !crate::volume::create::is_name(slot) {
+        if !slot.is_empty() && !heliofs_admin::volume::format::is_name(slot) {
             return Err(Failure::usage(
                 "--mirror-name must have 3 to 63 lower-case letters, digits and dashes",
             ));

@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use heliofs_proxy::readiness::Readiness;
+use heliofs_sdk::internal::BUILD;
+use heliofs_sdk::internal::copying::{CopyMetrics, WorkerHost};
+use heliofs_sdk::internal::health::{self, Health, SessionHealth};
 use meta_client::regions::RegionSet;
 use meta_client::{Region, Session, SessionOptions};
 use mirror_sync::copy::{CopyProgress, Host};
@@ -18,15 +21,13 @@ use tokio_util::sync::CancellationToken;
 
 use self::tasks::Tasks;
 use super::At;
-use crate::service::copying::{CopyMetrics, WorkerHost};
 use crate::service::serve_metrics::{self, Exposed};
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units::{self, show_size};
-use crate::show::{build, output, progress};
+use crate::show::{output, progress};
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::host_name;
-use crate::target::health::{self, Health, SessionHealth};
 use crate::target::regions;
 
 /// How often progress is shown, and whether all is copied looked at.
@@ -79,7 +80,7 @@ async fn attach(target: &Region) -> Outcome<Session> {
         volume: target.volume.clone(),
         host: host_name(),
         mount_point: "(mirror worker)".to_owned(),
-        build: build::BUILD.to_owned(),
+        build: BUILD.to_owned(),
         read_only: true,
         short_lived: true,
         ..SessionOptions::default()

@@ -5,12 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::{Bucket, StoreOptions};
+use heliofs_admin::volume::lookup;
+use heliofs_admin::volume::segments;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1;
 use heliofs_proxy::Volume;
 use heliofs_proxy::readiness::Readiness;
 use heliofs_proxy::server::Gate;
 use heliofs_sdk::internal::BucketAccess;
+use heliofs_sdk::internal::health::{self, Health};
+use heliofs_sdk::internal::readdress::{self, Buckets};
 use meta_client::Region;
 use meta_client::regions::RegionSet;
 use parking_lot::Mutex;
@@ -21,10 +25,7 @@ use tokio_util::sync::DropGuard;
 use super::keeper::OfCluster;
 use super::{Options, Uploaders};
 use crate::show::failure::{Failure, Outcome};
-use crate::target::health::{self, Health};
-use crate::target::readdress::{self, Buckets};
-use crate::target::{lookup, regions};
-use crate::volume::segments;
+use crate::target::regions;
 
 /// Mounts ask the bucket themselves before a fetch takes so long.
 const FETCH_WITHIN: Duration = Duration::from_secs(10);

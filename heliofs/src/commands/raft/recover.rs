@@ -6,6 +6,8 @@ use std::time::Duration;
 use blockstore::Bucket;
 use clap::Args;
 use futures::future::join_all;
+use heliofs_admin::volume::guard;
+use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::Position;
 use meta_client::url::parse_peer;
 use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
@@ -19,9 +21,7 @@ use crate::service::node::seal_key::{self, SealKey};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::Access;
-use crate::target::lookup;
 use crate::target::storage::store_options;
-use crate::volume::guard;
 
 /// A member that does not answer within this time is unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

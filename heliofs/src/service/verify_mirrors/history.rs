@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use heliofs_sdk::internal::whole_file::{PRIVATE, write};
 use serde::{Deserialize, Serialize};
 
 use crate::show::failure::{Failure, Outcome};
-use crate::whole_file::{PRIVATE, write};
 
 /// Seconds before the first comparison and the first retry. A mirror that has just been loaded
 /// needs the link to catch up.

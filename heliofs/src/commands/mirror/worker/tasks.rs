@@ -6,16 +6,16 @@ use blockstore::object::RateLimit;
 use blockstore::{Bucket, StoreOptions};
 use heliofs_proto::v1::Welcome;
 use heliofs_sdk::internal::BucketAccess;
+use heliofs_sdk::internal::copying::{self, WorkerHost};
+use heliofs_sdk::internal::health::{self, Probe};
+use heliofs_sdk::internal::readdress::{self, Open};
 use mirror_sync::check::Checker;
 use mirror_sync::copy::{Copier, Host, delete_dead};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::Options;
-use crate::service::copying::{self, WorkerHost};
 use crate::show::failure::Outcome;
-use crate::target::health::{self, Probe};
-use crate::target::readdress::{self, Open};
 
 /// Copies, checks and deletes objects, and follows changed credentials.
 pub(super) struct Tasks {

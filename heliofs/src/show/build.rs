@@ -1,3 +1,0 @@
-//! The name of this build.
-
-pub(crate) use heliofs_sdk::internal::BUILD;
