@@ -45,7 +45,15 @@ fn gateways_mounts_and_workers_follow_a_planned_promotion_and_the_fail_back() {
         open.write_all(content(word).as_bytes()).unwrap();
         open.sync_all().unwrap();
         store(&mount, "docs/key", word).unwrap();
-        assert!(gateways[0].shows("docs/key", word) && gateways[1].shows("docs/key", word));
+        // A gateway that has not moved yet responds with 503, and never with the old content.
+        for gateway in &gateways[..2] {
+            let mut response = (0, String::new());
+            eventually("a response other than 503", || {
+                response = gateway.s3("docs/key", &[]);
+                response.0 != 503
+            });
+            assert!(response == (200, content(word)), "status {}", response.0);
+        }
         for (number, gateway) in gateways.iter().enumerate() {
             let path = format!("docs/{word}{number}");
             eventually("an upload", || gateway.put(&path, word) == 200);
