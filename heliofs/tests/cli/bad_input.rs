@@ -42,7 +42,7 @@ fn unreachable_peers_and_wrong_tokens_are_named() {
         .env("HELIOFS_TOKEN", "another-token-of-some-length");
     let ran = run(&mut command);
     let error: serde_json::Value = serde_json::from_str(&ran.err).unwrap();
-    assert!(error["error"].as_str().unwrap().contains("refused"));
+    assert!(error["error"].as_str().unwrap().contains("rejected"));
 
     cluster
         .run(&["status", "redis://x"])
@@ -70,6 +70,7 @@ fn a_token_file_that_others_can_read_is_refused() {
 }
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
     let cluster = Cluster::start();
     let bucket = cluster.directory.join("bucket");

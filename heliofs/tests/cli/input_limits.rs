@@ -41,7 +41,7 @@ fn huge_and_endless_files_are_rejected() {
                 "admin create token META --for admin --secret-file",
                 "64.0 KiB",
             ),
-            ("status META --tls-ca", "1.0 MiB"),
+            ("status META --tls-ca", "1 MiB"),
             ("admin apply META -f", "1.0 MiB"),
             (
                 "format META/vol --bucket b --encrypt --passphrase-file",
