@@ -108,6 +108,9 @@ pub struct MetaCache {
     dentries_max: usize,
 }
 
+// Released code relies on this, and the private fields no longer imply it.
+impl std::panic::UnwindSafe for MetaCache {}
+
 impl MetaCache {
     /// A cache of at most `inodes_max` inodes and `dentries_max` names.
     pub fn new(inodes_max: usize, dentries_max: usize) -> Self {

@@ -98,6 +98,10 @@ pub struct State {
     pub(crate) wishes: holding::Wishes,
 }
 
+// Released code relies on these, and the private fields no longer imply them.
+impl std::panic::UnwindSafe for State {}
+impl std::panic::RefUnwindSafe for State {}
+
 /// The state, and what wakes those who wait for it to change.
 #[derive(Debug, Default)]
 pub struct Ahead {
