@@ -286,7 +286,7 @@ fn with_fusermount(mount_point: &Path, lazy: bool) -> Outcome {
             std::io::ErrorKind::NotFound => {
                 failure.hint("install the package fuse3, or name its program in FUSERMOUNT_PATH")
             }
-            _ => failure,
+            _ => failure.hint("check with mount(8) that it is mounted, and that you mounted it"),
         }
     })
 }
