@@ -171,6 +171,7 @@ fn wrong_keys_of_a_bucket_are_noticed_before_a_volume_exists() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_mount_point_must_be_an_empty_directory() {
     let cluster = Cluster::start();
     cluster.format_file("points", &[]);

@@ -91,6 +91,7 @@ impl Image {
 const TOKEN: (&str, &str) = ("HELIOFS_TOKEN", SECRET);
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_node_starts_with_what_was_written() {
     let image = Image::new();
     let port = free_ports(1)[0];
@@ -132,6 +133,7 @@ fn a_node_starts_with_what_was_written() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn what_somebody_else_wrote_is_kept_unless_it_is_to_be_replaced() {
     let image = Image::new();
     let settings = "/etc/heliofs/node.toml";
@@ -186,6 +188,7 @@ fn what_somebody_else_wrote_is_kept_unless_it_is_to_be_replaced() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_proxy_starts_with_what_was_written() {
     let image = Image::new();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -227,6 +230,7 @@ fn a_proxy_starts_with_what_was_written() {
 }
 
 #[test]
+#[ignore = "needs root and systemd"]
 fn a_gateway_starts_with_what_was_written() {
     let image = Image::new();
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -258,6 +262,7 @@ fn a_gateway_starts_with_what_was_written() {
 }
 
 #[test]
+#[ignore = "needs systemd"]
 fn systemd_mounts_at_boot_what_was_added_to_fstab() {
     let image = Image::new();
     fs::create_dir(image.at("/etc")).unwrap();

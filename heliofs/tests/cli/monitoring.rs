@@ -44,6 +44,7 @@ fn now() -> f64 {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn every_alert_fires_and_is_documented() {
     let (rules, tests, guide) = (read(RULES), read(RULE_TESTS), read(GUIDE));
     let alerts = names(&rules, "Heliofs");

@@ -17,6 +17,7 @@ fn repository() -> &'static Path {
 }
 
 #[test]
+#[ignore = "needs systemd"]
 fn systemd_takes_the_units() {
     let scratch = scratch();
     let mut units: Vec<PathBuf> = Vec::new();
@@ -85,6 +86,7 @@ impl Generated {
 }
 
 #[test]
+#[ignore = "needs systemd"]
 fn the_documented_lines_of_fstab_survive_a_boot_without_network() {
     for page in ["docs/guide/install.md", "packaging/mount.heliofs.8"] {
         let lines = documented(page);

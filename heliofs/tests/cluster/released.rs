@@ -7,6 +7,7 @@ use meta_core::limits::CORE_LEVEL_MAX;
 use crate::{HELIOFS, support};
 
 #[test]
+#[ignore = "needs root and FUSE"]
 fn its_node_buckets_and_staged_files_open_at_the_new_core_level() {
     let (scratch, here) = (
         support::scratch(),
