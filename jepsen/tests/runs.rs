@@ -245,6 +245,7 @@ fn a_lock_that_is_granted_twice_is_caught() {
 }
 
 #[test]
+#[ignore = "needs FUSE"]
 fn what_it_can_not_do_is_refused() {
     let directory = TempDir::new().unwrap();
     for (words, why) in [
