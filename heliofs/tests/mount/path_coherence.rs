@@ -10,7 +10,9 @@ use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use nix::fcntl::{AtFlags, renameat};
 use nix::sys::signal::Signal;
+use nix::sys::stat::fstatat;
 
 use crate::support::user::{User, open_to_all};
 use crate::support::{Cluster, Mount, Relay, SetAtEnd, cluster, wait_for};
@@ -24,9 +26,14 @@ struct Hosts {
 }
 
 fn hosts() -> Hosts {
+    hosts_apart(Duration::from_millis(10))
+}
+
+/// `delay` applies in each direction.
+fn hosts_apart(delay: Duration) -> Hosts {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("paths", &[]);
-    let link = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(10));
+    let link = Relay::start(&cluster.nodes[0].address(), delay);
     let url = format!("helio://{}/paths", link.address());
     let far = Mount::at(&url, &cluster.token_file, None, &[]);
     let near = cluster.mount("paths");
@@ -268,6 +275,30 @@ fn a_directory_in_use_is_found_where_it_was_moved_while_other_programs_rename() 
             assert_eq!(&path_of(in_use), path);
         }
     });
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_directory_in_use_is_found_where_it_was_moved_during_the_first_rename_of_a_program() {
+    const DELAY: Duration = Duration::from_millis(150);
+    let Hosts { near, far, .. } = &hosts_apart(DELAY);
+    for directory in ["tmp", "done", "queue", "queue/job", "running"] {
+        fs::create_dir(near.join(directory)).unwrap();
+    }
+    fs::write(near.join("tmp/part"), "").unwrap();
+    let [tmp, done, running, in_use] =
+        ["tmp", "done", "running", "queue/job"].map(|it| File::open(far.join(it)).unwrap());
+    fs::rename(near.join("queue/job"), near.join("running/job")).unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // It takes the kernel's rename lock while the other lookup is half-way, and then
+            // looks up both of its names.
+            std::thread::sleep(DELAY);
+            renameat(&tmp, "part", &done, "saved").unwrap();
+        });
+        fstatat(&running, "job", AtFlags::empty()).unwrap();
+    });
+    assert_eq!(path_of(&in_use), far.join("running/job"));
 }
 
 #[test]

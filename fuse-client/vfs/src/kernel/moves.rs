@@ -9,6 +9,11 @@
 //! The reply to such a lookup therefore waits until the threads that have been taking these locks
 //! are paused in a request that holds neither, or have gone quiet. Every wait is bounded, because a
 //! thread may be waiting in the kernel for a lock that the lookup holds.
+//!
+//! A thread that takes one of these locks for the first time is not known as a rival yet, so it can
+//! make the first attempt fail. The kernel tries once more, and [`walks`] protects that attempt.
+
+mod walks;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -17,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
+use self::walks::Walks;
 use crate::metrics::Op;
 
 /// A thread that has taken a lock within this time is expected to take it again.
@@ -64,6 +70,7 @@ struct State {
     changers: HashMap<u32, Changer>,
     /// For each thread that is moving a directory: the old parent, and when it counts as done.
     movers: HashMap<u32, (u64, Instant)>,
+    walks: Walks,
 }
 
 impl State {
@@ -76,6 +83,12 @@ impl State {
             .values()
             .filter(|(from, _)| changer.is_rival(*from, now));
         hindered.map(|(_, until)| *until).max()
+    }
+
+    /// Whether this module itself keeps `thread` waiting.
+    fn is_held(&self, thread: u32) -> bool {
+        let changer = self.changers.get(&thread);
+        self.movers.contains_key(&thread) || changer.is_some_and(|it| it.phase == Phase::Paused)
     }
 
     /// Until when a move out of `from` has to wait if nothing else happens.
@@ -111,8 +124,20 @@ impl Moves {
         })
     }
 
+    /// `thread` waits for the reply to a lookup while the result lives.
+    pub(super) fn looking(&self, thread: u32) -> impl Drop + '_ {
+        let set = move |is_looking| {
+            let walks = &mut self.state.lock().walks;
+            walks.set_looking(thread, is_looking, Instant::now());
+        };
+        set(true);
+        scopeguard::guard((), move |()| set(false))
+    }
+
     fn record(&self, thread: u32, directories: &[u64], phase: Phase) {
-        let (changers, now) = (&mut self.state.lock().changers, Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.walks.end(thread);
+        let changers = &mut state.changers;
         if changers.len() == changers.capacity() {
             changers.retain(|_, it| it.phase == Phase::Changing || now < it.changed + WAIT_MAX);
         }
@@ -156,15 +181,21 @@ impl Moves {
 
     fn must_pause(&self, thread: u32, op: Op) -> bool {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        if state.movers.remove(&thread).is_some() {
+        if !state.movers.is_empty() {
+            state.movers.remove(&thread);
             self.changed.notify_waiters();
+        }
+        let is_unlocked = matches!(op, Op::Open | Op::OpenDir | Op::Flush | Op::Fsync);
+        match is_unlocked {
+            true => state.walks.end(thread),
+            false => state.walks.step(thread, now),
         }
         let is_in_the_way = state.pause_until(thread, now).is_some();
         let Some(changer) = state.changers.get_mut(&thread) else {
             return false;
         };
         let holds_no_lock = match op {
-            Op::Open | Op::OpenDir | Op::Flush | Op::Fsync => {
+            _ if is_unlocked => {
                 changer.unlocked = Some(now);
                 true
             }
@@ -186,8 +217,8 @@ impl Moves {
         pauses
     }
 
-    /// Waits until `thread` can move a directory out of `from`. Its next request ends the move.
-    pub(super) async fn make_way(&self, thread: u32, from: u64) {
+    /// Waits until `thread` can move `directory` out of `from`. Its next request ends the move.
+    pub(super) async fn make_way(&self, thread: u32, directory: u64, from: u64) {
         let lasts = |time| {
             self.state
                 .lock()
@@ -196,7 +227,14 @@ impl Moves {
             self.changed.notify_waiters();
         };
         lasts(WAIT_MAX);
-        drop(self.wait(|state, now| state.busy_until(from, now)).await);
+        let now = Instant::now();
+        let suspects = self.state.lock().walks.suspects(thread, directory, now);
+        let busy_until = |state: &mut State, now| {
+            let running = suspects.iter().filter(|it| !state.is_held(it.thread));
+            let walking = running.filter_map(|it| state.walks.busy_until(it, now));
+            walking.chain(state.busy_until(from, now)).max()
+        };
+        drop(self.wait(busy_until).await);
         lasts(QUIET);
     }
 

@@ -150,6 +150,7 @@ impl Kernel {
         parent: u64,
         name: &[u8],
     ) -> FsResult<Looked> {
+        let _looking = self.moves.looking(thread);
         let mut looked = match self.names.lookup(parent, name).await {
             Err(Errno::STALE) => return Err(self.absent(thread, parent)),
             looked => looked?,
@@ -163,7 +164,7 @@ impl Kernel {
                 .found_directory((parent, name), found.attr.ino)
                 .await;
             if let Some(from) = moved_from {
-                self.moves.make_way(thread, from).await;
+                self.moves.make_way(thread, found.attr.ino, from).await;
             }
         }
         let Some(looks) = self.sent_back.looks(thread, parent, name) else {
