@@ -31,6 +31,16 @@ fn jepsen(directory: &TempDir, words: &str) -> Command {
     command
 }
 
+/// Adds the pause between two operations of a program. The workloads cost most of a run's CPU time,
+/// so `make test` injects the same faults as `make test-long` under a lighter load.
+fn paced(words: &str, short_ms: u32, long_ms: u32) -> String {
+    let is_long = std::env::var_os("HELIOFS_LONG").is_some();
+    format!(
+        "{words} --pause {}",
+        if is_long { long_ms } else { short_ms }
+    )
+}
+
 /// All that it said; it must end with `code`.
 fn ends_with(code: i32, command: &mut Command) -> String {
     let ran = command.output().unwrap();
@@ -47,8 +57,8 @@ fn text(directory: &TempDir, path: &str) -> String {
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn programs_keep_what_they_were_promised_while_things_break() {
     let directory = TempDir::new().unwrap();
-    let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-relocate,interrupts,combined --pause 100 --time 1 --seed 7";
-    ends_with(0, &mut jepsen(&directory, words));
+    let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-relocate,interrupts,combined --time 1 --seed 7";
+    ends_with(0, &mut jepsen(&directory, &paced(words, 700, 100)));
     let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
     assert!(result["faults"].as_u64() >= Some(8), "{result}");
     assert_eq!(result["verdicts"].as_array().unwrap().len(), 14, "{result}");
@@ -67,10 +77,18 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
     // Side by side: both wait most of their time.
     std::thread::scope(|scope| {
         for words in [
-            "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6 --pause 100",
-            "run --nemesis stall-mirror --workload registers,prefix --pause 0 --time 1 --seed 2",
+            paced(
+                "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6",
+                400,
+                100,
+            ),
+            paced(
+                "run --nemesis stall-mirror --workload registers,prefix --time 1 --seed 2",
+                10,
+                0,
+            ),
         ] {
-            scope.spawn(move || ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words)));
+            scope.spawn(move || ends_with(0, &mut jepsen(&TempDir::new().unwrap(), &words)));
         }
     });
 }
@@ -78,8 +96,9 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn closed_files_survive_an_outage_and_none_is_published_half_written() {
-    let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --pause 100 --time 1 --seed 2";
-    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), words));
+    let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --time 1 --seed 2";
+    let words = paced(words, 300, 100);
+    ends_with(0, &mut jepsen(&TempDir::new().unwrap(), &words));
 }
 
 #[test]
@@ -87,8 +106,8 @@ fn closed_files_survive_an_outage_and_none_is_published_half_written() {
 fn operators_lose_nothing_with_every_feature_enabled() {
     let directory = TempDir::new().unwrap();
     let words = "--profile production run --nemesis promote,rotate,take-snapshot,restore-drill,fill-quota \
-                 --workload registers,stream,objects,prefix --pause 300 --time 1 --seed 2";
-    let told = ends_with(0, &mut jepsen(&directory, words));
+                 --workload registers,stream,objects,prefix --time 1 --seed 2";
+    let told = ends_with(0, &mut jepsen(&directory, &paced(words, 2000, 300)));
     assert!(told.contains(": 5 faults"), "{told}");
     let plan: Value = serde_json::from_str(&text(&directory, "run-2/plan.json")).unwrap();
     assert_eq!(plan["profile"], "production");
@@ -122,7 +141,8 @@ fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
     };
     assert!(as_nobody(2, "run --nemesis power").contains("run it as root"));
     assert!(as_nobody(2, "run --profile production").contains("run it as root"));
-    let words = "matrix --nemesis kill-leader,mount-leader,fail-compact,proxy,cut-proxy --workload registers,names,publish --nodes 5 --pause 100 --time 1 --jobs 4";
+    let words = "matrix --nemesis kill-leader,mount-leader,fail-compact,proxy,cut-proxy --workload registers,names,publish --nodes 5 --time 1 --jobs 4";
+    let words = &paced(words, 500, 100);
     as_nobody(0, words);
     let first = text(&directory, "N3-1/names.jsonl");
     let told = as_nobody(0, words);
@@ -202,7 +222,7 @@ fn nodes_that_do_not_sync_are_caught_when_power_fails() {
 fn mounts_that_answer_before_the_upload_are_caught_when_they_die() {
     let told = caught(
         r#"[ $1 = mount ] && exec "$real" "$@" --writeback --upload-delay 1m --recall-wait 1s"#,
-        "run --nemesis kill-mount --workload stream --time 8",
+        "run --nemesis kill-mount --workload stream --time 8 --pause 200",
     );
     assert!(told.contains("INVALID: stream"), "{told}");
 }
@@ -238,7 +258,7 @@ fn a_lock_that_is_granted_twice_is_caught() {
     ends_with(0, compiler.current_dir(&directory));
     let mut run = jepsen(
         &directory,
-        "run --nemesis none --workload counter --time 1 --pause 0",
+        "run --nemesis none --workload counter --time 1 --pause 10",
     );
     let told = ends_with(1, run.env("LD_PRELOAD", directory.path().join("always.so")));
     assert!(told.contains("one of them had no lock"), "{told}");

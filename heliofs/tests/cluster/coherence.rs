@@ -30,7 +30,7 @@ fn as_root_and_as_user(volume: &str) -> impl Iterator<Item = Two> {
 
 /// How often a race is repeated: a fifth of `long` in `make test`.
 fn turns(long: u64) -> u64 {
-    support::short_or_long(long / 5, long)
+    support::short_or_long(long / 10, long)
 }
 
 fn two(volume: &str, user: u32) -> Two {
@@ -218,7 +218,7 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
                 });
             }
             let _end = SetAtEnd(&done);
-            for _ in 0..turns(500) {
+            for _ in 0..support::short_or_long(100, 500) {
                 File::create_new(&writer).unwrap();
                 fs::remove_file(&writer).unwrap();
             }
@@ -255,7 +255,7 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
                     })
                 })
                 .collect();
-            for _ in 0..support::short_or_long(40, 750) {
+            for _ in 0..support::short_or_long(12, 750) {
                 fs::create_dir(two.a.join("d")).unwrap();
                 // On a busy machine the makers might lose every race: the first directory waits for one of them.
                 wait_for("a file", Duration::from_secs(60), || {

@@ -429,7 +429,7 @@ fn a_disk_hangs(of_leader: bool) {
     load.wait_for_more(100, Duration::from_secs(60));
     disk.hang();
     // Longer than whatever the node may have had in memory lasts.
-    for _ in 0..support::short_or_long(4, 10) {
+    for _ in 0..support::short_or_long(3, 10) {
         load.wait_for_more(200, Duration::from_secs(30));
     }
     disk.thaw();

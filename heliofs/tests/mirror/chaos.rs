@@ -3,7 +3,8 @@
 //! back, no file a mixture, no read that fails. What everybody did and saw is recorded, and checked at the end
 //! (`jepsen/src/prefix.rs`).
 //!
-//! `HELIOFS_CHAOS_SECONDS` sets how long (40), `HELIOFS_CHAOS_SEED` which faults, `HELIOFS_CHAOS_HISTORY` where the record goes.
+//! `HELIOFS_CHAOS_SECONDS` sets how long (until each fault has struck once, and at least 40 s in the long version),
+//! `HELIOFS_CHAOS_SEED` which faults, `HELIOFS_CHAOS_HISTORY` where the record goes.
 
 use crate::support;
 
@@ -305,7 +306,7 @@ fn readers_at_a_mirror_see_a_prefix_whatever_happens() {
     let setting = |name: &str, default: u64| {
         std::env::var(name).map_or(default, |value| value.parse().unwrap())
     };
-    let seconds = setting("HELIOFS_CHAOS_SECONDS", 40);
+    let seconds = setting("HELIOFS_CHAOS_SECONDS", short_or_long(0, 40));
     let seed = setting("HELIOFS_CHAOS_SEED", 1);
     let (theirs, ours) = (S3::start(), S3::start());
     let lan = Lan::new(3);

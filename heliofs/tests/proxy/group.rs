@@ -291,15 +291,14 @@ fn a_mount_finds_the_nearest_group_of_its_volume_and_follows_the_operator() {
     serves(Value::Null, "--no-proxy-group");
 }
 
-/// Objects that are read while members come and go: enough for shares to be as the hash has them, give or take two hundredths.
-const OBJECTS: usize = 1000;
-
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
     let edge = Edge::start(Duration::ZERO);
     let written = edge.cluster.mount(edge::VOLUME);
-    let files: Vec<Bytes> = (0..OBJECTS).map(|n| noise(8 << 10, n as u64)).collect();
+    // The share that moves is a sample, and the margin is four of its standard deviations.
+    let (objects, margin) = support::short_or_long((320, 0.09), (1000, 0.05));
+    let files: Vec<Bytes> = (0..objects).map(|n| noise(8 << 10, n as u64)).collect();
     for (name, data) in files.iter().enumerate() {
         // Synced by itself it is an object by itself.
         let mut file = File::create(written.join(name.to_string())).unwrap();
@@ -393,14 +392,14 @@ fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
             });
         }
         let mut before = settled(4);
-        assert!(before >= OBJECTS as u64, "{before} fetches");
+        assert!(before >= objects as u64, "{before} fetches");
         // One comes, then another one goes.
         for members in [&proxies[..], &proxies[1..]] {
             let new = addresses(members);
             admin(&["update", "proxy-group", &url, "near", "--addresses", &new]);
             let after = settled(members.len() as u64);
-            let moved = (after - before) as f64 / OBJECTS as f64;
-            assert!(moved > 0.1 && moved <= 1.0 / 5.0 + 0.05, "{moved}");
+            let moved = (after - before) as f64 / objects as f64;
+            assert!(moved > 0.1 && moved <= 1.0 / 5.0 + margin, "{moved}");
             before = after;
         }
     });

@@ -23,6 +23,9 @@ const RATE: f64 = 0.1;
 /// … when there are seconds for it, not a minute: some fault must happen among few requests.
 const RATE_SHORT: f64 = 0.3;
 
+/// The short test goes on to the next kind of fault after this many, even if it has time left.
+const FAULTS_SHORT: u64 = 12;
+
 const THREADS: u64 = 4;
 const FILES: usize = 6;
 const FILE_BYTES_MAX: usize = 512 << 10;
@@ -275,7 +278,13 @@ fn no_fault_of_the_store_costs_a_byte_or_hangs() {
             rounds = fsx(&place, until);
         }
         let mut listings = 0;
-        while Instant::now() < until || (listings < 5 && fault == Fault::StaleListing) {
+        let is_short = full.is_none() && support::short_or_long(true, false);
+        let is_enough = || match relay.faults() {
+            // A busy machine may not have made enough requests yet.
+            0 => Instant::now() >= until + OPERATION_MAX,
+            faults => Instant::now() >= until || is_short && faults >= FAULTS_SHORT,
+        };
+        while !is_enough() || (listings < 5 && fault == Fault::StaleListing) {
             if fault == Fault::StaleListing {
                 // Who lists: what is deleted and what is held for missing must not depend on an old listing.
                 let gc = cluster.run(&["gc", &volume, "--delete"]);

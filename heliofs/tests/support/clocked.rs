@@ -42,7 +42,10 @@ impl Clocked {
                     out.sync_all()
                 };
                 match write() {
-                    Ok(()) => noted.acknowledged.push((file, Instant::now())),
+                    Ok(()) => {
+                        noted.acknowledged.push((file, Instant::now()));
+                        std::thread::sleep(Duration::from_millis(super::short_or_long(10, 0)));
+                    }
                     Err(error) if error.raw_os_error() == Some(EROFS) => {
                         noted.refused.push(Instant::now());
                         // Others need the processors, too.

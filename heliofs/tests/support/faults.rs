@@ -152,6 +152,11 @@ impl FaultyS3 {
         told
     }
 
+    /// The number of faults injected since [`FaultyS3::take_counts`].
+    pub fn faults(&self) -> u64 {
+        self.shared.faults.load(Ordering::Relaxed)
+    }
+
     /// Requests, and faults injected; from here on they are counted anew.
     pub fn take_counts(&self) -> (u64, u64) {
         let take = |count: &AtomicU64| count.swap(0, Ordering::Relaxed);
