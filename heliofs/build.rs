@@ -1,4 +1,5 @@
-//! Finds the commit that `heliofs version` prints, and passes it on as `BUILT_FROM_COMMIT`.
+//! Finds the commit that `heliofs version` prints, and passes it on as `BUILT_FROM_COMMIT`. It
+//! also chooses how the program is linked for tests.
 
 use std::env;
 use std::path::Path;
@@ -12,9 +13,15 @@ const SOURCES: [&str; 4] = ["*/src/*", "*.proto", "*Cargo.*", "*/build.rs"];
 
 fn main() {
     println!("cargo::rerun-if-env-changed=HELIOFS_COMMIT");
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    if !is_release {
+        // Tests start the program thousands of times, and relocating it is most of each start.
+        // Releases stay position-independent, so that their addresses are randomized.
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
     let commit = match env::var("HELIOFS_COMMIT") {
         Ok(given) if !given.trim().is_empty() => Some(given.trim().to_owned()),
-        _ if env::var("PROFILE").is_ok_and(|profile| profile == "release") => checked_out(),
+        _ if is_release => checked_out(),
         // Following HEAD would rebuild the program and its tests after every commit, and not
         // following it would leave a wrong commit in them. Other profiles therefore have none.
         _ => None,
