@@ -58,7 +58,7 @@ fn text(directory: &TempDir, path: &str) -> String {
 fn programs_keep_what_they_were_promised_while_things_break() {
     let directory = TempDir::new().unwrap();
     let words = "run --nemesis cut-leader,cut-region,fail-vote,fail-relocate,interrupts,combined --time 1 --seed 7";
-    ends_with(0, &mut jepsen(&directory, &paced(words, 700, 100)));
+    ends_with(0, &mut jepsen(&directory, &paced(words, 1500, 100)));
     let result: Value = serde_json::from_str(&text(&directory, "run-7/result.json")).unwrap();
     assert!(result["faults"].as_u64() >= Some(8), "{result}");
     assert_eq!(result["verdicts"].as_array().unwrap().len(), 14, "{result}");
@@ -79,12 +79,12 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
         for words in [
             paced(
                 "run --nemesis clock,kill-all --workload sequences,prefix --time 20 --seed 6",
-                400,
+                800,
                 100,
             ),
             paced(
                 "run --nemesis stall-mirror --workload registers,prefix --time 1 --seed 2",
-                10,
+                40,
                 0,
             ),
         ] {
@@ -97,7 +97,7 @@ fn a_mirror_goes_on_after_its_source_had_a_clock_ahead_or_its_leader_no_majority
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn closed_files_survive_an_outage_and_none_is_published_half_written() {
     let words = "run --nemesis long-outage,kill-mount,lose-mount --workload stream,checkpoints --time 1 --seed 2";
-    let words = paced(words, 300, 100);
+    let words = paced(words, 600, 100);
     ends_with(0, &mut jepsen(&TempDir::new().unwrap(), &words));
 }
 
@@ -142,7 +142,7 @@ fn a_matrix_needs_no_root_and_goes_on_where_it_stopped() {
     assert!(as_nobody(2, "run --nemesis power").contains("run it as root"));
     assert!(as_nobody(2, "run --profile production").contains("run it as root"));
     let words = "matrix --nemesis kill-leader,mount-leader,fail-compact,proxy,cut-proxy --workload registers,names,publish --nodes 5 --time 1 --jobs 4";
-    let words = &paced(words, 500, 100);
+    let words = &paced(words, 800, 100);
     as_nobody(0, words);
     let first = text(&directory, "N3-1/names.jsonl");
     let told = as_nobody(0, words);

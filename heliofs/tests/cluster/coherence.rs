@@ -250,6 +250,9 @@ fn who_makes_files_where_others_remove_directories_finds_them_there_or_not() {
                                 Err(error) if error.kind() == ErrorKind::NotFound => told[1] += 1,
                                 Err(error) => panic!("{error}"),
                             }
+                            // The directory is rarely empty while nobody pauses.
+                            let pause = support::short_or_long(5 * maker, 0);
+                            std::thread::sleep(Duration::from_millis(pause));
                         }
                         told
                     })

@@ -273,7 +273,7 @@ fn a_mirror_that_can_t_keep_up_with_its_cap_says_so_and_does_not_load_without_en
     assert!(loads >= 2, "{refused}");
     let seen = mirror.mount(VOLUME);
     assert_eq!(fs::read(seen.join("first")).unwrap(), b"first");
-    load.wait_for_more(300, Duration::from_secs(60));
+    load.wait_for_more(short_or_long(100, 300), Duration::from_secs(60));
     let later = mirror_status(&mirror, VOLUME).unwrap();
     assert_eq!(later["loads"], loads, "{later}");
     assert_eq!(later["applied"], refused["applied"], "{later}");

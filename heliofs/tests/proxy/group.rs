@@ -298,7 +298,10 @@ fn a_member_more_or_less_moves_its_own_share_and_no_read_fails() {
     let written = edge.cluster.mount(edge::VOLUME);
     // The share that moves is a sample, and the margin is four of its standard deviations.
     let (objects, margin) = support::short_or_long((320, 0.09), (1000, 0.05));
-    let files: Vec<Bytes> = (0..objects).map(|n| noise(8 << 10, n as u64)).collect();
+    // Together they are twice what a mount can keep in memory.
+    let files: Vec<Bytes> = (0..objects)
+        .map(|n| noise((8 << 20) / objects, n as u64))
+        .collect();
     for (name, data) in files.iter().enumerate() {
         // Synced by itself it is an object by itself.
         let mut file = File::create(written.join(name.to_string())).unwrap();

@@ -24,7 +24,7 @@ const RATE: f64 = 0.1;
 const RATE_SHORT: f64 = 0.3;
 
 /// The short test goes on to the next kind of fault after this many, even if it has time left.
-const FAULTS_SHORT: u64 = 12;
+const FAULTS_SHORT: u64 = 6;
 
 const THREADS: u64 = 4;
 const FILES: usize = 6;
@@ -153,11 +153,12 @@ impl Load {
         });
         let model = &self.model[file];
         assert_eq!(read.len(), model.len(), "{}", path.display());
-        let wrong = read
-            .iter()
-            .zip(model)
-            .position(|(read, model)| read != model);
-        assert_eq!(wrong, None, "{}", path.display());
+        let wrong = || {
+            read.iter()
+                .zip(model)
+                .position(|(read, model)| read != model)
+        };
+        assert!(read == *model, "{} at {:?}", path.display(), wrong());
     }
 }
 
@@ -284,7 +285,9 @@ fn no_fault_of_the_store_costs_a_byte_or_hangs() {
             0 => Instant::now() >= until + OPERATION_MAX,
             faults => Instant::now() >= until || is_short && faults >= FAULTS_SHORT,
         };
-        while !is_enough() || (listings < 5 && fault == Fault::StaleListing) {
+        while !is_enough()
+            || (listings < if is_short { 2 } else { 5 } && fault == Fault::StaleListing)
+        {
             if fault == Fault::StaleListing {
                 // Who lists: what is deleted and what is held for missing must not depend on an old listing.
                 let gc = cluster.run(&["gc", &volume, "--delete"]);

@@ -46,15 +46,7 @@ pub struct Acknowledged {
 
 /// The content of file `number`.
 pub fn content(number: u64) -> Vec<u8> {
-    let mut state = number.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    (0..SIZES[number as usize % SIZES.len()])
-        .map(|_| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (state >> 56) as u8
-        })
-        .collect()
+    super::noise(SIZES[number as usize % SIZES.len()], number).into()
 }
 
 impl Load {
