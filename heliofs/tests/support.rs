@@ -122,16 +122,12 @@ pub fn scratch() -> tempfile::TempDir {
 
 /// What a process that serves metrics at `address` says of the sum or gauge `name`.
 pub fn metric(address: &str, name: &str) -> u64 {
-    let response = http_get(address, "/metrics").unwrap();
+    // Tests ask hundreds of times, and each start of curl costs more than the request.
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
     assert_eq!(response.split(' ').nth(1), Some("200"), "{response}");
     find_metric(&response, name)
-}
-
-/// The whole response. It is for polling, where each start of curl would cost more than the request.
-pub fn http_get(address: &str, path: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
-    std::io::read_to_string(stream)
 }
 
 /// The sum or gauge `name` in Prometheus' text format.

@@ -160,8 +160,13 @@ impl S3 {
                 "weed ended:\n{}",
                 self.process.log_tail()
             );
-            let response = super::http_get(self.url.trim_start_matches("http://"), "/");
-            response.ok().filter(|it| !it.is_empty())
+            let answer = super::cluster::run(Command::new("curl").args([
+                "-s",
+                "-o",
+                "/dev/null",
+                &self.url,
+            ]));
+            (answer.code == 0).then_some(())
         });
         self
     }
