@@ -65,6 +65,7 @@ impl Adapter {
         self.run(cancel::scope(async move {
             let fs = &fs;
             let mut work = pin!(async {
+                let _asking = fs.kernel_side().asking(origin.thread, op);
                 let turn = async {
                     fs.kernel_side().admit(origin.thread, op).await;
                     for end in earlier {

@@ -26,6 +26,11 @@ impl Fs {
 }
 
 impl KernelSide<'_> {
+    /// Tells directory moves that `thread` waits for the reply to `op` while the result lives.
+    pub fn asking(self, thread: u32, op: Op) -> impl Send {
+        self.0.kernel.moves.asking(thread, op)
+    }
+
     /// Pauses `thread` before a request while it would get in the way of a directory move.
     pub async fn admit(self, thread: u32, op: Op) {
         self.0.kernel.moves.admit(thread, op).await;

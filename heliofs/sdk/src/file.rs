@@ -136,8 +136,8 @@ impl OpenOptions {
 /// Operations on the file, and opening it again, then fail with [`ErrorKind::DataLost`] until you
 /// open it with `truncate`.
 ///
-/// Dropping the file flushes it in the background. If that loses writes,
-/// [`Volume::close`](crate::Volume::close) reports them.
+/// Dropping the file flushes it in the background, for as long as the runtime runs.
+/// [`Volume::close`](crate::Volume::close) waits for that flush and reports lost writes.
 pub struct File {
     driver: Arc<Driver>,
     open: Arc<Open>,

@@ -1,5 +1,9 @@
 //! One attempt at each operation on paths, with the checks that the kernel makes for a mount.
 
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
 use bytes::Bytes;
 use heliofs_proto::v1::{Attr, FileKind, FsError};
 use heliofs_vfs::fs::attr::AttrChange;
@@ -80,6 +84,14 @@ impl Context {
     }
 
     pub(crate) async fn rename(&self, from: &Bytes, to: &Bytes) -> FsResult<()> {
+        // The file system would publish such a file without its data, because on a mount `close`
+        // has reported the error.
+        if let Some(errno) = self
+            .unflushed
+            .refusal_below(Path::new(OsStr::from_bytes(from)))
+        {
+            return Err(errno);
+        }
         let from = resolve(&self.fs, from, Follow::Never).await?;
         let moved = from.existing()?;
         let to = resolve(&self.fs, to, Follow::Never).await?;

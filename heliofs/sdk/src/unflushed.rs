@@ -5,12 +5,12 @@
 //! [`Volume::close`](crate::Volume::close) can report its loss.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use heliofs_vfs::Fs;
 use heliofs_vfs::inode::Inode;
+use heliofs_vfs::{Errno, Fs};
 use parking_lot::Mutex;
 
 /// See the module.
@@ -52,6 +52,17 @@ impl Unflushed {
         self.files.lock().remove(&id);
     }
 
+    /// Why a file that was opened below `directory` does not fit, if no close has reported that.
+    pub(crate) fn refusal_below(&self, directory: &Path) -> Option<Errno> {
+        self.files.lock().values().find_map(|file| {
+            let mut names = names_in(&file.path);
+            let is_below = names_in(directory).all(|name| names.next() == Some(name));
+            let state = file.inode.lock();
+            let is_refused = state.is_refused() && !state.pieces.is_empty();
+            state.failure().filter(|_| is_below && is_refused)
+        })
+    }
+
     /// The inodes and paths of the files whose writes are not durable after the shutdown of `fs`.
     pub(crate) fn take_lost(&self, fs: &Fs) -> BTreeMap<u64, String> {
         let files = std::mem::take(&mut *self.files.lock()).into_values();
@@ -63,4 +74,10 @@ impl Unflushed {
         lost.map(|file| (file.inode.ino, file.path.display().to_string()))
             .collect()
     }
+}
+
+/// Paths are relative to the volume's root, with or without a leading slash.
+fn names_in(path: &Path) -> impl Iterator<Item = Component<'_>> {
+    path.components()
+        .filter(|it| !matches!(it, Component::RootDir | Component::CurDir))
 }

@@ -54,7 +54,8 @@ impl Volume {
     /// Waits for operations in flight, flushes all open files, and ends the session. Afterwards,
     /// all clones and open files fail with [`ErrorKind::Closed`].
     ///
-    /// Dropping the last clone and the last open file does the same in the background.
+    /// Dropping the last clone and the last open file does the same in the background, but only for
+    /// as long as the runtime runs. Call this before `main` returns, also after an error.
     ///
     /// # Errors
     ///
@@ -201,7 +202,8 @@ impl Volume {
     /// # Errors
     ///
     /// [`ErrorKind::IsADirectory`] or [`ErrorKind::DirectoryNotEmpty`] if `to` cannot be replaced,
-    /// and [`ErrorKind::InvalidInput`] if it is inside `from`.
+    /// and [`ErrorKind::InvalidInput`] if it is inside `from`. [`ErrorKind::QuotaExceeded`] if an
+    /// open or dropped file at or below `from` has writes that do not fit; remove that file first.
     pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
         let verb = format!("rename {} to", from.as_ref().display());
         let from = bytes_of(from.as_ref());

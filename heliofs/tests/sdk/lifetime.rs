@@ -7,7 +7,7 @@ use heliofs_sdk::{ErrorKind, Volume};
 
 use super::{VOLUME, cluster, config, eventually, kind, open, open_with};
 use crate::support::odd_s3::{Habit, OddS3};
-use crate::support::{Cluster, Outage, noise};
+use crate::support::{Cluster, Outage, Relay, noise};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropping_everything_flushes_and_leaves_no_task() {
@@ -138,6 +138,48 @@ async fn writes_that_were_given_up_are_reported_as_lost_until_the_file_is_trunca
 
     let _open = lose("small/open").await;
     assert_close_reports(volume.clone(), "small/open").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_directory_is_not_published_with_a_dropped_file_that_did_not_fit() {
+    let cluster = with_quota().await;
+    let volume = open(&cluster).await;
+    volume.create_dir("small/new").await.unwrap();
+    let file = volume.create("small/new/large").await.unwrap();
+    file.append(noise(2 << 20, 1)).await.unwrap();
+    drop(file);
+    // The first attempt may be the one that flushes the file. The others find it rejected.
+    for from in ["small/new", "/small/new/", "./small/new"] {
+        let renamed = volume.rename(from, "small/done").await;
+        assert_eq!(kind(renamed), ErrorKind::QuotaExceeded);
+    }
+    volume.rename("small/probe", "small/other").await.unwrap();
+    volume.remove_file("small/new/large").await.unwrap();
+    let is_renamed = async || volume.rename("small/new", "small/done").await.is_ok();
+    eventually("the rename", is_renamed).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
+async fn a_loss_is_reported_until_the_truncation_has_committed() {
+    let cluster = with_quota().await;
+    let link = Relay::start(&cluster.nodes[0].address(), Duration::from_millis(100));
+    let mut settings = config(&cluster.token_file);
+    (settings.buffer_size, settings.flush_age) = (64 << 10, Duration::from_secs(60));
+    let url = format!("helio://{}/{VOLUME}", link.address());
+    let volume = Volume::open(&url, settings).await.unwrap();
+    let file = volume.create("small/lost").await.unwrap();
+    file.append(noise(1 << 20, 1)).await.unwrap();
+    let is_lost = async || kind(file.sync().await) == ErrorKind::DataLost;
+    eventually("the loss", is_lost).await;
+    // Once the old handle stops reporting the loss, the truncation needs the cluster no more.
+    let cut = async {
+        eventually("the end of the loss", async || file.sync().await.is_ok()).await;
+        link.cut();
+    };
+    let (replaced, ()) = tokio::join!(volume.create("small/lost"), cut);
+    replaced.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,7 @@ use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Content, Inode, Trouble};
+use crate::names::attr::OnLoss;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
 use crate::types::{Caller, Entry};
@@ -215,16 +216,10 @@ impl Kernel {
                 kill_suidgid: how.kill_suidgid,
                 ..AttrChange::default()
             };
-            // What was lost is not wanted any more.
-            let lost = inode.lock().trouble.take_if(|it| it.lost().is_some());
-            match self.names.set_attr(ino, change, caller).await {
-                Ok(entry) => data_seq = entry.attr.data_seq,
-                Err(error) => {
-                    let mut state = inode.lock();
-                    state.trouble = lost.or(state.trouble);
-                    return Err(error);
-                }
-            }
+            let emptied = self
+                .names
+                .set_attr_with(ino, change, caller, OnLoss::Forget);
+            data_seq = emptied.await?.attr.data_seq;
         }
         if !how.truncate {
             self.cx.coherence.ahead.lock().losses.opened(ino);

@@ -11,7 +11,8 @@
 //! thread may be waiting in the kernel for a lock that the lookup holds.
 //!
 //! A thread that takes one of these locks for the first time is not known as a rival yet, so it can
-//! make the first attempt fail. The kernel tries once more, and [`walks`] protects that attempt.
+//! make the first attempt fail. The kernel tries once more, and [`walks`] keeps that thread out of
+//! the way then. A series of new threads, such as `mv` in a loop, can still make both attempts fail.
 
 mod walks;
 
@@ -124,14 +125,17 @@ impl Moves {
         })
     }
 
-    /// `thread` waits for the reply to a lookup while the result lives.
-    pub(super) fn looking(&self, thread: u32) -> impl Drop + '_ {
-        let set = move |is_looking| {
+    /// `thread` waits for the reply to `op` while the result lives.
+    pub(crate) fn asking(&self, thread: u32, op: Op) -> Option<impl Drop + '_> {
+        let may_be_locked = matches!(op, Op::Lookup | Op::GetAttr | Op::GetXattr);
+        let set = move |is_waiting| {
             let walks = &mut self.state.lock().walks;
-            walks.set_looking(thread, is_looking, Instant::now());
+            walks.set_waiting(thread, is_waiting, Instant::now());
         };
-        set(true);
-        scopeguard::guard((), move |()| set(false))
+        (thread != 0 && may_be_locked).then(|| {
+            set(true);
+            scopeguard::guard((), move |()| set(false))
+        })
     }
 
     fn record(&self, thread: u32, directories: &[u64], phase: Phase) {
@@ -186,7 +190,7 @@ impl Moves {
             self.changed.notify_waiters();
         }
         let is_unlocked = matches!(op, Op::Open | Op::OpenDir | Op::Flush | Op::Fsync);
-        match is_unlocked {
+        match is_unlocked || matches!(op, Op::Read | Op::Write | Op::StatFs) {
             true => state.walks.end(thread),
             false => state.walks.step(thread, now),
         }

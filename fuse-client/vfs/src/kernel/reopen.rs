@@ -150,7 +150,6 @@ impl Kernel {
         parent: u64,
         name: &[u8],
     ) -> FsResult<Looked> {
-        let _looking = self.moves.looking(thread);
         let mut looked = match self.names.lookup(parent, name).await {
             Err(Errno::STALE) => return Err(self.absent(thread, parent)),
             looked => looked?,

@@ -24,6 +24,14 @@ pub use crate::types::{AttrChange, SetTime};
 /// Relative access times are updated when they are older than this, nanoseconds. Source: relatime in mount(8).
 const RELATIME_NANOS: i64 = 24 * 3600 * 1_000_000_000;
 
+/// What a change of the size or time does to a file whose unflushed data was lost.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnLoss {
+    Fail,
+    /// The file is being replaced. Other handles report the loss until that has succeeded.
+    Forget,
+}
+
 impl Names {
     pub(crate) async fn get_attr(&self, ino: u64) -> FsResult<Entry> {
         let generation = self.cx.generation();
@@ -73,11 +81,21 @@ impl Names {
         (!must_retry).then_some(v1::Attr { nlink: 0, ..attr })
     }
 
-    pub(crate) async fn set_attr(
+    pub(crate) fn set_attr(
         self: &Arc<Self>,
         ino: u64,
         change: AttrChange,
         caller: Caller,
+    ) -> impl Future<Output = FsResult<Entry>> {
+        self.set_attr_with(ino, change, caller, OnLoss::Fail)
+    }
+
+    pub(crate) async fn set_attr_with(
+        self: &Arc<Self>,
+        ino: u64,
+        change: AttrChange,
+        caller: Caller,
+        on_loss: OnLoss,
     ) -> FsResult<Entry> {
         self.cx.writable()?;
         let generation = self.cx.generation();
@@ -108,7 +126,7 @@ impl Names {
             Some(_) => Some(inode.staging.lock().await),
             None => None,
         };
-        if let Some(lost) = inode.lock().lost() {
+        if let (Some(lost), OnLoss::Fail) = (inode.lock().lost(), on_loss) {
             return Err(lost);
         }
         let (is_dirty, is_at_risk) = {
@@ -136,6 +154,9 @@ impl Names {
         let attr = changed.reply.attr.ok_or(Errno::IO)?;
         {
             let mut state = inode.lock();
+            if on_loss == OnLoss::Forget {
+                state.trouble.take_if(|it| it.lost().is_some());
+            }
             if let Some(size) = change.size {
                 state.pieces.cut(size..u64::MAX);
                 state.batches.cut_off(size);

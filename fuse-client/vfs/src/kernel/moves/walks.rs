@@ -20,19 +20,20 @@ const STEPS_MAX: u64 = 11;
 /// A second lookup of a moved directory by the same thread within this time counts as the retry.
 const RETRY_WITHIN: Duration = WAIT_MAX.saturating_mul(2);
 
+#[derive(Default)]
 struct Walk {
     /// Counts the thread's requests. It jumps by [`STEPS_MAX`] when a walk ends.
     steps: u64,
-    /// When the last request arrived or the last lookup was answered. `None` after a walk.
+    /// When the last request arrived or was answered. `None` after a walk.
     seen: Option<Instant>,
-    is_looking: bool,
-    /// The directory that the thread last tried to move, and when.
-    tried: Option<(u64, Instant)>,
+    is_waiting: bool,
+    /// The directories that this walk has tried to move, and when.
+    tried: Vec<(u64, Instant)>,
 }
 
 impl Walk {
     fn busy_until(&self, now: Instant) -> Option<Instant> {
-        let active = if self.is_looking { now } else { self.seen? };
+        let active = if self.is_waiting { now } else { self.seen? };
         Some(active + QUIET).filter(|until| now < *until)
     }
 }
@@ -56,12 +57,7 @@ impl Default for Walks {
 impl Walks {
     /// `thread` has sent a request that may hold a lock.
     pub(super) fn step(&mut self, thread: u32, now: Instant) {
-        let walk = self.0.get_or_insert_mut(thread, || Walk {
-            steps: 0,
-            seen: None,
-            is_looking: false,
-            tried: None,
-        });
+        let walk = self.0.get_or_insert_mut(thread, Walk::default);
         walk.steps += 1;
         walk.seen = Some(now);
     }
@@ -71,20 +67,22 @@ impl Walks {
         if let Some(walk) = self.0.peek_mut(&thread) {
             walk.steps += STEPS_MAX;
             walk.seen = None;
+            walk.tried.clear();
         }
     }
 
-    pub(super) fn set_looking(&mut self, thread: u32, is_looking: bool, now: Instant) {
-        if let Some(walk) = self.0.peek_mut(&thread) {
-            (walk.is_looking, walk.seen) = (is_looking, Some(now));
-        }
+    pub(super) fn set_waiting(&mut self, thread: u32, is_waiting: bool, now: Instant) {
+        let walk = self.0.get_or_insert_mut(thread, Walk::default);
+        (walk.is_waiting, walk.seen) = (is_waiting, Some(now));
     }
 
     /// Records that `mover` tries to move `directory`. Returns the threads to wait for.
     pub(super) fn suspects(&mut self, mover: u32, directory: u64, now: Instant) -> Vec<Suspect> {
-        let own = self.0.peek_mut(&mover);
-        let before = own.and_then(|it| it.tried.replace((directory, now)));
-        if !before.is_some_and(|(tried, at)| tried == directory && now < at + RETRY_WITHIN) {
+        let tried = &mut self.0.get_or_insert_mut(mover, Walk::default).tried;
+        tried.retain(|(_, at)| now < *at + RETRY_WITHIN);
+        let is_retry = tried.iter().any(|(before, _)| *before == directory);
+        tried.push((directory, now));
+        if !is_retry {
             return Vec::new();
         }
         self.0
@@ -117,10 +115,20 @@ mod tests {
         let (mut walks, now) = (Walks::default(), Instant::now());
         walks.step(MOVER, now);
         walks.step(OTHER, now);
-        walks.set_looking(OTHER, true, now);
+        walks.set_waiting(OTHER, true, now);
         assert!(walks.suspects(MOVER, 7, now).is_empty());
         let suspect = walks.suspects(MOVER, 7, now).pop().unwrap();
         (walks, suspect, now)
+    }
+
+    #[test]
+    fn a_retry_is_recognized_in_a_path_with_two_moved_directories_but_not_after_an_open() {
+        let (mut walks, _, now) = retry();
+        assert!(walks.suspects(MOVER, 8, now).is_empty());
+        assert_eq!(walks.suspects(MOVER, 7, now).len(), 1);
+        assert_eq!(walks.suspects(MOVER, 8, now).len(), 1);
+        walks.end(MOVER);
+        assert!(walks.suspects(MOVER, 8, now).is_empty());
     }
 
     #[test]
@@ -128,7 +136,7 @@ mod tests {
         let (mut walks, suspect, now) = retry();
         let answered = now + 10 * QUIET;
         assert!(walks.busy_until(&suspect, answered).is_some());
-        walks.set_looking(OTHER, false, answered);
+        walks.set_waiting(OTHER, false, answered);
         assert_eq!(walks.busy_until(&suspect, answered), Some(answered + QUIET));
         assert_eq!(walks.busy_until(&suspect, answered + QUIET), None);
     }
