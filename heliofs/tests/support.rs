@@ -100,6 +100,13 @@ pub fn noise(length: usize, seed: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
+/// `period` again and again. It is much cheaper than computing each byte.
+pub fn repeated(period: &[u8], length: usize) -> Vec<u8> {
+    let mut bytes = period.repeat(length.div_ceil(period.len().max(1)));
+    bytes.truncate(length);
+    bytes
+}
+
 /// The size of a soak or scale test: `short` in `make test`, and `long` in `make test-long`.
 pub fn short_or_long<T>(short: T, long: T) -> T {
     match std::env::var_os("HELIOFS_LONG") {
@@ -111,7 +118,7 @@ pub fn short_or_long<T>(short: T, long: T) -> T {
 /// If this environment variable is set, scratch directories stay.
 pub const KEEP_SCRATCH: &str = "HELIOFS_KEEP_SCRATCH";
 
-/// A new directory on disk, not in memory: nodes must really sync.
+/// A new directory in `TMPDIR`, which may be in memory. A test of what was synced needs a [`Disk`].
 pub fn scratch() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("heliofs-test-")

@@ -73,7 +73,7 @@ fn a_volume_from_format_to_destroy() {
     cluster
         .run(&["rmr", mount.join("tree").to_str().unwrap()])
         .success();
-    wait_for("the tree's end", Duration::from_secs(2), || {
+    wait_for("the tree's end", Duration::from_secs(10), || {
         (!mount.join("tree").exists()).then_some(())
     });
 
@@ -248,7 +248,7 @@ fn up_needs_nothing_and_keeps_what_was_written() {
         wait_for("the mount", Duration::from_secs(30), || {
             is_mounted(&point).then_some(())
         });
-        wait_for("its word", Duration::from_secs(5), || {
+        wait_for("its word", Duration::from_secs(30), || {
             process.log().contains("is mounted at").then_some(())
         });
         process
@@ -280,7 +280,7 @@ fn metrics_and_readiness_are_served() {
         run(Command::new("curl").args(["-s", "-f", &format!("http://{address}{path}")]))
     };
     assert!(get("/metrics").success().out.contains("heliofs_"));
-    wait_for("readiness", Duration::from_secs(5), || {
+    wait_for("readiness", Duration::from_secs(30), || {
         (get("/ready").code == 0).then_some(())
     });
     drop(mount);

@@ -530,7 +530,7 @@ async fn another_sessions_change_is_heard_of_and_the_lease_lives() {
     let begun = Instant::now();
     while !heard.names.lock().unwrap().contains("x") {
         assert!(
-            begun.elapsed() < Duration::from_secs(5),
+            begun.elapsed() < Duration::from_secs(20),
             "never told of `x`"
         );
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -538,16 +538,20 @@ async fn another_sessions_change_is_heard_of_and_the_lease_lives() {
     assert!(reader.last_invalidation_seq() >= reply.position.unwrap().seq);
     assert!(!reader.cacheable(reader.cache_ticket(), position));
     let begun = Instant::now();
-    while !reader.lease_valid() {
-        assert!(begun.elapsed() < Duration::from_secs(5), "no pong");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    for _ in 0..30 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    // An unbroken run of 1.5 s is longer than one lease. A stall of the machine may let the lease
+    // lapse, and then the count starts again.
+    let mut unbroken = 0;
+    while unbroken <= 30 {
         assert!(
-            reader.lease_valid(),
+            begun.elapsed() < Duration::from_secs(30),
             "a lease is kept alive while all is well"
         );
+        if reader.lease_valid() {
+            unbroken += 1;
+        } else {
+            unbroken = 0;
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let missing = SessionOptions {
         volume: "nothing".into(),

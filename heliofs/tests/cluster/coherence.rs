@@ -28,7 +28,7 @@ fn as_root_and_as_user(volume: &str) -> impl Iterator<Item = Two> {
     [0, 65534].into_iter().map(|user| two(volume, user))
 }
 
-/// How often a race is repeated: a fifth of `long` in `make test`.
+/// How often a race is repeated: a tenth of `long` in `make test`.
 fn turns(long: u64) -> u64 {
     support::short_or_long(long / 10, long)
 }
@@ -218,7 +218,13 @@ fn a_name_that_is_removed_and_made_anew_is_there_or_not_but_never_stale() {
                 });
             }
             let _end = SetAtEnd(&done);
-            for _ in 0..support::short_or_long(100, 500) {
+            // On a busy machine the readers may lose many races in a row.
+            let (turns, began) = (support::short_or_long(50, 500), Instant::now());
+            for turn in 0.. {
+                let has_met = opened.load(Ordering::Relaxed) > 0;
+                if turn >= turns && (has_met || began.elapsed() > Duration::from_secs(60)) {
+                    break;
+                }
                 File::create_new(&writer).unwrap();
                 fs::remove_file(&writer).unwrap();
             }

@@ -350,7 +350,9 @@ fn an_id_with_an_empty_disk_is_refused() {
         std::thread::sleep(Duration::from_millis(100));
     }
     // … says so once…
-    let log = cluster.nodes[victim].process.as_ref().unwrap().log();
+    let process = cluster.nodes[victim].process.as_ref().unwrap();
+    process.wait_for_line("is not the one that the cluster knows");
+    let log = process.log();
     let said = log.matches("is not the one that the cluster knows").count();
     assert_eq!(said, 1, "{log}");
     assert!(log.contains("raft add"), "{log}");

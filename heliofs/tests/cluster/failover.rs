@@ -154,7 +154,7 @@ fn an_open_unlinked_file_survives_a_leader_kill_and_is_reaped_after_its_close() 
     let mut mount = mount;
     let file = File::create_new(mount.join("second")).unwrap();
     fs::remove_file(mount.join("second")).unwrap();
-    wait_for("the orphan", Duration::from_secs(5), || {
+    wait_for("the orphan", Duration::from_secs(30), || {
         (inodes(&cluster) == before + 1).then_some(())
     });
     mount.process.kill();

@@ -108,7 +108,9 @@ fn the_node_that_is_left_goes_on_with_its_mounts_and_new_nodes() {
     let status = status.success().json();
     assert_eq!(status["leader"], cluster.nodes[left].id, "{status}");
     assert_eq!(status["nodes"].as_array().unwrap().len(), 1, "{status}");
-    let log = cluster.nodes[left].process.as_ref().unwrap().log();
+    let process = cluster.nodes[left].process.as_ref().unwrap();
+    process.wait_for_line("the cluster has left node");
+    let log = process.log();
     let said = log.matches("the cluster has left node").count();
     assert_eq!(said, 1, "it is said once:\n{log}");
 

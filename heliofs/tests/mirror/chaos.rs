@@ -32,12 +32,12 @@ const FILES: u64 = 12;
 
 /// A reader's pace: with caches it would fill the record with thousands of reads a second.
 fn read_pause() -> Duration {
-    Duration::from_millis(short_or_long(60, 1))
+    Duration::from_millis(short_or_long(20, 1))
 }
 
 /// The writer's pace. Every fault lasts long enough to meet several writes.
 fn write_pause() -> Duration {
-    Duration::from_millis(short_or_long(120, 0))
+    Duration::from_millis(short_or_long(50, 0))
 }
 
 /// The file that the `version`-th write of the history replaces.

@@ -300,7 +300,8 @@ fn a_planned_promotion_hands_the_marker_over_at_once() {
     let promoted = mirror.run(&["mirror", "promote", &far, "--json"]);
     let promoted = promoted.success().json();
     assert_eq!(promoted["fenced"], true, "{promoted}");
-    assert!(promoted["seconds"].as_f64().unwrap() < 5.0, "{promoted}");
+    // Waiting for the lease to end would take 10 s.
+    assert!(promoted["seconds"].as_f64().unwrap() < 8.0, "{promoted}");
     wait_for("a refusal", Duration::from_secs(30), || {
         refused(&here.path).then_some(())
     });
@@ -499,6 +500,10 @@ fn without_a_fence_store_each_divergent_change_is_exported_and_none_is_merged() 
         Clocked::start(&there.path, "new"),
     );
     std::thread::sleep(Duration::from_secs(2));
+    // A writer begins its seventh file when it is done with six.
+    wait_for("writes in both regions", Duration::from_secs(60), || {
+        (here.join("old-6").exists() && there.join("new-6").exists()).then_some(())
+    });
     let (one, two) = (one.stop(), two.stop());
     assert!(one.acknowledged.len() > 5 && two.acknowledged.len() > 5);
     link.heal();

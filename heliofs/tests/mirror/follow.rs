@@ -299,22 +299,22 @@ fn a_cut_link_shows_in_the_lag_and_costs_nothing_but_time() {
     wait_for_status(&mirror, "cut", "the first load", |status| {
         status["doing"] == "following"
     });
-    // An idle source is known to be idle.
-    let until = Instant::now() + Duration::from_secs(4);
-    while Instant::now() < until {
+    // An idle source is known to be idle. Otherwise the lag would be above the bound after this pause, and would only grow.
+    std::thread::sleep(Duration::from_secs(4));
+    wait_for("a small lag while idle", Duration::from_secs(10), || {
         let status = mirror_status(&mirror, "cut").unwrap();
-        assert!(status["lag_ms"].as_u64().unwrap() < 2500, "{status}");
-        // Each look starts a process.
-        std::thread::sleep(Duration::from_millis(200));
-    }
+        (status["lag_ms"].as_u64().unwrap() < 2500).then_some(())
+    });
     let load = Load::start(&mount.path, short_or_long(1, 2));
     load.wait_for_more(20, Duration::from_secs(30));
-    let cut_at = Instant::now();
     relay.cut();
-    let during = wait_for_status(&mirror, "cut", "noticing the cut", |status| {
-        status["doing"] == "cut-off"
+    let cut_at = Instant::now();
+    let (during, cut_for) = wait_for("noticing the cut", Duration::from_secs(60), || {
+        // The clock is read first, because the time that the answer takes to arrive is no part of the lag.
+        let cut_for = u64::try_from(cut_at.elapsed().as_millis()).unwrap();
+        let status = mirror_status(&mirror, "cut")?;
+        (status["doing"] == "cut-off").then_some((status, cut_for))
     });
-    let cut_for = u64::try_from(cut_at.elapsed().as_millis()).unwrap();
     let lag = during["lag_ms"].as_u64().unwrap();
     assert!(
         lag + 1500 >= cut_for,

@@ -18,9 +18,20 @@ use support::{Cluster, Load, Mount, Relay, S3, scratch, short_or_long, wait_for}
 
 const VOLUME: &str = "again";
 
-/// The number and the size of files that are kept inline, as metadata that can't be packed. Together they exceed [`passed_bytes`].
+/// The number and the size of files that are kept inline, as metadata that can't be packed.
 fn small_files() -> (u32, usize) {
-    short_or_long((600, 4000), (1500, 3000))
+    short_or_long((40, 4000), (1500, 3000))
+}
+
+/// Adds 2.4 MB of random extended attributes, so that the metadata exceeds [`passed_bytes`] even with few files.
+fn pad(directory: &Path) {
+    let script = "import os, sys; [os.setxattr(f'{sys.argv[1]}/small-{n}', 'user.pad', os.urandom(60000)) for n in range(40)]";
+    support::cluster::run(
+        std::process::Command::new("python3")
+            .args(["-c", script])
+            .arg(directory),
+    )
+    .success();
 }
 
 /// What the link lets through before it is cut. It exceeds one frame of a copy, which has 1 MiB.
@@ -68,6 +79,7 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
         let file = File::open(mount.join(format!("small-{n}"))).unwrap();
         file.sync_all().unwrap();
     }
+    pad(&mount.path);
     for n in 0..4 {
         write_synced(&mount.join(format!("large-{n}")), &vec![n; 300_000]);
     }

@@ -31,7 +31,7 @@ fn volume(name: &str, nodes: usize) -> Cluster {
 /// What a mount knows of directories that it has looked into before is corrected by what is pushed to it, which takes a moment on
 /// a busy machine.
 fn soon<T>(what: &str, mut look: impl FnMut() -> std::io::Result<T>) -> T {
-    wait_for(what, Duration::from_secs(2), || match look() {
+    wait_for(what, Duration::from_secs(10), || match look() {
         Ok(seen) => Some(seen),
         Err(error) => {
             assert_eq!(error.kind(), ErrorKind::NotFound, "{what}");

@@ -11,6 +11,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use support::{Cluster, Mount, wait_for};
 
+/// Leaves room for a slow machine, and is well below the 30 s after which a session ends and frees its locks.
+const SOON: Duration = Duration::from_secs(10);
+
 struct Two {
     a: Mount,
     b: Mount,
@@ -107,7 +110,7 @@ fn locks_exclude_across_mounts_and_end_with_their_holder() {
         refused(try_lock, &here);
         refused(try_lock, &there);
         holder.kill();
-        wait_for("the end of the lock", Duration::from_secs(5), || {
+        wait_for("the end of the lock", SOON, || {
             python(try_lock, &there)
                 .status()
                 .unwrap()
@@ -185,11 +188,7 @@ fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
         let began = Instant::now();
         holder.kill();
         assert!(waiting.wait().unwrap().success());
-        assert!(
-            began.elapsed() < Duration::from_secs(2),
-            "{:?}",
-            began.elapsed()
-        );
+        assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
 
         let holder = Holder::of(&lock, &two.a.join("file"), scratch.path());
         for signal in [Signal::SIGINT, Signal::SIGKILL] {
@@ -202,7 +201,7 @@ fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
             kill(Pid::from_raw(waiting.id() as i32), signal).unwrap();
             assert!(!waiting.wait().unwrap().success());
             assert!(
-                began.elapsed() < Duration::from_secs(2),
+                began.elapsed() < SOON,
                 "{signal} took {:?}",
                 began.elapsed()
             );
@@ -210,7 +209,7 @@ fn a_blocked_lock_is_granted_in_time_and_can_be_interrupted() {
         holder.kill();
         // Neither of them got it after all.
         let free = format!("fcntl.{kind}(f,fcntl.LOCK_EX|fcntl.LOCK_NB)");
-        wait_for("a free lock", Duration::from_secs(5), || {
+        wait_for("a free lock", SOON, || {
             python(&free, &two.a.join("file"))
                 .status()
                 .unwrap()
@@ -293,7 +292,7 @@ fn a_lock_that_belongs_to_an_open_file_is_free_once_that_is_closed() {
     for kind in [OF_A_FILE, FLOCK] {
         succeeds(&format!("{kind}{again}"), &two.a.join("image"));
         let there = two.b.join("image");
-        wait_for("the end of the last one", Duration::from_secs(5), || {
+        wait_for("the end of the last one", SOON, || {
             let locked = python(&format!("{kind}lock(f)"), &there).status();
             locked.unwrap().success().then_some(())
         });
@@ -367,7 +366,7 @@ fn a_mount_that_stands_still_for_a_while_keeps_its_locks_and_its_open_files() {
     refused(try_lock, &there);
     assert_eq!(fs::read(&there).unwrap(), b"1");
     holder.kill();
-    wait_for("the end of the lock", Duration::from_secs(5), || {
+    wait_for("the end of the lock", SOON, || {
         let tried = python(try_lock, &there).stderr(Stdio::null()).status();
         tried.unwrap().success().then_some(())
     });

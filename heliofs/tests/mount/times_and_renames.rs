@@ -138,7 +138,7 @@ fn a_file_that_was_renamed_over_can_still_be_used() {
         fs::write(renamer.join("new"), "new").unwrap();
         fs::rename(renamer.join("new"), renamer.join("old")).unwrap();
         assert_eq!(fs::read(mount.join("old")).unwrap(), b"new");
-        support::wait_for("nlink 0", Duration::from_secs(2), || {
+        support::wait_for("nlink 0", Duration::from_secs(10), || {
             (open.metadata().unwrap().nlink() == 0).then_some(())
         });
         assert_eq!(open.metadata().unwrap().size(), 50_000);
@@ -226,7 +226,7 @@ fn what_is_held_lives_on_without_a_name_also_if_it_is_no_file() {
         let removed = Instant::now();
         for (name, held) in &held {
             // For a second a path may lead there that another mount has changed.
-            support::wait_for(name, Duration::from_secs(5), || {
+            support::wait_for(name, Duration::from_secs(10), || {
                 let gone = held.metadata().ok()?.nlink() == 0;
                 (gone && removed.elapsed() > Duration::from_secs(1)).then_some(())
             });

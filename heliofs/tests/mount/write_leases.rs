@@ -20,7 +20,8 @@ const NEVER: &str = "60s";
 const SOON: Duration = Duration::from_secs(20);
 
 fn content(number: usize, length: usize) -> Vec<u8> {
-    (0..length).map(|at| (at * 7 + number * 31) as u8).collect()
+    let period: Vec<u8> = (0..256).map(|at| (at * 7 + number * 31) as u8).collect();
+    crate::support::repeated(&period, length)
 }
 
 fn objects(bucket: &Path) -> usize {

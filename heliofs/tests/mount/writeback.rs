@@ -25,9 +25,10 @@ const SOON: Duration = Duration::from_secs(60);
 const HELD: &[&str] = &["--writeback", "--upload-delay", "1h"];
 
 fn content(number: usize, length: usize) -> Vec<u8> {
-    (0..length)
+    let period: Vec<u8> = (0..length.min(1 << 16))
         .map(|at| (at * 7 + at / 256 + number * 31) as u8)
-        .collect()
+        .collect();
+    crate::support::repeated(&period, length)
 }
 
 struct Writeback {

@@ -78,12 +78,16 @@ fn a_corrupt_cache_file_is_replaced_from_the_bucket() {
         flip_a_bit_in_the_middle(path);
     }
 
-    let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
-    let mount = Mount::with_cache(&cluster, "cached", Some(&cache), &["--metrics", &address]);
-    // What lies in the cache is found in the background.
-    support::wait_for("the cache to be found", Duration::from_secs(20), || {
-        (support::metric(&address, "heliofs_blockstore_disk_cache_bytes") > 0).then_some(())
-    });
+    let mount_with_cache_found = || {
+        let address = format!("127.0.0.1:{}", support::free_ports(1)[0]);
+        let mount = Mount::with_cache(&cluster, "cached", Some(&cache), &["--metrics", &address]);
+        // What lies in the cache is found in the background.
+        support::wait_for("the cache to be found", Duration::from_secs(20), || {
+            (support::metric(&address, "heliofs_blockstore_disk_cache_bytes") > 0).then_some(())
+        });
+        (mount, address)
+    };
+    let (mount, address) = mount_with_cache_found();
     assert_eq!(fs::read(mount.join("file")).unwrap(), text);
     assert!(support::metric(&address, "heliofs_blockstore_corrupt_cache_files_total") > 0);
     assert!(mount.process.log().contains("corrupt cache file"));
@@ -92,7 +96,7 @@ fn a_corrupt_cache_file_is_replaced_from_the_bucket() {
     // Healed: the cache alone has it all.
     let object = object_of(&cluster, "cached", "/file");
     fs::remove_file(&object).unwrap();
-    let mount = Mount::with_cache(&cluster, "cached", Some(&cache), &[]);
+    let (mount, _) = mount_with_cache_found();
     assert_eq!(fs::read(mount.join("file")).unwrap(), text);
     mount.unmount();
 }

@@ -253,7 +253,8 @@ impl Shared {
             Fault::ShortBody => reads,
             Fault::WrongBytes => reads && !lists,
             Fault::LostAnswer => !reads && request.method != "HEAD",
-            Fault::StaleListing => lists,
+            // The first listing is the one that is repeated.
+            Fault::StaleListing => self.listings.lock().unwrap().contains_key(&request.target),
             Fault::NoConditions => request.head.to_lowercase().contains("\r\nif-"),
         };
         let hit = concerned && self.random.lock().unwrap().random_bool(rate);

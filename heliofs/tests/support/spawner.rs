@@ -131,10 +131,7 @@ pub fn exit_code(pid: Pid) -> i32 {
 
 /// Runs it to its end: exit code, standard output, standard error.
 pub fn run(command: &Command) -> (i32, Vec<u8>, Vec<u8>) {
-    // In memory, because tests run thousands of commands.
-    let scratch = tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .unwrap();
+    let scratch = tempfile::tempdir().unwrap();
     let (out, err) = (scratch.path().join("out"), scratch.path().join("err"));
     let line = format!(
         "{} >{} 2>{} </dev/null; echo $?",

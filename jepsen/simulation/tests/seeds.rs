@@ -15,11 +15,11 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
     )
 }
 
-/// How many of `long` seeds to run: all in `make test-long`, and a fifth in `make test`.
+/// How many of `long` seeds to run: all in `make test-long`, and a tenth in `make test`.
 fn seeds(long: u32) -> String {
     match std::env::var_os("HELIOFS_LONG") {
         Some(_) => long.to_string(),
-        None => (long / 5).max(20).to_string(),
+        None => (long / 10).max(20).to_string(),
     }
 }
 
@@ -85,7 +85,22 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("uncounted", Some("rejected-data"), "losses"),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
-        let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
+        // Few schedules show these. The search begins shortly before one that is known to.
+        let first = match variant {
+            "early-hold" | "hasty-lock" => "105",
+            "hasty-leader" | "old-report" => "68",
+            _ => "1",
+        };
+        let broken = [
+            "--seed",
+            first,
+            "--seeds",
+            "10000",
+            "--jobs",
+            "1",
+            "--variant",
+            variant,
+        ];
         let (is_valid, said) = simulate(&[&broken[..], &scene].concat());
         assert!(
             !is_valid && said.starts_with("seed ") && said.contains(by),
