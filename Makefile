@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -19,8 +19,11 @@ demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte
 demo-edge: ## A region without a bucket of its own, 100 ms away: its mounts find a group of proxies and share what they read
 	@scripts/demo-edge
 
-test: ## The whole test suite, as root; ONLY=mount::locks: the tests whose names contain that
+test: ## The test suite, as root; ONLY=mount::locks: the tests whose names contain that
 	@scripts/test $(ONLY)
+
+test-chaos: ## The runs of the fault injection harness that need the machine for themselves, such as the production profile; CI runs them
+	@scripts/test --chaos
 
 test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
 	@scripts/test --long

@@ -118,7 +118,7 @@ pub fn short_or_long<T>(short: T, long: T) -> T {
 /// If this environment variable is set, scratch directories stay.
 pub const KEEP_SCRATCH: &str = "HELIOFS_KEEP_SCRATCH";
 
-/// A new directory in `TMPDIR`, which may be in memory. A test of what was synced needs a [`Disk`].
+/// A new directory on disk, not in memory: nodes must really sync.
 pub fn scratch() -> tempfile::TempDir {
     tempfile::Builder::new()
         .prefix("heliofs-test-")
