@@ -15,7 +15,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed=HELIOFS_COMMIT");
     let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
     if !is_release {
-        // Tests start the program thousands of times, and relocating it is most of each start.
+        // Tests start the program thousands of times, and relocating it is a third of a start.
         // Releases stay position-independent, so that their addresses are randomized.
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
