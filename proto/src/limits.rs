@@ -34,6 +34,10 @@ pub const CORE_LEVEL_PRIVACY: u32 = 12;
 /// has returned is not rejected later.
 pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
 
+/// From this feature version on, directories are also delegated on volumes with a trash, quotas,
+/// ACLs or directory tokens, and small appends can be committed inline.
+pub const CORE_LEVEL_FAST_PATHS: u32 = 14;
+
 /// The reservation scope of data that was acknowledged while its volume had no limits.
 pub const SCOPE_UNLIMITED: u64 = 0;
 
