@@ -14,6 +14,7 @@ mod path_coherence;
 mod posix;
 mod publishing;
 mod quota;
+mod read_leases;
 mod safe_close;
 mod snapshot;
 mod syncfs;

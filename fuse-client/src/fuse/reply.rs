@@ -116,8 +116,11 @@ pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl
         Ok(Looked::Absent) if parent == INodeNo::ROOT.0 && name == access_log::NAME => {
             reply.entry(&Duration::ZERO, &access_log::attr(), GENERATION);
         }
-        // Not to be kept: see `coherence`.
-        Ok(Looked::Absent) => reply.error(fuser::Errno::ENOENT),
+        Ok(Looked::Absent) => match fs.kernel_side().missing_lifetime(parent, &name) {
+            Duration::ZERO => reply.error(fuser::Errno::ENOENT),
+            // Inode 0 is a negative entry.
+            lifetime => reply.entry(&lifetime, &file_attr(&v1::Attr::default()), GENERATION),
+        },
         Err(error) => reply.error(errno(error)),
     }
 }

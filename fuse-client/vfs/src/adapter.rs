@@ -1,5 +1,9 @@
 //! What the FUSE adapter needs beyond [`Fs`]. It is not a stable API.
 
+use std::time::Duration;
+
+use heliofs_proto::ids::Ino;
+
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::kernel::file::{OpenHow, Opened};
@@ -104,6 +108,11 @@ impl KernelSide<'_> {
     /// Keeps the data of an unnamed file that is about to be linked.
     pub fn prepare_link(self, ino: u64) -> FsResult<()> {
         self.0.kernel.prepare_link(ino)
+    }
+
+    /// How long the kernel may cache that `name` does not exist, which it is about to be told.
+    pub fn missing_lifetime(self, parent: u64, name: &[u8]) -> Duration {
+        self.0.cx.session.load().lend_missing(Ino(parent), name)
     }
 
     /// Records a reply and decides how long the kernel may cache it. Call it under the gate.

@@ -2,8 +2,8 @@
 //!
 //! **What a cached thing is worth.**
 //! - Attributes, pages and names that exist are used until the server says that they have changed.
-//! - That a name does not exist is known of directories that are this mount's alone. Elsewhere the server is asked each time: the
-//!   kernel can't be made to forget such an answer while it makes something in that directory.
+//! - That a name does not exist is known of directories that are this mount's alone, and under the session's read leases. The kernel
+//!   can't be made to forget such an answer while it makes something in that directory, so it may keep one only for a moment.
 //! - Who opens or locks a file gets the answer after the kernel has forgotten what was outdated when the answer was made
 //!   ([`Coherence::kernel_knows`]). So an open is followed by reads of what was closed before it, and a lock by appends at the end.
 //! - A length that others have changed makes the kernel drop the file's pages by itself, so that it comes never with an old last page.

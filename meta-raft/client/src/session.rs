@@ -5,7 +5,7 @@
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
-//! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `pulse` (pings): pure parts
+//! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `pulse` (pings): pure parts
 //!
 //! **Order.** Frames are taken in the order of the wire by one task. Of one frame, invalidations come before responses. A
 //! response that follows an invalidation on the wire is completed after [`Watcher::invalidated`] returned. The other way
@@ -23,6 +23,7 @@ pub mod locks;
 mod opens;
 pub(crate) mod outgoing;
 mod pulse;
+mod read_leases;
 mod state;
 #[cfg(test)]
 mod tests;

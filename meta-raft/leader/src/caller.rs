@@ -152,6 +152,7 @@ fn refuse_with(body: &Body, is_admin: bool, is_read_only: bool) -> Option<FsErro
         | Body::Stored(_)
         | Body::Unflushed(_)
         | Body::Reclaim(_)
+        | Body::ReturnReadLease(_)
         | Body::ReturnLease(_) => None,
     }
 }

@@ -176,7 +176,8 @@ impl Confined {
         }
         // For a while after it came back, a session is told of everything that changes. Of what is gone it has nothing that matters.
         invalidations.retain_mut(|message| {
-            let lies_inside = self.holds(message.ino);
+            // A lease was granted inside, and somebody may wait for it although the inode is gone.
+            let lies_inside = message.recalls_read_lease || self.holds(message.ino);
             self.show_ino(&mut message.ino);
             lies_inside
         });
@@ -211,6 +212,7 @@ impl Confined {
             write_lease: _,
             write_leases,
             registration: _,
+            read_lease: _,
             leased,
             body,
         } = response;
@@ -322,6 +324,7 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
             return Ok(Numbers::Of(lock.into_iter().collect()));
         }
         Body::Release(release) => return Ok(Numbers::Held(Some(&mut release.ino))),
+        Body::ReturnReadLease(returned) => return Ok(Numbers::Held(Some(&mut returned.ino))),
         Body::ReleaseLocks(release) => return Ok(Numbers::Held(Some(&mut release.ino))),
         Body::ReturnLease(returned) => {
             let lease = returned.lease.as_mut();

@@ -109,6 +109,18 @@ impl VolumeSessions {
         confirmed.await;
     }
 
+    /// Waits until no read under a lease can miss the commands up to `position`.
+    pub async fn read_leases_current(&self, position: Position) {
+        self.until_seen(position).await;
+        let (barrier, began) = {
+            let soft = self.soft();
+            (soft.read_leases.before_all(Instant::now()), soft.began())
+        };
+        // A mirror's records name no sessions, so those of an earlier leader are not known.
+        tokio::time::sleep_until((began + self.lease).into()).await;
+        barrier.passed().await;
+    }
+
     /// A session came back, with everything that it holds.
     pub fn returned(&self) {
         self.returned.notify_waiters();

@@ -128,6 +128,10 @@ impl Effects {
         Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
     }
 
+    pub(crate) fn inos(&self) -> impl Iterator<Item = u64> + Clone {
+        self.0.iter().map(|(ino, _)| *ino)
+    }
+
     fn entry(&mut self, ino: u64) -> &mut Effect {
         let found = self.0.iter().position(|(known, _)| *known == ino);
         let at = found.unwrap_or_else(|| {

@@ -4,7 +4,7 @@
 //! - what it is given: [`Records`] to read, a [`Node`] that commits, the [`Caller`] of a stream, and what was applied ([`observer`])
 //! - [`Leader`]: all of it; `attach`: a session begins or comes back; `stream`: its requests; [`outbox`]: what leaves on it
 //! - [`hub`]: all volumes' soft state, while this node leads; [`soft`]: one volume's
-//! - [`locks`], [`opens`], [`recalls`], [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
+//! - [`locks`], [`opens`], [`recalls`], `read_leases`, [`orphans`], [`interest`], [`grace`], [`chores`]: its parts, to which time is an argument
 //! - [`gather`]: gets in what mounts hold back
 //! - [`reads`]: answers from a view, and what they tell; `summary`: the one read that takes long
 //! - [`confined`]: what a token shows that opens one directory
@@ -30,6 +30,7 @@ pub mod observer;
 pub mod opens;
 pub mod orphans;
 pub mod outbox;
+mod read_leases;
 pub mod reads;
 pub mod recalls;
 mod records;

@@ -126,6 +126,7 @@ pub fn answer(
         | Body::Stored(_)
         | Body::Maintain(_)
         | Body::ReturnLease(_)
+        | Body::ReturnReadLease(_)
         | Body::Unflushed(_)
         | Body::Reclaim(_)
         | Body::Summary(_) => return Ok(None),

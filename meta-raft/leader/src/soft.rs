@@ -20,12 +20,14 @@ use crate::locks::{LockTable, Ticket};
 use crate::opens::Opens;
 use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
+use crate::read_leases::ReadLeases;
 use crate::recalls::Recalls;
 
 pub(crate) mod confirming;
 mod earlier;
 mod holders;
 mod holding;
+mod leasing;
 mod locking;
 mod opening;
 mod storing;
@@ -167,6 +169,9 @@ pub struct Soft {
     streams: HashMap<StreamId, (u64, Outbox)>,
     opens: Opens,
     pub(crate) recalls: Recalls,
+    pub(crate) read_leases: ReadLeases,
+    /// The last command that moved extents without changing their files.
+    relocated: Position,
     /// By inode.
     earlier: HashMap<u64, earlier::Lease>,
     /// The number of the last call to store everything, or to return it.
@@ -211,6 +216,8 @@ impl Soft {
             streams: HashMap::new(),
             opens: Opens::default(),
             recalls: Recalls::default(),
+            read_leases: ReadLeases::new(inodes_told_max),
+            relocated: Position::START,
             earlier: HashMap::new(),
             calls: 0,
             stopped: false,
@@ -324,7 +331,8 @@ impl Soft {
     /// A resumed session reports what it has open and locked, and hears again what it is to return. Locks that conflict with others' are lost: somebody got them
     /// after this session's time was over.
     pub fn reassert(&mut self, session: u64, opens: &[u64], locks: &[v1::Lock]) -> Wake {
-        let freed = self.opens.reassert(session, opens);
+        let mut freed = self.opens.reassert(session, opens);
+        freed.extend(self.read_leases.forget(session));
         self.forget_earlier(session);
         self.recall_again(session);
         // What it does not name it does not hold: an unlock may have been lost with the stream.
@@ -342,6 +350,11 @@ impl Soft {
     pub fn settle(&mut self, session: u64, now: Instant) -> Wake {
         self.resting |= self.grace.settle(session, now);
         self.end_grace(now)
+    }
+
+    /// When this state was made.
+    pub(crate) fn began(&self) -> Instant {
+        self.grace.began()
     }
 
     /// See [`Grace::caches_until`].
@@ -362,6 +375,7 @@ impl Soft {
     pub fn look(&mut self, now: Instant) -> Wake {
         self.interest
             .tick(now.saturating_duration_since(self.grace.began()));
+        self.read_leases.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
             self.resting = false;
@@ -461,7 +475,8 @@ impl Soft {
         self.compaction.end_session(session);
         self.forget_earlier(session);
         self.recalls.end_session(session);
-        let freed = self.opens.end_session(session);
+        let mut freed = self.opens.end_session(session);
+        freed.extend(self.read_leases.forget(session));
         let wake = self.freed(&freed);
         wake.and(self.settle(session, now))
     }

@@ -4,8 +4,9 @@
 //! round and are answered from one view. What is under way is bounded; beyond it no further frame is read.
 
 mod holds;
-mod mutation;
+pub(crate) mod mutation;
 mod reclaim;
+mod reveal;
 mod round;
 mod subtree;
 
@@ -20,7 +21,7 @@ use heliofs_proto::ids::ALL_HOLDS;
 use heliofs_proto::v1::{self, FsError, request::Body};
 use parking_lot::MutexGuard;
 
-use self::round::{Read, Round};
+use self::round::{Read, Round, Wishes};
 use crate::chores::Chore;
 use crate::confined::Confined;
 use crate::hub::VolumeSessions;
@@ -77,8 +78,8 @@ enum Done {
     Abandoned,
 }
 
-/// Requests that have not begun, and whether each accepts unflushed attributes.
-type Backlog = VecDeque<(v1::Request, bool)>;
+/// Requests that have not begun.
+type Backlog = VecDeque<(v1::Request, Wishes)>;
 
 /// What is under way.
 #[derive(Default)]
@@ -173,9 +174,13 @@ impl SessionStream {
         }
         self.outbox.confirmed(&frame.confirmed);
         let accepting = BTreeSet::from_iter(frame.accepts_unflushed);
+        let leasing = BTreeSet::from_iter(frame.wants_read_lease);
         for request in frame.requests {
-            let accepts_unflushed = accepting.contains(&request.id);
-            backlog.push_back((request, accepts_unflushed));
+            let wishes = Wishes {
+                accepts_unflushed: accepting.contains(&request.id),
+                wants_read_lease: leasing.contains(&request.id),
+            };
+            backlog.push_back((request, wishes));
         }
         if frame.ping != 0 {
             let round = Round {
@@ -190,7 +195,7 @@ impl SessionStream {
     fn admit(self: &Arc<Self>, backlog: &mut Backlog, work: &mut Work) {
         let mut round = Round::default();
         while work.weight + round.weight < IN_FLIGHT_MAX
-            && let Some((request, accepts_unflushed)) = backlog.pop_front()
+            && let Some((request, wishes)) = backlog.pop_front()
         {
             let Some(mut body) = request.body else {
                 // From a newer client; the version check of Hello lets only compatible ones in.
@@ -220,6 +225,12 @@ impl SessionStream {
                     let lease = returned.lease.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {
                         soft.return_lease(self.session, lease);
+                    }
+                }
+                Body::ReturnReadLease(returned) => {
+                    if let Some(mut soft) = self.soft() {
+                        let wake = soft.return_read_lease(self.session, returned.ino);
+                        self.wake(wake);
                     }
                 }
                 Body::Unflushed(report) => {
@@ -267,9 +278,7 @@ impl SessionStream {
                         None => continue,
                     };
                     match registered {
-                        Ok(opened) => {
-                            round.add(id, Body::Open(open), Some(opened), accepts_unflushed)
-                        }
+                        Ok(opened) => round.add(id, Body::Open(open), Some(opened), wishes),
                         Err(error) => self.respond(id, refusal(error)),
                     }
                 }
@@ -289,7 +298,7 @@ impl SessionStream {
                 | Body::StatFs(_)
                 | Body::Walk(_)
                 | Body::Find(_)
-                | Body::ListKeys(_)) => round.add(id, body, None, accepts_unflushed),
+                | Body::ListKeys(_)) => round.add(id, body, None, wishes),
             }
         }
         if !round.reads.is_empty() || !round.confirmed.is_empty() {
@@ -434,6 +443,7 @@ fn weight(body: &Body) -> usize {
         | Body::Stored(_)
         | Body::Unflushed(_)
         | Body::Reclaim(_)
+        | Body::ReturnReadLease(_)
         | Body::ReturnLease(_) => 1,
     }
 }

@@ -157,7 +157,14 @@ impl Kernel {
         self.outbox.settled(&[ino]).await?;
         let generation = self.cx.generation();
         let session = self.cx.session();
-        let (opened, at) = session.open(Ino(ino), OPEN_EXTENTS, write).await?;
+        let (opened, at) = if write {
+            session.open(Ino(ino), OPEN_EXTENTS, true).await?
+        } else if let Some(leased) = session.open_leased(Ino(ino)) {
+            self.cx.metrics.cache_hits.inc();
+            leased
+        } else {
+            session.open_and_lease(Ino(ino), OPEN_EXTENTS).await?
+        };
         let open = self.open_of(ino);
         let attr = opened.attr.ok_or(Errno::IO)?;
         self.cx.saw(generation, &attr, at);

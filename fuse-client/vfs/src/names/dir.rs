@@ -137,7 +137,8 @@ impl Names {
             // Nothing of the buffer could be used.
             let last = next.checked_sub(1);
             let from = last.map_or(listing.before, |last| listing.buffer[last].cookie);
-            self.fetch(&handle, &mut listing, from, plus).await?;
+            self.fetch(&handle, &mut listing, from, (plus, fetches == 0))
+                .await?;
             fetches += 1;
             next = 0;
         }
@@ -181,29 +182,27 @@ impl Names {
         handle: &DirHandle,
         listing: &mut Listing,
         from: u64,
-        plus: bool,
+        (plus, may_reuse): (bool, bool),
     ) -> FsResult<()> {
         self.outbox.settled(&[handle.ino]).await?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
         handle.changes.lock().forgotten = false;
         let (ino, entries) = (Ino(handle.ino), listing.page_entries);
-        let question = |it: Session| async move { it.read_dir(ino, from, entries, plus).await };
-        let (mut page, at) = match self.cx.ask(question).await {
-            // It was removed while it is open.
-            Err(ClientError::Verdict(FsError::Stale)) if self.nameless(handle.ino).is_some() => {
-                let page = v1::DirPage {
-                    end: true,
-                    ..v1::DirPage::default()
-                };
-                (page, Position::START)
+        // A leased page that turned out to be outdated would be so again.
+        let leased = may_reuse.then(|| self.leased_page(ino, (from, entries), plus));
+        let (page, at) = match leased.flatten() {
+            Some(leased) => {
+                // Its names may have left the cache, which this would declare complete.
+                listing.whole = None;
+                leased
             }
-            asked => asked?,
+            None => {
+                let (page, at) = self.ask_for_page(ino, (from, entries), plus).await?;
+                self.cx.keep_page(generation, handle.ino, &page, at);
+                (page, at)
+            }
         };
-        if plus {
-            self.ask_writers(&mut page).await?;
-        }
-        self.cx.keep_page(generation, handle.ino, &page, at);
         handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
         listing.buffer = page.entries.into();
@@ -218,6 +217,54 @@ impl Names {
             cache.listed(generation, handle.ino, began);
         }
         Ok(())
+    }
+
+    /// A page under the directory's read lease, with cached attributes if it has all of them.
+    fn leased_page(
+        &self,
+        ino: Ino,
+        (after, entries): (u64, u32),
+        plus: bool,
+    ) -> Option<(v1::DirPage, Position)> {
+        let (mut page, mut at) = self.cx.session.load().list_leased(ino, after, entries)?;
+        if plus {
+            let cache = &self.cx.coherence.cache;
+            // The position is fixed first, so that an attribute which is invalidated after it was
+            // read here is older than the page.
+            for entry in &page.entries {
+                at = at.max(cache.attr(entry.ino)?.1);
+            }
+            for entry in &mut page.entries {
+                entry.attr = Some(cache.attr(entry.ino)?.0);
+            }
+        }
+        self.cx.metrics.cache_hits.inc();
+        Some((page, at))
+    }
+
+    async fn ask_for_page(
+        &self,
+        ino: Ino,
+        (after, entries): (u64, u32),
+        plus: bool,
+    ) -> FsResult<(v1::DirPage, Position)> {
+        let question =
+            |it: Session| async move { it.list_and_lease(ino, after, entries, plus).await };
+        let (mut page, at) = match self.cx.ask(question).await {
+            // It was removed while it is open.
+            Err(ClientError::Verdict(FsError::Stale)) if self.nameless(ino.0).is_some() => {
+                let page = v1::DirPage {
+                    end: true,
+                    ..v1::DirPage::default()
+                };
+                (page, Position::START)
+            }
+            asked => asked?,
+        };
+        if plus {
+            self.ask_writers(&mut page).await?;
+        }
+        Ok((page, at))
     }
 
     /// A page has no attributes of files that another mount holds back data of: asking for one makes it come forth. Those of files that

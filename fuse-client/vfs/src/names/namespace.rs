@@ -52,6 +52,7 @@ impl Names {
             Some((Some((ino, None)), _)) => return Ok(Looked::Found(self.get_attr(ino).await?)),
             None => self.outbox.settled(&[parent]).await?,
         }
+        let mut is_missed_again = false;
         if self.cx.trusted() {
             // Before the look: what has changed up to there is known to the cache by now.
             let before = self.cx.coherence.ahead.lock().at();
@@ -68,18 +69,29 @@ impl Names {
                     };
                     return Ok(Looked::Found(self.cx.entry(attr, at, generation)));
                 }
+                _ if self.cx.session.load().is_missing(Ino(parent), name) => {
+                    self.cx.metrics.cache_hits.inc();
+                    return Ok(Looked::Absent);
+                }
                 Found::Unknown {
                     prefetch: Some(after),
                 } => self.prefetch(parent, after),
-                // Another mount may have made it, and nobody waits until we know.
-                Found::Absent(_) | Found::Unknown { prefetch: None } => {}
+                // Without a read lease, another mount that has made it does not wait until we know.
+                Found::Absent(_) => is_missed_again = true,
+                Found::Unknown { prefetch: None } => {}
             }
         }
         self.cx.metrics.cache_misses.inc();
         let name = Bytes::copy_from_slice(name);
         let found = self.cx.ask(|session| {
             let name = name.clone();
-            async move { session.try_lookup(Ino(parent), name).await }
+            async move {
+                // The first miss of a name is usually followed by its creation.
+                match is_missed_again {
+                    true => session.lookup_and_lease(Ino(parent), name).await,
+                    false => session.try_lookup(Ino(parent), name).await,
+                }
+            }
         });
         let (attr, at) = match found.await {
             // Nothing is in a directory that was removed while a program works there.
@@ -104,7 +116,7 @@ impl Names {
             let cache = &names.cx.coherence.cache;
             let generation = cache.generation();
             let session = names.cx.session();
-            let page = session.read_dir(Ino(parent), after, PREFETCH_ENTRIES, true);
+            let page = session.list_and_lease(Ino(parent), after, PREFETCH_ENTRIES, true);
             let next = match page.await {
                 Ok((page, at)) => {
                     names.cx.keep_page(generation, parent, &page, at);

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::Session;
 use super::opens::Ticket;
+use super::state::Wish;
 use crate::error::ClientError;
 
 /// The answer has a body of another kind than the question asks for.
@@ -83,7 +84,11 @@ impl Session {
     ///
     /// Errors: `Unavailable` past the deadline, `SessionGone`.
     pub async fn call(&self, body: Body) -> Result<v1::Response, ClientError> {
-        let (_, answer) = self.shared().submit(body)?;
+        self.call_with(body, Wish::Nothing).await
+    }
+
+    async fn call_with(&self, body: Body, wish: Wish) -> Result<v1::Response, ClientError> {
+        let answer = self.shared().submit_read((body, wish))?;
         self.shared().wait(answer).await
     }
 
@@ -138,11 +143,20 @@ impl Session {
         parent: Ino,
         name: Bytes,
     ) -> Result<(Option<v1::Attr>, Position), ClientError> {
+        self.lookup_with(parent, name, Wish::Nothing).await
+    }
+
+    pub(super) async fn lookup_with(
+        &self,
+        parent: Ino,
+        name: Bytes,
+        wish: Wish,
+    ) -> Result<(Option<v1::Attr>, Position), ClientError> {
         let body = Body::Lookup(v1::Lookup {
             parent: parent.0,
             name,
         });
-        let response = self.call(body).await?;
+        let response = self.call_with(body, wish).await?;
         if response.error() == FsError::NotFound {
             return Ok((None, position_of(&response)));
         }
@@ -165,6 +179,16 @@ impl Session {
         extents_max: u32,
         write: bool,
     ) -> Result<(v1::Opened, Position), ClientError> {
+        self.open_with(ino, extents_max, write, Wish::Nothing).await
+    }
+
+    pub(super) async fn open_with(
+        &self,
+        ino: Ino,
+        extents_max: u32,
+        write: bool,
+        wish: Wish,
+    ) -> Result<(v1::Opened, Position), ClientError> {
         let open = v1::Open {
             ino: ino.0,
             extents_max,
@@ -177,7 +201,7 @@ impl Session {
                 session: self,
                 ino: Some(ino),
             };
-            let (ticket, answer) = self.shared().submit_open(open)?;
+            let (ticket, answer) = self.shared().submit_open((open, wish))?;
             let opened = match ticket {
                 Ticket::Open => {
                     let response = settle(self.shared().wait(answer).await?)?;
@@ -318,6 +342,17 @@ impl Session {
         entries_max: u32,
         plus: bool,
     ) -> Result<(v1::DirPage, Position), ClientError> {
+        self.read_dir_with(ino, (after, entries_max), plus, Wish::Nothing)
+            .await
+    }
+
+    pub(super) async fn read_dir_with(
+        &self,
+        ino: Ino,
+        (after, entries_max): (u64, u32),
+        plus: bool,
+        wish: Wish,
+    ) -> Result<(v1::DirPage, Position), ClientError> {
         let body = Body::ReadDir(v1::ReadDir {
             ino: ino.0,
             after,
@@ -325,7 +360,11 @@ impl Session {
             plus,
             hold: false,
         });
-        expect_body!(self.read(body).await?, DirPage, "read_dir")
+        expect_body!(
+            settle(self.call_with(body, wish).await?)?,
+            DirPage,
+            "read_dir"
+        )
     }
 
     /// As [`Session::read_dir`] with attributes, for who wants the directory's write lease: it comes with the first page, and covers

@@ -35,6 +35,7 @@ fn look(shared: &Shared) {
     // is merely busy has had time for one more round.
     let silent = state.silent(lease * 3 / 2, now);
     let completions = state.expire(shared.options.op_deadline, Instant::now());
+    state.tend_read_leases(Instant::now());
     state.ping_if_due(lease / 3, now);
     wake(state);
     for (caller, outcome) in completions {

@@ -19,7 +19,7 @@ use super::holder::{HolderNotice, real_recalls};
 use super::lease::Lease;
 use super::opens::Ticket;
 use super::outgoing::Outgoing;
-use super::state::{AnswerReceiver, State};
+use super::state::{AnswerReceiver, State, Wish};
 use super::{Event, Recalled, SessionOptions};
 use crate::cluster::{Answer, Cluster, REFUSED_KEY, root_cause};
 use crate::dial::race;
@@ -137,10 +137,19 @@ impl Shared {
         Ok((id, answer))
     }
 
+    /// As [`Self::submit`] for a read.
+    pub(super) fn submit_read(&self, read: (Body, Wish)) -> Result<AnswerReceiver, ClientError> {
+        let (caller, answer) = oneshot::channel();
+        let mut state = self.state.lock();
+        state.submit_read(read, caller, Instant::now())?;
+        wake(state);
+        Ok(answer)
+    }
+
     /// Counts an open, and queues what its caller needs.
     pub(super) fn submit_open(
         &self,
-        open: v1::Open,
+        open: (v1::Open, Wish),
     ) -> Result<(Ticket, AnswerReceiver), ClientError> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.state.lock();
@@ -342,6 +351,14 @@ impl Shared {
         if invalidation.confirm != 0 {
             return self.confirm(&invalidation);
         }
+        let mut state = self.state.lock();
+        if invalidation.recalls_read_lease {
+            state.read_lease_recalled(invalidation.ino, Instant::now());
+            return wake(state);
+        }
+        // Even if nothing has changed, the leader will not report the next change of an open file.
+        state.read_leases.forget(invalidation.ino);
+        drop(state);
         let seq = invalidation.position.map_or(0, |position| position.seq);
         // Before the watcher hears of it: see `Session::cacheable`.
         self.invalidated_seq.fetch_max(seq, Ordering::AcqRel);
@@ -479,6 +496,10 @@ impl Driver {
             self.shared.lease.revoke();
             self.shared.check_lease(BootInstant::now());
             self.shared.emit(Event::Disconnected);
+            let lent_until = self.shared.state.lock().read_leases.lent_until();
+            if let Some(until) = lent_until {
+                tokio::time::sleep_until(until.into()).await;
+            }
             attached = match self.resume(&peer).await {
                 Ok(resumed) => resumed,
                 Err(Stop::Gone(reason)) => return self.shared.end(&reason),

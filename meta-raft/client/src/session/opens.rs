@@ -1,7 +1,7 @@
 //! The inodes that a session has open. The server knows of each at most once, however often it is open here.
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -62,6 +62,8 @@ pub(super) struct Opens {
     inodes: HashMap<u64, OpenInode>,
     /// Those that were opened without a word to the server, and since when.
     untold: HashMap<u64, Instant>,
+    /// Those that only a read lease protects from being deleted, and since when.
+    leased: HashMap<u64, Instant>,
 }
 
 impl Opens {
@@ -82,6 +84,47 @@ impl Opens {
     pub(super) fn add_untold(&mut self, ino: u64, now: Instant) {
         self.inodes.entry(ino).or_default().count += 1;
         self.untold.entry(ino).or_insert(now);
+    }
+
+    /// One more open under a read lease, unless the server is being told of the inode anyway.
+    pub(super) fn add_leased(&mut self, ino: u64, now: Instant) -> bool {
+        let is_opening = self.inodes.get(&ino).is_some_and(|it| it.opening.is_some());
+        if is_opening || self.untold.contains_key(&ino) {
+            return false;
+        }
+        let open = self.inodes.entry(ino).or_default();
+        open.count += 1;
+        if !open.registered {
+            self.leased.entry(ino).or_insert(now);
+        }
+        true
+    }
+
+    /// Whether the inode was opened without a word to the server. It may have lost its name since.
+    pub(super) fn is_unreported(&self, ino: u64) -> bool {
+        self.untold.contains_key(&ino) || self.leased.contains_key(&ino)
+    }
+
+    /// What it takes for the server to keep the inode without its read lease.
+    pub(super) fn without_lease(&self, ino: u64) -> Need {
+        let is_opening = self.inodes.get(&ino).is_some_and(|it| it.opening.is_some());
+        match self.leased.contains_key(&ino) && !is_opening {
+            true => Need::Register,
+            false => Need::Nothing,
+        }
+    }
+
+    /// The inodes that have been open under a read lease for at least `age`.
+    pub(super) fn leased_for(&self, age: Duration, now: Instant) -> Vec<u64> {
+        let old = self.leased.iter().filter(|(_, since)| **since + age <= now);
+        old.map(|(ino, _)| *ino).collect()
+    }
+
+    /// The stream has ended, so the next hello registers what is open under a read lease.
+    pub(super) fn broke(&mut self) {
+        for (ino, _) in self.leased.drain() {
+            self.inodes.entry(ino).and_modify(|it| it.registered = true);
+        }
     }
 
     /// What the server has yet to hear of, and since when.
@@ -118,15 +161,17 @@ impl Opens {
 
     /// Request `id` to register the inode was answered, with the registration's number, or given up (`!ok`).
     pub(super) fn opened(&mut self, ino: u64, id: u64, ok: bool, number: u64) -> Need {
+        let is_unreported = self.is_unreported(ino);
         match self.inodes.get_mut(&ino) {
             Some(open) if open.is_opening(id) => {
+                self.leased.remove(&ino);
                 open.opening = None;
                 open.registered = ok;
                 open.number = open.number.max(number);
                 Need::Nothing
             }
             // It was closed, and opened again without a request: the release is to come.
-            Some(open) if open.opening.is_none() && self.untold.contains_key(&ino) => {
+            Some(open) if open.opening.is_none() && is_unreported => {
                 open.registered |= ok;
                 open.number = open.number.max(number);
                 Need::Nothing
@@ -180,13 +225,14 @@ impl Opens {
         if open.count == 0 {
             let (number, registered) = (open.number, open.registered);
             self.inodes.remove(&ino);
-            if self.untold.remove(&ino).is_some() && !registered && number == 0 {
+            let (untold, leased) = (self.untold.remove(&ino), self.leased.remove(&ino));
+            if untold.or(leased).is_some() && !registered && number == 0 {
                 return Need::Forget;
             }
             // If another registration is on its way, the server keeps that, and its answer finds no count and asks for another
             // release.
             Need::Release(number)
-        } else if open.registered || open.opening.is_some() || self.untold.contains_key(&ino) {
+        } else if open.registered || open.opening.is_some() || self.is_unreported(ino) {
             Need::Nothing
         } else {
             // The open that was to register the inode failed, and with it what a create had registered meanwhile.
@@ -256,6 +302,27 @@ mod tests {
         opens.add_untold(7, now);
         assert_eq!(opens.opened(7, 1, true, 3), Need::Nothing);
         assert_eq!(opens.release(7), Need::Release(3));
+    }
+
+    #[test]
+    fn the_server_hears_of_a_leased_open_only_when_the_lease_ends() {
+        let (mut opens, now) = (Opens::default(), Instant::now());
+        for ino in [7, 8, 9] {
+            assert!(opens.add_leased(ino, now));
+        }
+        assert_eq!(opens.release(7), Need::Forget);
+        assert_eq!(opens.without_lease(7), Need::Nothing);
+
+        assert_eq!(opens.without_lease(8), Need::Register);
+        opens.opening(8, 1);
+        assert_eq!(opens.without_lease(8), Need::Nothing);
+        opens.opened(8, 1, true, 3);
+        assert_eq!(opens.leased_for(Duration::ZERO, now), [9]);
+
+        opens.broke();
+        assert_eq!(opens.registered(), [8, 9]);
+        assert_eq!(opens.release(8), Need::Release(3));
+        assert_eq!(opens.release(9), Need::Release(0));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 mod answers;
 mod frames;
+mod leases;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use super::holds::{COVERED, Hold, Holds};
 use super::locks::HeldLocks;
 use super::opens::{Need, Opens, Ticket};
 use super::pulse::Pulse;
+use super::read_leases::ReadLeases;
 use super::window::Window;
 use super::{Recalled, SessionOptions};
 use crate::error::ClientError;
@@ -50,9 +52,17 @@ enum Phase {
     Gone(String),
 }
 
+/// What a read asks for besides its answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Wish {
+    Nothing,
+    ReadLease,
+}
+
 /// An unanswered request.
 struct Pending {
     body: Body,
+    wish: Wish,
     /// `None`: nobody waits (any more), but the answer matters.
     caller: Option<oneshot::Sender<Outcome>>,
     submitted: Instant,
@@ -106,6 +116,7 @@ enum Out {
     /// An inode, and the registration's number.
     Release(u64, u64),
     ReturnLease(Recalled),
+    ReturnReadLease(u64),
     Cancel(u64),
 }
 
@@ -135,6 +146,7 @@ pub(super) struct State {
     window: Window,
     pub(super) opens: Opens,
     pub(super) holds: Holds,
+    pub(super) read_leases: ReadLeases,
     /// See `Watcher::accepts_unflushed`.
     pub(super) accepts_unflushed: bool,
     /// See `Session::set_reopening`.
@@ -170,6 +182,7 @@ impl State {
             window: Window::new(IN_FLIGHT_MAX),
             opens: Opens::default(),
             holds: Holds::default(),
+            read_leases: ReadLeases::default(),
             accepts_unflushed: false,
             is_reopening: false,
             locks: HeldLocks::default(),
@@ -215,6 +228,7 @@ impl State {
         let bounded = caller.is_some() && !matches!(&body, Body::Lock(lock) if lock.wait);
         let pending = Pending {
             body,
+            wish: Wish::Nothing,
             caller,
             submitted: now,
             bounded,
@@ -299,7 +313,7 @@ impl State {
     /// Counts an open and queues what its caller needs. [`State::release`] takes the count back, also after a failure.
     pub(super) fn submit_open(
         &mut self,
-        mut open: v1::Open,
+        (mut open, wish): (v1::Open, Wish),
         caller: oneshot::Sender<Outcome>,
         now: Instant,
     ) -> Result<Ticket, ClientError> {
@@ -307,9 +321,9 @@ impl State {
         let ticket = self.opens.add(ino);
         match ticket {
             Ticket::Open => {
-                open.was_open = self.opens.untold().contains_key(&ino);
+                open.was_open = self.opens.is_unreported(ino);
                 open.write |= self.holds.get(ino) == Some(Hold::COVERED);
-                let id = self.submit(Body::Open(open), Some(caller), now)?;
+                let id = self.submit_read((Body::Open(open), wish), caller, now)?;
                 self.opens.opening(ino, id);
             }
             Ticket::Read => {
@@ -319,7 +333,7 @@ impl State {
                     length: u64::MAX,
                     extents_max,
                 });
-                self.submit(body, Some(caller), now)?;
+                self.submit_read((body, wish), caller, now)?;
             }
             Ticket::Wait => self.opens.wait(ino, caller),
         }
@@ -406,6 +420,7 @@ impl State {
             Need::Register => {
                 let body = Body::Open(v1::Open {
                     ino,
+                    was_open: self.opens.is_unreported(ino),
                     ..v1::Open::default()
                 });
                 // Fails only when the session is over, and the registration with it.
@@ -604,6 +619,8 @@ impl State {
     pub(super) fn broke(&mut self) {
         if let Phase::Attached(_) | Phase::Leaving(_) = self.phase {
             self.phase = Phase::Broken;
+            self.read_leases.clear();
+            self.opens.broke();
             self.pending.retain(|_, pending| !pending.restores);
             self.outbox.retain(Out::outlives_stream);
             self.pulse.end();
@@ -635,6 +652,7 @@ impl State {
         self.outbox.clear();
         self.stalled.clear();
         self.opens.clear();
+        self.read_leases.clear();
         self.holds = Holds::default();
         self.locks = self.surely_locked();
         let gone = ClientError::SessionGone(reason.to_owned());

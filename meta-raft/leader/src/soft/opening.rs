@@ -44,7 +44,9 @@ impl Soft {
             && self.grace.may_reap(now)
             && let Some(ino) = self.orphans.pop()
         {
-            if self.opens.begin_reap(ino) {
+            // A reader says whether it has the file open when it returns its lease.
+            self.recall_read_leases(ino, now);
+            if !self.read_leases.is_recalled(ino) && self.opens.begin_reap(ino) {
                 free.push(ino);
             } else {
                 self.orphans.hold(ino);

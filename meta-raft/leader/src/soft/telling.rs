@@ -12,6 +12,7 @@ use crate::Pinned;
 use crate::interest::{Effects, StreamId, Told, everything};
 use crate::observer::AppliedItem;
 use crate::outbox::{Outbox, Outgoing};
+use crate::read_leases::Reader;
 use crate::reads;
 
 impl Soft {
@@ -41,6 +42,8 @@ impl Soft {
                 effects
             }
         };
+        self.outdate_read_leases(applied, &effects, now);
+        let send = invalidator(&self.streams, position);
         if self.recent.len() >= RECENT_MAX {
             self.recent.pop_front();
         }
@@ -171,6 +174,12 @@ impl Soft {
         self.pin = Some(pin);
     }
 
+    /// Whether some effects after `position` are no longer known.
+    pub(super) fn has_forgotten(&self, position: Position) -> bool {
+        let oldest = self.recent.front();
+        self.seen > position && oldest.is_none_or(|(seq, _)| *seq > position.seq + 1)
+    }
+
     /// Queues the answer of a read at `position`, with what changed since for what it tells.
     pub fn tell(
         &mut self,
@@ -181,6 +190,13 @@ impl Soft {
     ) -> Telling {
         if self.seen < position {
             return Telling::TooEarly;
+        }
+        if let Some(response) = response.as_mut().filter(|it| it.read_lease) {
+            // The inode that a read names is the first that it tells of.
+            let session = self.streams.get(&stream).map(|(session, _)| *session);
+            response.read_lease = session.zip(told.first()).is_some_and(|(session, told)| {
+                self.grant_read_lease(Reader { session, stream }, (told.ino, position), response)
+            });
         }
         let Some((session, own)) = self.streams.get(&stream) else {
             // The stream is gone: there is nobody to tell.
@@ -194,13 +210,10 @@ impl Soft {
             let seq = if own.is_pinned() { seq } else { seen.seq };
             invalidate(own, Position { seq, ..seen }, message);
         };
-        let forgotten = self
-            .recent
-            .front()
-            .is_none_or(|(seq, _)| *seq > position.seq + 1);
+        let forgotten = self.has_forgotten(position);
         for told in told {
             self.interest.tell(stream, *told, send);
-            if forgotten && seen > position {
+            if forgotten {
                 // What changed since is not known any more: everything may have, at once after what a stream is shown.
                 changed_at(position.seq + 1, everything(told.ino, told.what));
             }

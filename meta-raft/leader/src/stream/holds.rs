@@ -213,7 +213,7 @@ impl<V: View> Look<'_, V> {
                 held.extend(holds.take_while(is_others));
             }
             for hold in held {
-                if read.accepts_unflushed && self.is_file(hold.ino)? {
+                if read.wishes.accepts_unflushed && self.is_file(hold.ino)? {
                     recalled.extend(self.wanted.query_attr(hold, self.at, answer));
                 } else {
                     recalled.extend(self.wanted.recall(&[hold], self.at));
@@ -272,7 +272,7 @@ impl<V: View> Look<'_, V> {
 }
 
 /// The inodes that an answer depends on, and whether the records may name a hold of them.
-fn depends_on(asked: &Body, answer: &Answer) -> Vec<(u64, bool)> {
+pub(super) fn depends_on(asked: &Body, answer: &Answer) -> Vec<(u64, bool)> {
     let first = match asked {
         Body::Open(v1::Open { ino, .. })
         | Body::GetAttr(v1::GetAttr { ino })

@@ -63,6 +63,13 @@ impl SessionStream {
             };
             let removed = removes.given(&reply);
             stream.volume.names_dropped(stream.session, removed).await;
+            let seq = reply.position.unwrap_or_default().seq;
+            let barrier = stream
+                .volume
+                .soft()
+                .read_leases
+                .before_reply(stream.session, seq);
+            barrier.passed().await;
             Ok(Done::Mutation { id, makes, reply })
         })
     }
@@ -185,7 +192,7 @@ impl SessionStream {
 }
 
 /// The inodes that a command names by their numbers.
-fn named(command: &v1::Command) -> Vec<u64> {
+pub(crate) fn named(command: &v1::Command) -> Vec<u64> {
     let of_change = |change: &v1::Change| match &change.op {
         Some(Change::Create(v1::Create { parent, .. }) | Change::Link(v1::Link { parent, .. })) => {
             vec![*parent]

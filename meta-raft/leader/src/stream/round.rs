@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use heliofs_proto::ids::{ALL_HOLDS, Position};
 use heliofs_proto::v1::{self, FsError, request::Body};
 use meta_core::{Corruption, View};
@@ -39,20 +40,14 @@ pub(super) struct Round {
 }
 
 impl Round {
-    pub(super) fn add(
-        &mut self,
-        id: u64,
-        body: Body,
-        opened: Option<Registered>,
-        accepts_unflushed: bool,
-    ) {
+    pub(super) fn add(&mut self, id: u64, body: Body, opened: Option<Registered>, wishes: Wishes) {
         self.weight += weight(&body);
         self.reads.push(Read {
             id,
             body,
             opened,
             grant: 0,
-            accepts_unflushed,
+            wishes,
         });
     }
 
@@ -81,8 +76,14 @@ pub(super) struct Read {
     pub opened: Option<Registered>,
     /// The number of the hold that it was granted; 0: none.
     pub grant: u64,
-    /// See `ClientFrame::accepts_unflushed`.
+    pub wishes: Wishes,
+}
+
+/// What a frame says about one of its reads, in the fields of the same names.
+#[derive(Clone, Copy)]
+pub(super) struct Wishes {
     pub accepts_unflushed: bool,
+    pub wants_read_lease: bool,
 }
 
 impl SessionStream {
@@ -139,7 +140,7 @@ impl SessionStream {
         if !self.grant(&mut reads).await? {
             leader.node.linearizable().await?;
         }
-        let mut waits = Vec::new();
+        let (mut waits, mut delayed) = (Vec::new(), Vec::new());
         for response in round.confirmed.drain(..) {
             outbox.send(Outgoing::Response(response));
         }
@@ -168,7 +169,7 @@ impl SessionStream {
                 None if leader.records().volume(volume.id).is_some() => return Err(Failed::MOVED),
                 None => Position::START,
             };
-            let mut answers = Vec::with_capacity(answered.len());
+            let mut ready = Vec::with_capacity(answered.len());
             for (read, (answer, recalled)) in turn.into_iter().zip(answered) {
                 if !recalled.is_empty() {
                     waits.push((read, recalled));
@@ -177,14 +178,14 @@ impl SessionStream {
                 if answer.response.error() != FsError::None {
                     self.take_back_open(&read);
                 }
-                answers.push((read.id, answer));
+                ready.push((read, answer));
             }
-            leader.records().tell_elsewhere(volume.id, &mut answers)?;
-            volume.tell(self.stream, position, answers).await;
+            delayed.extend(self.reveal(ready, position, is_shared).await?);
             if reads_left.peek().is_some() {
                 tokio::task::yield_now().await;
             }
         }
+        join_all(delayed).await;
         Ok(match waits.is_empty() {
             true => Done::Answered(round.weight),
             false => Done::Held(round, waits),

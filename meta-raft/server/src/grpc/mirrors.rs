@@ -279,6 +279,9 @@ impl AdminService {
                     Ok(Err(_)) => true,
                     Err(_) => look_at >= until,
                 };
+            if reached {
+                self.await_readers(id, applied).await?;
+            }
             if reached || late {
                 return Ok(Response::new(v1::MirrorWaitResponse {
                     reached,
@@ -287,6 +290,18 @@ impl AdminService {
                 }));
             }
         }
+    }
+
+    /// Waits until no mount can miss `position` because of a read lease.
+    async fn await_readers(&self, id: VolumeId, position: Position) -> Result<(), Status> {
+        let sessions = self.ctx.hub.volume(id);
+        let sessions = sessions
+            .map_err(|found| status::corrupt(&self.ctx.damage, "a volume's sessions", &found))?;
+        let not_ready = || Status::unavailable("the volume's sessions are being reset; try again");
+        let sessions = sessions.ok_or_else(not_ready)?;
+        let current = sessions.read_leases_current(position);
+        let waited = tokio::time::timeout(3 * self.ctx.hub.timings().lease, current).await;
+        waited.map_err(|_| not_ready())
     }
 
     pub(super) async fn demoted(

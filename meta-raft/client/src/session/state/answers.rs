@@ -35,6 +35,9 @@ impl State {
             self.ask_again(pending, response.leased, now);
             return false;
         }
+        if response.read_lease {
+            self.read_leases.granted(&pending.body, &response);
+        }
         let ok = response.error() == FsError::None;
         let registration = response.registration;
         let mut session_gone = response.error() == FsError::SessionGone;

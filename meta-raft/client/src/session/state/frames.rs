@@ -9,7 +9,7 @@ use heliofs_proto::v1::request::Body;
 use prost::Message;
 use tokio::sync::oneshot;
 
-use super::{Out, Phase, State};
+use super::{Out, Phase, State, Wish};
 
 /// A frame takes no further request beyond this; the rest travels in the next one. Well below the largest message, since a
 /// single request may be as long as a commit of many inline files.
@@ -47,6 +47,12 @@ impl State {
                         grant: recall.grant,
                     });
                     let body = Some(Body::ReturnLease(v1::ReturnLease { lease }));
+                    frame.requests.push(v1::Request { id, body });
+                }
+                Out::ReturnReadLease(ino) => {
+                    let id = self.next_id;
+                    self.next_id += 1;
+                    let body = Some(Body::ReturnReadLease(v1::ReturnReadLease { ino }));
                     frame.requests.push(v1::Request { id, body });
                 }
                 Out::Cancel(id) => frame.cancels.push(id),
@@ -103,11 +109,16 @@ impl State {
             // A mutation uses this read to wait for the end of the delegation.
             Body::GetAttr(_) => pending.wakes.is_none(),
             Body::Lookup(_) | Body::GetXattr(_) | Body::ListXattr(_) | Body::ListKeys(_) => true,
+            // It only registers a file that is open already.
+            Body::Open(_) if pending.caller.is_none() => true,
             Body::Open(_) | Body::GetExtents(_) => self.is_reopening,
             _ => false,
         };
         if needs_no_data && self.accepts_unflushed {
             frame.accepts_unflushed.push(id);
+        }
+        if pending.wish == Wish::ReadLease {
+            frame.wants_read_lease.push(id);
         }
         let body = Some(pending.body.clone());
         let request = v1::Request { id, body };

@@ -1,0 +1,136 @@
+//! Repeated opens, misses and listings need no round trip, and still see every completed change.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Read;
+use std::path::Path;
+use std::time::Duration;
+
+use crate::support::mirror::{Regions, VOLUME, catch_up};
+use crate::support::user::{User, open_to_all};
+use crate::support::{Cluster, Mount, Relay, token, wait_for};
+
+const FILES: usize = 20;
+
+/// In each direction. Without a recall, the writer would be done long before the reader hears.
+const DELAY: Duration = Duration::from_millis(20);
+
+/// A reader that reaches the cluster through a slow link.
+struct Far {
+    mount: Mount,
+    link: Relay,
+}
+
+impl Far {
+    fn of(cluster: &Cluster, volume: &str, token_file: &Path) -> Self {
+        let link = Relay::start(&cluster.nodes[0].address(), DELAY);
+        let url = format!("helio://{}/{volume}", link.address());
+        let mount = Mount::at(&url, token_file, None, &[]);
+        Self { mount, link }
+    }
+
+    /// Reads a directory that [`fill`] has made until that causes no traffic but pings.
+    fn lease(&self, directory: &Path) {
+        wait_for("a pass without requests", Duration::from_secs(60), || {
+            let before = self.link.passed();
+            assert_eq!(names(directory).len(), FILES);
+            for file in 0..FILES {
+                assert_eq!(text(&directory.join(file.to_string())), "old");
+            }
+            // Often enough for the kernel to cache it.
+            for _ in 0..FILES {
+                assert!(!fs::exists(directory.join("new")).unwrap());
+            }
+            // One request and its response take about this much.
+            (self.link.passed() - before < 100).then_some(())
+        });
+    }
+}
+
+fn fill(directory: &Path) {
+    fs::create_dir_all(directory).unwrap();
+    for file in 0..FILES {
+        fs::write(directory.join(file.to_string()), "old").unwrap();
+    }
+    File::open(directory).unwrap().sync_all().unwrap();
+}
+
+fn text(path: &Path) -> String {
+    fs::read_to_string(path).unwrap()
+}
+
+fn names(directory: &Path) -> BTreeSet<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let name = |entry: fs::DirEntry| entry.file_name().into_string().unwrap();
+    entries.map(|entry| name(entry.unwrap())).collect()
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_user_with_a_directory_token_reads_without_requests_and_misses_no_change() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &["--trash-days", "1"]);
+    let token = token::token(&cluster, "team", &["vol", "--directory", "/team"]);
+    let (writer, far) = (cluster.mount("vol"), Far::of(&cluster, "vol", &token));
+    open_to_all(&[&writer, &far.mount]);
+    let _user = User::with_id(65534);
+    // The token's own directory has another number on the reader's stream.
+    let (near, there) = (writer.join("team"), &far.mount.path);
+    fill(&near);
+
+    far.lease(there);
+    fs::write(near.join("new"), "made").unwrap();
+    assert_eq!(text(&there.join("new")), "made");
+    assert!(names(there).contains("new"));
+
+    fs::write(near.join("0"), "rewritten").unwrap();
+    assert_eq!(text(&there.join("0")), "rewritten");
+    fs::write(there.join("1"), "own").unwrap();
+    assert_eq!(text(&there.join("1")), "own");
+    fs::rename(near.join("new"), near.join("2")).unwrap();
+    assert_eq!(text(&there.join("2")), "made");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_partitioned_reader_blocks_no_writer_and_keeps_the_files_that_it_has_open() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let far = Far::of(&cluster, "vol", &cluster.token_file);
+    let writer = cluster.mount("vol");
+    let (near, there) = (writer.join("d"), far.mount.join("d"));
+    fill(&near);
+    far.lease(&there);
+
+    let mut open = File::open(there.join("0")).unwrap();
+    far.link.cut();
+    fs::remove_file(near.join("0")).unwrap();
+    fs::write(near.join("1"), "rewritten").unwrap();
+    fs::write(near.join("new"), "made").unwrap();
+    far.link.heal();
+
+    assert_eq!(text(&there.join("1")), "rewritten");
+    assert_eq!(text(&there.join("new")), "made");
+    let mut removed = String::new();
+    open.read_to_string(&mut removed).unwrap();
+    assert_eq!(removed, "old");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mirror_grants_leases_and_recalls_them_when_it_replays_a_change() {
+    let regions = Regions::start(1);
+    let (source, mirror) = (&regions.source, &regions.mirror);
+    let writer = Mount::of(source, VOLUME, &["--close-sync"]);
+    let far = Far::of(mirror, VOLUME, &mirror.token_file);
+    let (near, there) = (writer.join("d"), far.mount.join("d"));
+    fill(&near);
+    catch_up(source, mirror, VOLUME);
+    far.lease(&there);
+
+    fs::write(near.join("0"), "rewritten").unwrap();
+    fs::write(near.join("new"), "made").unwrap();
+    catch_up(source, mirror, VOLUME);
+    assert_eq!(text(&there.join("new")), "made");
+    assert_eq!(text(&there.join("0")), "rewritten");
+}

@@ -1,0 +1,139 @@
+//! Grants and recalls [read leases](crate::read_leases) as reads are answered and commands applied.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use heliofs_proto::ids::{Position, SessionId};
+use heliofs_proto::v1::{self, FileKind, command::Op, response::Body};
+
+use super::{Session, Soft, Wake};
+use crate::interest::{Effects, StreamId};
+use crate::observer::AppliedItem;
+use crate::outbox::{Outbox, Outgoing};
+use crate::read_leases::{Barrier, Reader};
+use crate::stream::mutation::named;
+
+const NOBODY: u64 = SessionId::SYSTEM.0;
+
+/// Sends a recall, and returns when the lease expires. A later pong does not extend it, because
+/// that follows the recall on the stream.
+fn recaller<'a>(
+    sessions: &'a HashMap<u64, Session>,
+    streams: &'a HashMap<StreamId, (u64, Outbox)>,
+    now: Instant,
+) -> impl FnMut(Reader, u64) -> Instant + 'a {
+    move |reader, ino| {
+        // Without a stream, the client may not have noticed yet that it has none.
+        if let Some((_, outbox)) = streams.get(&reader.stream) {
+            outbox.send(Outgoing::Invalidation(v1::Invalidation {
+                ino,
+                recalls_read_lease: true,
+                ..Default::default()
+            }));
+        }
+        let session = sessions.get(&reader.session);
+        let expires = session.and_then(|it| Some(it.heard + it.name_lifetime?));
+        expires.unwrap_or(now)
+    }
+}
+
+impl Soft {
+    /// Leases `ino` with a response that was read at `position`, unless that may be outdated.
+    pub(super) fn grant_read_lease(
+        &mut self,
+        reader: Reader,
+        (ino, position): (u64, Position),
+        response: &v1::Response,
+    ) -> bool {
+        let file = match &response.body {
+            Some(Body::Opened(opened)) => opened.attr,
+            Some(Body::Extents(page)) => page.attr,
+            _ => None,
+        };
+        // The delegation of a directory covers its files.
+        let is_concerned = |other| other == ino || file.is_some_and(|it| it.parent == other);
+        let now = Instant::now();
+        let is_eligible = |file: v1::Attr| {
+            file.kind() == FileKind::File && file.nlink > 0 && self.relocated <= position
+        };
+        let expires = self.sessions.get(&reader.session);
+        let is_granted = expires.is_some_and(|it| it.name_lifetime.is_some())
+            && file.is_none_or(is_eligible)
+            && self.read_leases.is_free(reader, ino, now)
+            && !self.may_have_changed(position, is_concerned);
+        if is_granted {
+            if let Some(displaced) = self.read_leases.displaced_by(ino) {
+                self.recall_read_leases(displaced, now);
+            }
+            self.read_leases.grant(reader, ino);
+        }
+        is_granted
+    }
+
+    fn may_have_changed(&self, since: Position, is_concerned: impl Fn(u64) -> bool) -> bool {
+        let later = self.recent.iter().rev();
+        let mut later = later.take_while(|(seq, _)| *seq > since.seq);
+        self.has_forgotten(since) || later.any(|(_, effects)| effects.inos().any(&is_concerned))
+    }
+
+    /// Recalls the leases of an inode that has not changed, so nobody waits.
+    pub(super) fn recall_read_leases(&mut self, ino: u64, now: Instant) {
+        let send = recaller(&self.sessions, &self.streams, now);
+        self.read_leases.recall(ino, NOBODY, send);
+    }
+
+    /// Recalls the leases that a command has outdated, and delays its reply until they are over.
+    pub(super) fn outdate_read_leases(
+        &mut self,
+        applied: &AppliedItem<'_>,
+        effects: &Effects,
+        now: Instant,
+    ) {
+        let command: &v1::Command = &applied.command;
+        let mut by = command.session;
+        match &command.op {
+            Some(Op::Hold(hold)) => by = hold.session,
+            Some(Op::Relocate(relocate)) => {
+                // The old extents stay readable for a while, but a lease can last for ever.
+                self.relocated = applied.position;
+                for moved in &relocate.moves {
+                    self.recall_read_leases(moved.ino, now);
+                }
+            }
+            _ => {}
+        }
+        // Even a rejection shows what the command has found.
+        let earlier = match &command.op {
+            _ if !self.read_leases.is_blocking() => Barrier::default(),
+            // It names a path, so its inodes are not known here.
+            Some(Op::Put(_)) => self.read_leases.before_all(now),
+            _ => {
+                let found = applied.reply.attr.map(|attr| attr.ino);
+                let inos = named(command).into_iter().chain(found);
+                self.read_leases.before_showing(NOBODY, inos, now)
+            }
+        };
+        let send = recaller(&self.sessions, &self.streams, now);
+        let barrier = self
+            .read_leases
+            .change(effects.inos(), (by, earlier), now, send);
+        self.read_leases.delay_reply(applied.position.seq, barrier);
+    }
+
+    /// Recalls the leases of the files that the holder of a directory is about to be told it may
+    /// change without asking.
+    pub(crate) fn cover_files(&mut self, holder: u64, page: &v1::DirPage, now: Instant) {
+        let is_covered = |it: &&v1::DirEntry| it.held && it.kind() == FileKind::File;
+        for entry in page.entries.iter().filter(is_covered) {
+            let send = recaller(&self.sessions, &self.streams, now);
+            let (inos, by) = (std::iter::once(entry.ino), (holder, Barrier::default()));
+            self.read_leases.change(inos, by, now, send);
+        }
+    }
+
+    /// The session has returned a recalled lease. If it has the file open, it has said so before.
+    pub(crate) fn return_read_lease(&mut self, session: u64, ino: u64) -> Wake {
+        self.read_leases.give_back(session, ino);
+        self.freed(&[ino])
+    }
+}
