@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from caches import Caches
 from closes import Closes, Script
+from leases import Leases, Writes
 from maps import Maps
 from protocol import Protocol
 from quota import Quota
@@ -60,7 +61,7 @@ COPY = Scene(
 # There is room for the new x, or for a file in d.
 CROWDED = replace(COPY, menu=(*SAVE, "create d/u", "unlink d/u"), names=("d", "x", "t", "d/u"), keeps=1)
 
-SCENES: dict[str, Case | Script] = {
+SCENES: dict[str, Case | Script | Writes] = {
     # Two mounts write one file.
     "file": Case(Scene((4, 4), WRITE), (2, 1)),
     # The same with --writeback and --recall-wait.
@@ -113,6 +114,8 @@ SCENES: dict[str, Case | Script] = {
     "closes-full": Script(("close f", "close g", "rename g"), capacity=3),
     # It publishes files in each of the three ways.
     "publish": Script(("close f", "rename f", "close g", "link g", "close d/e/h", "rename d")),
+    # A mount opens a file under its read lease while the file is written, delegated and removed.
+    "leases": Writes(3),
 }
 
 
@@ -160,6 +163,16 @@ VARIANTS = {
     "cache-stays": Variant("cached", "wrong copy", Rules(return_drops=False)),
     "hasty-open": Variant("cached", "old copy", Rules(open_waits=False)),
     "hold-waits": Variant("cached-calls", "for ever", Rules(hold_waits=True)),
+    # Read leases.
+    "hasty-writer": Variant("leases", "misses a change", Rules(reply_waits=False)),
+    "hasty-witness": Variant("leases", "misses a change", Rules(witness_waits=False)),
+    "lease-beside-hold": Variant("leases", "misses a change", Rules(hold_recalls=False)),
+    "lease-under-hold": Variant("leases", "misses a change", Rules(reads_wait=False)),
+    "lease-forgotten": Variant("leases", "misses a change", Rules(leader_outwaits_leases=False)),
+    "lease-stays": Variant("leases", "misses a change", Rules(return_drops=False)),
+    "early-pong": Variant("leases", "misses a change", Rules(pong_follows_recall=False)),
+    "unreported-open": Variant("leases", "is gone", Rules(return_reports_opens=False)),
+    "expired-is-closed": Variant("leases", "is gone", Rules(expired_lease_is_open=False)),
     # Memory maps.
     "page-is-write": Variant("map", "covers", Rules(page_has_version=False)),
     "page-after-unlock": Variant("map-lock", "has locked", Rules(unlock_writes_pages=False), (1, 0)),
@@ -200,10 +213,12 @@ VARIANTS = {
 }
 
 
-def build(variant: Variant, quick: bool) -> Protocol | Closes:
+def build(variant: Variant, quick: bool) -> Protocol | Closes | Leases:
     """A quick search still finds each counter-example: only scenes that must hold become smaller."""
     case = SCENES[variant.scene]
     if isinstance(case, Script):
         return Closes(variant.rules, case)
+    if isinstance(case, Writes):
+        return Leases(variant.rules, case)
     changes = case.quick if quick and not variant.breaks else variant.changes or case.scene.changes
     return case.protocol(variant.rules, replace(case.scene, changes=changes))

@@ -52,6 +52,14 @@ class Rules:
     drop_overtakes: bool = True  # A Drop also voids an answer that is on its way to the kernel.
     return_drops: bool = True  # A mount drops everything after a silence, and at a new leader.
     refusal_drops: bool = True  # A mount drops what its refused change has changed.
+    # Read leases.
+    reply_waits: bool = True  # A change is acknowledged when its leases are returned or have expired.
+    witness_waits: bool = True  # Until then, nobody is shown the change either.
+    hold_recalls: bool = True  # The grant of a delegation recalls leases like a change.
+    leader_outwaits_leases: bool = True  # A new leader changes nothing while a lease of its predecessor may be in use.
+    pong_follows_recall: bool = True  # A pong does not overtake a recall.
+    return_reports_opens: bool = True  # A mount reports an open file before it returns the lease.
+    expired_lease_is_open: bool = True  # A file whose lease has not been returned counts as open.
     # Memory maps.
     page_has_version: bool = True  # A page that is written back builds on the version that it was read at.
     unlock_writes_pages: bool = True  # Unlocking waits until the kernel has written its pages back.

@@ -5,11 +5,13 @@ mod backlog;
 mod conflict;
 mod covered;
 mod crash;
+mod leases;
 mod locks;
 mod long_open;
 mod missing;
 mod order;
 mod outage;
+mod reports;
 mod space;
 mod staged;
 
@@ -65,6 +67,18 @@ pub(crate) enum Scene {
     /// A mount makes names in its directory, and looks for one that another mount makes. It may hear of that late, or be cut off; the leader
     /// may change.
     MissingName,
+    /// A mount reads under leases and may be cut off. A second one changes the file or the directory, and a third one may see that first.
+    LeasedReads,
+    /// A mount opens a file under its read lease and may be cut off. Another mount removes the file.
+    LeasedOpen,
+    /// A mount dies with read leases of what another mount then writes.
+    DeadReader,
+    /// A mount has a file open when the leader dies. Another mount removes the file.
+    OpenAcrossElection,
+    /// A mount has a lock when the leader dies. Another mount asks for it.
+    LockAcrossElection,
+    /// A mount returns a file's delegation and takes it again before the return is logged.
+    HeldAgain,
     /// A mount closes a file and cuts it short.
     CutAfterClose,
     /// The answer to a chmod is taken in after that to a later commit of the file.
@@ -125,6 +139,12 @@ impl Scene {
             Self::LostAnswer => lost_answer(&a, &b).await,
             Self::AloneAgain => alone_again(&cluster, &a, &b).await,
             Self::OpenAndSilent => open_and_silent(&a, &b).await,
+            Self::LeasedReads => leases::leased_reads(&cluster, &a, &b).await,
+            Self::LeasedOpen => leases::leased_open(&cluster, &a, &b).await,
+            Self::DeadReader => leases::dead_reader(&a, &b).await,
+            Self::OpenAcrossElection => reports::open_across_election(&cluster, &a, &b).await,
+            Self::LockAcrossElection => reports::lock_across_election(&cluster, &a, &b).await,
+            Self::HeldAgain => reports::held_again(&a, &b).await,
             Self::Reopened => covered::reopened(&cluster, &a, &b).await,
             Self::ReopenedAndSilent => covered::reopened_and_silent(&a, &b).await,
             Self::ReopenedWithoutBucket => covered::reopened_without_bucket(&a, &b).await,

@@ -40,6 +40,10 @@ pub(crate) enum Variant {
     TrustStays,
     /// Other mounts are not told of changes.
     QuietChange,
+    /// A change is acknowledged, or shown, before the read leases that it outdates are over.
+    HastyWriter,
+    /// A read lease goes back without a report of the files that are open under it.
+    UnreportedOpen,
     /// A new leader does not learn which files are open.
     HastyLeader,
     /// A new leader does not learn which locks are held.

@@ -55,13 +55,15 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("sent-again", Some("lost-session"), ""),
         ("forgetful", Some("alone-again"), "refusals"),
         ("early-yield", None, ""),
-        ("early-hold", None, ""),
+        ("early-hold", Some("held-again"), "histories"),
         ("late-waits", Some("crossed"), "liveness"),
         ("trust-stays", Some("repeated-create"), "histories"),
         ("quiet-change", None, ""),
-        ("hasty-leader", None, "open files"),
-        ("hasty-lock", None, "lock"),
-        ("old-report", None, ""),
+        ("hasty-writer", Some("leased-reads"), "histories"),
+        ("unreported-open", Some("leased-open"), "open files"),
+        ("hasty-leader", Some("open-across-election"), "open files"),
+        ("hasty-lock", Some("lock-across-election"), "lock"),
+        ("old-report", Some("open-across-election"), "open files"),
         ("passed-is-closed", Some("open-and-silent"), "open files"),
         ("overtake", Some("cut-after-close"), "histories"),
         ("rename-refused", Some("refused-save"), "histories"),
@@ -85,22 +87,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("uncounted", Some("rejected-data"), "losses"),
     ] {
         let scene = scene.map_or(Vec::new(), |scene| vec!["--scene", scene]);
-        // Few schedules show these. The search begins shortly before one that is known to.
-        let first = match variant {
-            "early-hold" | "hasty-lock" => "105",
-            "hasty-leader" | "old-report" => "68",
-            _ => "1",
-        };
-        let broken = [
-            "--seed",
-            first,
-            "--seeds",
-            "10000",
-            "--jobs",
-            "1",
-            "--variant",
-            variant,
-        ];
+        let broken = ["--seeds", "10000", "--jobs", "1", "--variant", variant];
         let (is_valid, said) = simulate(&[&broken[..], &scene].concat());
         assert!(
             !is_valid && said.starts_with("seed ") && said.contains(by),
@@ -142,6 +129,32 @@ fn a_commit_is_not_refused_for_being_quicker_than_its_create() {
 #[test]
 fn a_name_that_was_missing_is_found_as_soon_as_another_mount_has_made_it() {
     holds("missing-name", 300);
+}
+
+#[test]
+fn reads_under_a_lease_need_no_leader_and_miss_nothing_that_others_have_seen() {
+    holds("leased-reads", 1000);
+}
+
+#[test]
+fn a_file_that_is_open_under_a_read_lease_outlives_its_name() {
+    holds("leased-open", 200);
+}
+
+#[test]
+fn a_dead_reader_delays_a_writer_by_one_lease_at_most() {
+    holds("dead-reader", 50);
+}
+
+#[test]
+fn open_files_and_locks_outlive_the_leader() {
+    holds("open-across-election", 20);
+    holds("lock-across-election", 20);
+}
+
+#[test]
+fn the_return_of_a_delegation_does_not_end_the_next_one() {
+    holds("held-again", 20);
 }
 
 #[test]

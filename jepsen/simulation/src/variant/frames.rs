@@ -33,6 +33,9 @@ impl Forger {
                 (hello.opens, hello.locks) = replace(&mut self.reported, now);
             }
             (Some(Variant::ListingWaits), _) => frame.accepts_unflushed.clear(),
+            (Some(Variant::UnreportedOpen), _) => frame
+                .requests
+                .retain(|request| !matches!(request.body, Some(Body::Open(open)) if open.was_open)),
             (Some(Variant::LateWaits), Some(_)) => *self = Self::default(),
             (Some(Variant::LateWaits), None) => self.queue(&mut frame.requests),
             _ => {}
@@ -74,6 +77,23 @@ impl Forger {
             Variant::EarlyYield if !frame.recalls.is_empty() => {
                 return Some(v1::ClientFrame {
                     requests: frame.recalls.iter().map(give_back).collect(),
+                    ..Default::default()
+                });
+            }
+            Variant::HastyWriter => {
+                let recalls = frame
+                    .invalidations
+                    .iter()
+                    .filter(|it| it.recalls_read_lease);
+                let give_back = |recall: &v1::Invalidation| v1::Request {
+                    id: 0,
+                    body: Some(Body::ReturnReadLease(v1::ReturnReadLease {
+                        ino: recall.ino,
+                    })),
+                };
+                let requests: Vec<_> = recalls.map(give_back).collect();
+                return (!requests.is_empty()).then(|| v1::ClientFrame {
+                    requests,
                     ..Default::default()
                 });
             }
