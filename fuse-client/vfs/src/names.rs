@@ -1,6 +1,6 @@
 //! Names and attributes: answered from what is held or cached, or by the cluster.
 //!
-//! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings
+//! - [`namespace`]: lookup and everything that makes, moves or removes names; [`dir`]: listings; `walk`: lists ahead
 //! - [`attr`]: getattr, setattr; [`xattr`]: extended attributes and ACLs
 //! - `publish`: commits data before its name; `sync`: `fsync` of a directory, and `syncfs`
 
@@ -10,9 +10,12 @@ pub mod namespace;
 mod publish;
 mod removed;
 mod sync;
+mod walk;
 pub mod xattr;
 
 use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::data::Data;
@@ -26,6 +29,7 @@ pub(crate) struct Names {
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) data: Arc<Data>,
     dirs: Handles<DirHandle>,
+    walk: Mutex<walk::Walk>,
 }
 
 impl Names {
@@ -35,6 +39,7 @@ impl Names {
             outbox: data.outbox.clone(),
             data: data.clone(),
             dirs: Handles::default(),
+            walk: Mutex::default(),
         })
     }
 }

@@ -3,9 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
+
+use crate::support::health::Monitor;
 use crate::support::mirror::{Regions, VOLUME, catch_up};
 use crate::support::user::{User, open_to_all};
 use crate::support::{Cluster, Mount, Relay, token, wait_for};
@@ -133,4 +138,49 @@ fn a_mirror_grants_leases_and_recalls_them_when_it_replays_a_change() {
     catch_up(source, mirror, VOLUME);
     assert_eq!(text(&there.join("new")), "made");
     assert_eq!(text(&there.join("0")), "rewritten");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_long_listing_fetches_its_attributes_in_pages() {
+    const ENTRIES: usize = 700;
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let writer = cluster.mount("vol");
+    fs::create_dir(writer.join("d")).unwrap();
+    for file in 0..ENTRIES {
+        File::create(writer.join(format!("d/{file}"))).unwrap();
+    }
+    writer.unmount();
+
+    let monitor = Monitor::on_free_port();
+    let reader = Mount::of(&cluster, "vol", &monitor.flags());
+    // Like `find`, which reads all names before it looks at one.
+    let listed = names(&reader.join("d"));
+    assert_eq!(listed.len(), ENTRIES);
+    for name in listed {
+        assert!(fs::metadata(reader.join("d").join(name)).unwrap().is_file());
+    }
+    let misses = monitor.value("heliofs_fuse_cache_misses_total").unwrap();
+    assert!(misses < 100.0, "{misses} round trips");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn holes_are_found_in_the_extents_that_came_with_the_open() {
+    const KIB: i64 = 1024;
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (writer, reader) = (cluster.mount("vol"), cluster.mount("vol"));
+    let written = File::create(writer.join("sparse")).unwrap();
+    written.write_all_at(&[1; 8192], 64 << 10).unwrap();
+    written.set_len(256 << 10).unwrap();
+    drop(written);
+
+    let read = File::open(reader.join("sparse")).unwrap();
+    let data = [0, 65, 72, 256].map(|at| lseek(&read, at * KIB, Whence::SeekData));
+    let none = Err(Errno::ENXIO);
+    assert_eq!(data, [Ok(64 * KIB), Ok(65 * KIB), none, none]);
+    let holes = [0, 64, 100, 256].map(|at| lseek(&read, at * KIB, Whence::SeekHole));
+    assert_eq!(holes, [Ok(0), Ok(72 * KIB), Ok(100 * KIB), none]);
 }

@@ -11,6 +11,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 
 use super::Kernel;
+use crate::buffer::extents::{Part, Source};
 use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
@@ -21,6 +22,9 @@ use crate::types::Caller;
 
 /// Extents per request when a seek walks through them.
 const SEEK_EXTENTS: u32 = 512;
+
+/// A seek uses the extents that the mount knows if it begins this near to the end of the file.
+const SEEK_KNOWN_BYTES_MAX: u64 = 16 << 20;
 
 /// How a write is meant.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -350,6 +354,9 @@ impl Kernel {
         let inode = &file.inode;
         self.data.flush(inode).await?;
         self.outbox.settled(&[inode.ino]).await?;
+        if let Some(found) = seek_in_known_extents(inode, offset, seek) {
+            return found;
+        }
         let mut at = offset;
         loop {
             let session = self.cx.session();
@@ -377,6 +384,23 @@ impl Kernel {
             }
         }
     }
+}
+
+/// `grep` and `cp` look for holes in every file. `None`: the leader has to be asked.
+fn seek_in_known_extents(inode: &Inode, offset: u64, seek: Seek) -> Option<FsResult<u64>> {
+    let state = inode.lock();
+    let content = state.content.as_ref()?;
+    // The whole rest is planned, so a walk through a large sparse file would take quadratic time.
+    if content.size.checked_sub(offset)? > SEEK_KNOWN_BYTES_MAX || offset == content.size {
+        return None;
+    }
+    let parts = content.extents.plan(offset..content.size).ok()?;
+    let is_wanted = |part: &&Part| (part.source == Source::Hole) == (seek == Seek::Hole);
+    Some(match (parts.iter().find(is_wanted), seek) {
+        (Some(part), _) => Ok(part.offset),
+        (None, Seek::Hole) => Ok(content.size),
+        (None, Seek::Data) => Err(Errno::NXIO),
+    })
 }
 
 #[cfg(test)]

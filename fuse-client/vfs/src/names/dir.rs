@@ -25,7 +25,7 @@ use crate::types::Entry;
 pub use crate::dir_handle::DirHandle;
 
 /// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
-const PAGE_MIN: u32 = 128;
+pub(super) const PAGE_MIN: u32 = 128;
 const PAGE_MAX: u32 = 2048;
 
 /// Attempts to get a page that nothing has changed since it was read.
@@ -178,12 +178,13 @@ impl Names {
 
     /// Fills the buffer with the page after cookie `from`.
     async fn fetch(
-        &self,
+        self: &Arc<Self>,
         handle: &DirHandle,
         listing: &mut Listing,
         from: u64,
         (plus, may_reuse): (bool, bool),
     ) -> FsResult<()> {
+        let is_walking = from == 0 && may_reuse && self.enter_directory(handle.ino).await;
         self.outbox.settled(&[handle.ino]).await?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
@@ -203,6 +204,9 @@ impl Names {
                 (page, at)
             }
         };
+        if may_reuse {
+            self.list_ahead(&page, is_walking);
+        }
         handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
         listing.buffer = page.entries.into();

@@ -56,7 +56,13 @@ impl Names {
         if self.cx.trusted() {
             // Before the look: what has changed up to there is known to the cache by now.
             let before = self.cx.coherence.ahead.lock().at();
-            match cache.lookup(parent, name) {
+            let mut found = cache.lookup(parent, name);
+            if found == (Found::Unknown { prefetch: None })
+                && self.fetch_listed_attrs(parent, name).await
+            {
+                found = cache.lookup(parent, name);
+            }
+            match found {
                 Found::Absent(_) if self.outbox.knows_missing(parent, name) => {
                     return Ok(Looked::Absent);
                 }
@@ -107,6 +113,28 @@ impl Names {
         self.cx.saw(generation, &attr, at);
         cache.put_name(generation, parent, &name, attr.ino, at);
         Ok(Looked::Found(self.cx.entry(attr, at, generation)))
+    }
+
+    /// The kernel asks for attributes only with the start of a listing. If a program goes on to
+    /// look at the other names, as `ls -l` does, this fetches a page of them at a time. Returns
+    /// whether it has.
+    async fn fetch_listed_attrs(&self, parent: u64, name: &[u8]) -> bool {
+        let (generation, session) = (self.cx.generation(), self.cx.session());
+        let Some(after) = session.take_unseen(Ino(parent), name, PREFETCH_ENTRIES) else {
+            return false;
+        };
+        let page = session.list_and_lease(Ino(parent), after, PREFETCH_ENTRIES, true);
+        match page.await {
+            Ok((page, at)) => {
+                self.cx.keep_page(generation, parent, &page, at);
+                self.cx.trusted()
+            }
+            // The lookup asks by itself.
+            Err(error) => {
+                tracing::debug!(parent, %error, "cannot prefetch a directory");
+                false
+            }
+        }
     }
 
     /// Fetches a page of a directory into the cache, in the background.

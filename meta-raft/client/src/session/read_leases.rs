@@ -92,7 +92,7 @@ impl ReadLeases {
                 self.keep_file(&opened, at);
             }
             (request::Body::ReadDir(ask), Some(response::Body::DirPage(page))) => {
-                self.keep_names(ask.ino, at, |it| it.add_page(ask.after, page));
+                self.keep_names(ask.ino, at, |it| it.add_page(ask, page));
             }
             (request::Body::Lookup(ask), _) if response.error() == FsError::NotFound => {
                 self.keep_names(ask.parent, at, |it| it.add_missing(&ask.name));
@@ -166,6 +166,10 @@ impl ReadLeases {
     ) -> Option<(v1::DirPage, Position)> {
         let (directory, at) = self.directory(ino)?;
         Some((directory.page(after, entries_max)?, at))
+    }
+
+    pub(super) fn take_unseen(&mut self, parent: u64, name: &[u8], entries: usize) -> Option<u64> {
+        self.directory(parent)?.0.take_unseen(name, entries)
     }
 
     pub(super) fn is_missing(&mut self, parent: u64, name: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! The names of a leased directory, as far as the leader has told them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -22,6 +22,8 @@ struct Entry {
     ino: u64,
     kind: i32,
     cookie: u64,
+    /// It was listed without attributes, and nobody has asked for them since.
+    is_unseen: bool,
 }
 
 #[derive(Default)]
@@ -35,7 +37,8 @@ struct Misses {
 pub(super) struct Directory {
     /// The start of the listing, without gaps.
     entries: Vec<Entry>,
-    names: HashSet<Bytes>,
+    /// Indexes into `entries`.
+    names: HashMap<Bytes, usize>,
     is_complete: bool,
     entry_bytes: usize,
     missing: HashMap<Bytes, Misses>,
@@ -51,21 +54,22 @@ impl Directory {
         self.entries.last().map_or(0, |entry| entry.cookie)
     }
 
-    /// Adds the page after cookie `after`, if it continues what is known.
-    pub(super) fn add_page(&mut self, after: u64, page: &v1::DirPage) {
+    /// Adds a page if it continues what is known.
+    pub(super) fn add_page(&mut self, ask: &v1::ReadDir, page: &v1::DirPage) {
         let last = self.last_cookie();
-        if after > last || self.entry_bytes > DIRECTORY_BYTES_MAX {
+        if ask.after > last || self.entry_bytes > DIRECTORY_BYTES_MAX {
             return;
         }
         for entry in page.entries.iter().filter(|entry| entry.cookie > last) {
             let name = detached(&entry.name);
             self.entry_bytes += ENTRY_BYTES + name.len();
-            self.names.insert(name.clone());
+            self.names.insert(name.clone(), self.entries.len());
             self.entries.push(Entry {
                 name,
                 ino: entry.ino,
                 kind: entry.kind,
                 cookie: entry.cookie,
+                is_unseen: !ask.plus,
             });
         }
         self.is_complete |= page.end;
@@ -87,6 +91,21 @@ impl Directory {
         })
     }
 
+    /// If `name` was listed without attributes, returns the cookie before the page of `entries`
+    /// that has it. That page counts as seen from now on.
+    pub(super) fn take_unseen(&mut self, name: &[u8], entries: usize) -> Option<u64> {
+        let at = *self.names.get(name)?;
+        if !self.entries[at].is_unseen {
+            return None;
+        }
+        // Aligned, so that programs which go in another order fetch nothing twice.
+        let (before, page) = self.entries.split_at_mut(at - at % entries.max(1));
+        for entry in page.iter_mut().take(entries) {
+            entry.is_unseen = false;
+        }
+        Some(before.last().map_or(0, |entry| entry.cookie))
+    }
+
     pub(super) fn add_missing(&mut self, name: &[u8]) {
         if self.missing.contains_key(name) {
             return;
@@ -101,7 +120,7 @@ impl Directory {
     pub(super) fn lacks(&self, name: &[u8]) -> bool {
         // Listings leave out the two names that every directory has.
         let is_unlisted = self.is_complete && !matches!(name, b"" | b"." | b"..");
-        self.missing.contains_key(name) || is_unlisted && !self.names.contains(name)
+        self.missing.contains_key(name) || is_unlisted && !self.names.contains_key(name)
     }
 
     /// Counts a miss of a name that the directory lacks. Returns whether the name is hot, which
