@@ -1,6 +1,7 @@
 //! `heliofs changelog`: prints a volume's history, from any replica, and who made it.
 
 mod mounts;
+mod readers;
 
 use clap::Args;
 use heliofs_proto::ids::{Epoch, Position};
@@ -9,6 +10,7 @@ use meta_client::changelog::ChangelogItem;
 use serde_json::{Value, json};
 
 use self::mounts::{Mount, Mounts};
+use self::readers::Readers;
 use crate::service::signals::Stop;
 use crate::show::changelog::{as_json, describe, user};
 use crate::show::failure::Outcome;
@@ -51,6 +53,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     };
     let mut follower = target.cluster.follow(&target.volume, after, options.follow);
     let mut mounts = Mounts::new(&target);
+    let mut readers = options.follow.then(|| Readers::new(&target));
     let mut stop = Stop::catch()?;
     let mut left = options.count.unwrap_or(u64::MAX);
     while left > 0 {
@@ -61,8 +64,14 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         match item {
             None => break,
             Some(ChangelogItem::Entry(entry)) => {
+                let mount = async {
+                    if let Some(readers) = &mut readers {
+                        readers.know_of(&entry).await;
+                    }
+                    mounts.of(&entry).await
+                };
                 let mount = tokio::select! {
-                    mount = mounts.of(&entry) => mount,
+                    mount = mount => mount,
                     _ = stop.wait() => return Ok(()),
                 };
                 print(&entry, mount, json)?;

@@ -5,13 +5,16 @@
 //! lease is linearizable. Recalling after the change instead of before it costs one round trip in
 //! both cases, but only afterwards is it known which inodes a rename or a removal touches.
 
-use std::collections::HashMap;
+mod barrier;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
 use lru::LruCache;
-use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::barrier::Barrier;
+use self::barrier::{Span, Unanswered};
 use crate::interest::StreamId;
 
 /// After a change has recalled its leases, an inode gets new ones only when it has been unchanged
@@ -25,65 +28,23 @@ pub(crate) struct Reader {
     pub stream: StreamId,
 }
 
-/// A lease that has been recalled.
-#[derive(Clone, Debug)]
-struct Recall {
-    reader: Reader,
-    /// When the reader stops using the lease even if the recall never reaches it.
-    expires: Instant,
-    returned: CancellationToken,
-    /// The reader made the change itself, so its kernel knows of it.
-    is_own: bool,
-}
-
-impl Recall {
-    fn is_pending(&self, now: Instant) -> bool {
-        now < self.expires && !self.returned.is_cancelled()
-    }
-}
-
-/// Recalls that must end before something is acknowledged or shown.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Barrier(Vec<Recall>);
-
-impl Barrier {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    fn add<'a>(&mut self, recalls: impl IntoIterator<Item = &'a Recall>, now: Instant) {
-        for recall in recalls {
-            let is_known = self.0.iter().any(|it| it.returned == recall.returned);
-            if recall.is_pending(now) && !is_known {
-                self.0.push(recall.clone());
-            }
-        }
-    }
-
-    /// Leaves out what `session` has caused itself. The recall reaches it before any response.
-    fn seen_by(mut self, session: u64) -> Self {
-        self.0
-            .retain(|it| !it.is_own || it.reader.session != session);
-        self
-    }
-
-    /// Waits until every lease has been returned or has expired.
-    pub(crate) async fn passed(self) {
-        for recall in self.0 {
-            // Expiry ends the wait just as well.
-            let _ =
-                tokio::time::timeout_at(recall.expires.into(), recall.returned.cancelled()).await;
-        }
-    }
+/// What is known of a session that has had leases on its current stream, or on its last one.
+struct Attachment {
+    stream: StreamId,
+    unanswered: Unanswered,
+    /// When its latest recall expires.
+    expires: Option<Instant>,
 }
 
 /// The read leases of one volume.
 pub(crate) struct ReadLeases {
     granted: LruCache<u64, Vec<Reader>>,
     /// By session. Leases of other streams are void, and are dropped when they are met.
-    readers: HashMap<u64, StreamId>,
-    /// By inode. An expired recall stays, because its reader may have the file open.
-    recalled: HashMap<u64, Vec<Recall>>,
+    readers: HashMap<u64, Attachment>,
+    /// By inode and session. An expired recall stays, because its reader may have the file open.
+    recalled: HashMap<u64, BTreeMap<u64, Span>>,
+    /// The number of the last recall.
+    recalls: u64,
     /// By inode, until when it gets no lease.
     contended: HashMap<u64, Instant>,
     /// What a response about an inode waits for.
@@ -102,6 +63,7 @@ impl ReadLeases {
             granted,
             readers: HashMap::new(),
             recalled: HashMap::new(),
+            recalls: 0,
             contended: HashMap::new(),
             inodes: HashMap::new(),
             commands: HashMap::new(),
@@ -110,9 +72,9 @@ impl ReadLeases {
 
     /// Whether `ino` may be leased now. A return could not be told from that of an earlier lease.
     pub(crate) fn is_free(&self, reader: Reader, ino: u64, now: Instant) -> bool {
-        let mut recalled = self.recalled.get(&ino).into_iter().flatten();
+        let recalled = self.recalled.get(&ino);
         self.contended.get(&ino).is_none_or(|until| *until <= now)
-            && !recalled.any(|it| it.reader == reader)
+            && !recalled.is_some_and(|it| it.contains_key(&reader.session))
     }
 
     /// The inode whose leases must be recalled before `ino` is leased, to stay within the bound.
@@ -124,10 +86,18 @@ impl ReadLeases {
 
     /// Leases `ino`. Call [`Self::displaced_by`] first.
     pub(crate) fn grant(&mut self, reader: Reader, ino: u64) {
-        self.readers.insert(reader.session, reader.stream);
+        // Each resumption calls `forget`, so an entry that exists is of this stream.
+        let attachment = || Attachment {
+            stream: reader.stream,
+            unanswered: Unanswered::default(),
+            expires: None,
+        };
+        self.readers
+            .entry(reader.session)
+            .or_insert_with(attachment);
         let readers = self.granted.get_or_insert_mut(ino, Vec::new);
         if !readers.contains(&reader) {
-            readers.retain(|it| self.readers.get(&it.session) == Some(&it.stream));
+            readers.retain(|it| it.is_among(&self.readers));
             readers.push(reader);
         }
     }
@@ -141,14 +111,27 @@ impl ReadLeases {
         mut send: impl FnMut(Reader, u64) -> Instant,
     ) -> bool {
         let mut readers = self.granted.pop(&ino).unwrap_or_default();
-        readers.retain(|it| self.readers.get(&it.session) == Some(&it.stream));
+        readers.retain(|it| it.is_among(&self.readers));
         for &reader in &readers {
-            self.recalled.entry(ino).or_default().push(Recall {
-                reader,
-                expires: send(reader, ino),
-                returned: CancellationToken::new(),
+            let known = self.readers.get_mut(&reader.session);
+            let known = known.expect("the others were just dropped");
+            self.recalls += 1;
+            let recall = Span {
+                session: reader.session,
                 is_own: reader.session == by,
+                first: self.recalls,
+                last: self.recalls,
+                expires: send(reader, ino),
+                unanswered: known.unanswered.clone(),
+            };
+            known.expires = known.expires.max(Some(recall.expires));
+            known.unanswered.send_if_modified(|it| {
+                it.insert(recall.last);
+                // Nobody waits for more recalls.
+                false
             });
+            let recalls = self.recalled.entry(ino).or_default();
+            recalls.insert(reader.session, recall);
         }
         !readers.is_empty()
     }
@@ -168,8 +151,17 @@ impl ReadLeases {
             if self.recall(ino, by, &mut send) || is_contended {
                 self.contended.insert(ino, now + CONTENDED_FOR);
             }
-            barrier.add(self.recalled.get(&ino).into_iter().flatten(), now);
-            barrier.add(self.inodes.get(&ino).into_iter().flat_map(|it| &it.0), now);
+            barrier.add(
+                self.recalled
+                    .get(&ino)
+                    .into_iter()
+                    .flat_map(BTreeMap::values),
+                now,
+            );
+            barrier.add(
+                self.inodes.get(&ino).into_iter().flat_map(Barrier::spans),
+                now,
+            );
         }
         if !barrier.is_empty() {
             // Whoever sees one part of a rename must be sure that nobody misses the other.
@@ -199,7 +191,7 @@ impl ReadLeases {
     ) -> Barrier {
         let mut barrier = Barrier::default();
         let blocked = inos.into_iter().filter_map(|ino| self.inodes.get(&ino));
-        barrier.add(blocked.flat_map(|it| &it.0), now);
+        barrier.add(blocked.flat_map(Barrier::spans), now);
         barrier.seen_by(session)
     }
 
@@ -211,8 +203,19 @@ impl ReadLeases {
 
     /// What must end before every reader knows of every change so far.
     pub(crate) fn before_all(&self, now: Instant) -> Barrier {
-        let recalled = self.recalled.values().flatten();
-        Barrier(recalled.filter(|it| it.is_pending(now)).cloned().collect())
+        let mut barrier = Barrier::default();
+        for (session, reader) in &self.readers {
+            let all = reader.expires.map(|expires| Span {
+                session: *session,
+                is_own: false,
+                first: 0,
+                last: self.recalls,
+                expires,
+                unanswered: reader.unanswered.clone(),
+            });
+            barrier.add(&all, now);
+        }
+        barrier
     }
 
     /// Whether a reader may have `ino` open without having said so, after [`Self::recall`].
@@ -221,11 +224,16 @@ impl ReadLeases {
     }
 
     pub(crate) fn give_back(&mut self, session: u64, ino: u64) {
-        if let Some(recalls) = self.recalled.get_mut(&ino) {
-            end_recalls(recalls, session);
-            if recalls.is_empty() {
-                self.recalled.remove(&ino);
-            }
+        let Some(recalls) = self.recalled.get_mut(&ino) else {
+            return;
+        };
+        if let Some(recall) = recalls.remove(&session) {
+            recall
+                .unanswered
+                .send_if_modified(|it| it.remove(&recall.last));
+        }
+        if recalls.is_empty() {
+            self.recalled.remove(&ino);
         }
     }
 
@@ -233,9 +241,10 @@ impl ReadLeases {
     /// return.
     pub(crate) fn forget(&mut self, session: u64) -> Vec<u64> {
         let mut freed = Vec::new();
-        if self.readers.remove(&session).is_some() {
+        if let Some(reader) = self.readers.remove(&session) {
+            reader.unanswered.send_modify(BTreeSet::clear);
             self.recalled.retain(|ino, recalls| {
-                freed.extend(end_recalls(recalls, session).then_some(*ino));
+                freed.extend(recalls.remove(&session).map(|_| *ino));
                 !recalls.is_empty()
             });
         }
@@ -244,20 +253,18 @@ impl ReadLeases {
 
     /// Drops what has run out.
     pub(crate) fn prune(&mut self, now: Instant) {
-        let is_pending = |_: &u64, barrier: &mut Barrier| {
-            barrier.0.retain(|it| it.is_pending(now));
-            !barrier.is_empty()
-        };
-        self.inodes.retain(is_pending);
-        self.commands.retain(is_pending);
+        self.inodes.retain(|_, barrier| barrier.is_pending(now));
+        self.commands.retain(|_, barrier| barrier.is_pending(now));
         self.contended.retain(|_, until| now < *until);
     }
 }
 
-/// Returns whether the session had one.
-fn end_recalls(recalls: &mut Vec<Recall>, session: u64) -> bool {
-    let own = recalls.extract_if(.., |it| it.reader.session == session);
-    own.map(|it| it.returned.cancel()).count() > 0
+impl Reader {
+    /// Whether its stream is the last one of its session that has got a lease.
+    fn is_among(self, readers: &HashMap<u64, Attachment>) -> bool {
+        let known = readers.get(&self.session);
+        known.is_some_and(|known| known.stream == self.stream)
+    }
 }
 
 #[cfg(test)]

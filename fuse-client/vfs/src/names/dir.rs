@@ -230,7 +230,9 @@ impl Names {
         (after, entries): (u64, u32),
         plus: bool,
     ) -> Option<(v1::DirPage, Position)> {
-        let (mut page, mut at) = self.cx.session.load().list_leased(ino, after, entries)?;
+        let session = self.cx.session.load();
+        let (mut page, leased_at) = session.list_leased(ino, after, entries)?;
+        let mut at = leased_at;
         if plus {
             let cache = &self.cx.coherence.cache;
             // The position is fixed first, so that an attribute which is invalidated after it was
@@ -241,6 +243,9 @@ impl Names {
             for entry in &mut page.entries {
                 entry.attr = Some(cache.attr(entry.ino)?.0);
             }
+            // The names are true at the later position only if their lease has lasted until then.
+            let still_leased = session.list_leased(ino, after, 0);
+            still_leased.filter(|(_, at)| *at == leased_at)?;
         }
         self.cx.metrics.cache_hits.inc();
         Some((page, at))

@@ -22,7 +22,7 @@ fn change(leases: &mut ReadLeases, by: u64, inos: &[u64], now: Instant) -> Barri
 }
 
 fn sessions(barrier: &Barrier) -> Vec<u64> {
-    barrier.0.iter().map(|it| it.reader.session).collect()
+    barrier.spans().map(|it| it.session).collect()
 }
 
 #[test]
@@ -46,6 +46,25 @@ fn everything_that_changed_with_or_after_a_leased_inode_waits_for_its_reader() {
     change(&mut leases, WRITER, &[7, 8], now);
     assert_eq!(sessions(&change(&mut leases, WRITER, &[8, 9], now)), [1]);
     assert_eq!(sessions(&leases.before_showing(2, [9], now)), [1]);
+}
+
+#[test]
+fn a_barrier_does_not_grow_with_the_changes_that_it_inherits() {
+    let (mut leases, now) = (ReadLeases::new(NonZeroUsize::MAX), Instant::now());
+    let (directory, files) = (7, 10..1000);
+    for file in files.clone() {
+        leases.grant(reader(1), file);
+        leases.grant(reader(2), file);
+        let barrier = change(&mut leases, WRITER, &[directory, file], now);
+        assert_eq!(sessions(&barrier), [1, 2]);
+    }
+    for file in files {
+        assert!(!leases.before_showing(3, [directory], now).is_empty());
+        leases.give_back(1, file);
+        leases.give_back(2, file);
+    }
+    assert!(leases.before_showing(3, [directory], now).is_empty());
+    assert!(leases.before_all(now).is_empty());
 }
 
 #[test]

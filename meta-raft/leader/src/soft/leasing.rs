@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use heliofs_proto::ids::{Position, SessionId};
-use heliofs_proto::v1::{self, FileKind, command::Op, response::Body};
+use heliofs_proto::v1::{self, FileKind, FsError, command::Op, response::Body};
 
 use super::{Session, Soft, Wake};
 use crate::interest::{Effects, StreamId};
@@ -103,10 +103,11 @@ impl Soft {
             _ => {}
         }
         // Even a rejection shows what the command has found.
-        let earlier = match &command.op {
+        let earlier = match (&command.op, applied.reply.error()) {
             _ if !self.read_leases.is_blocking() => Barrier::default(),
-            // It names a path, so its inodes are not known here.
-            Some(Op::Put(_)) => self.read_leases.before_all(now),
+            // These have looked at inodes that they neither name nor touch.
+            (Some(Op::Put(_)), _) if applied.touched.is_empty() => self.read_leases.before_all(now),
+            (_, FsError::NotEmpty) => self.read_leases.before_all(now),
             _ => {
                 let found = applied.reply.attr.map(|attr| attr.ino);
                 let inos = named(command).into_iter().chain(found);
@@ -117,7 +118,9 @@ impl Soft {
         let barrier = self
             .read_leases
             .change(effects.inos(), (by, earlier), now, send);
-        self.read_leases.delay_reply(applied.position.seq, barrier);
+        if !self.mirror {
+            self.read_leases.delay_reply(applied.position.seq, barrier);
+        }
     }
 
     /// Recalls the leases of the files that the holder of a directory is about to be told it may

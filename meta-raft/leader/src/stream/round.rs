@@ -233,6 +233,7 @@ fn may_be_leased(body: &Body) -> bool {
         Body::Open(_)
             | Body::Lookup(_)
             | Body::GetAttr(_)
+            | Body::GetExtents(_)
             | Body::ReadDir(_)
             | Body::Walk(_)
             | Body::Find(_)

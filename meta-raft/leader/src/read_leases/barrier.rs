@@ -1,0 +1,85 @@
+//! A set of recalls that must end before something is acknowledged or shown.
+//!
+//! A change inherits the barriers of the changes before it, so a list of recalls would grow with
+//! each command of a large removal. A barrier keeps only a range of recall numbers for each reader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::watch;
+
+/// The numbers of one reader's recalls that it has not answered.
+pub(super) type Unanswered = watch::Sender<BTreeSet<u64>>;
+
+/// Some recalls of one reader.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    pub session: u64,
+    /// The reader made the changes itself, so its kernel knows of them.
+    pub is_own: bool,
+    pub first: u64,
+    pub last: u64,
+    /// When the reader stops using the leases even if no recall reaches it.
+    pub expires: Instant,
+    pub unanswered: Unanswered,
+}
+
+impl Span {
+    fn is_answered(&self, unanswered: &BTreeSet<u64>) -> bool {
+        unanswered.range(self.first..=self.last).next().is_none()
+    }
+
+    fn is_pending(&self, now: Instant) -> bool {
+        now < self.expires && !self.is_answered(&self.unanswered.borrow())
+    }
+}
+
+/// See the module. Clones are cheap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Barrier(Option<Arc<BTreeMap<(u64, bool), Span>>>);
+
+impl Barrier {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.spans().next().is_none()
+    }
+
+    pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
+        self.0.iter().flat_map(|spans| spans.values())
+    }
+
+    /// Adds those of `spans` that are still pending.
+    pub(super) fn add<'a>(&mut self, spans: impl IntoIterator<Item = &'a Span>, now: Instant) {
+        for span in spans.into_iter().filter(|span| span.is_pending(now)) {
+            let known = Arc::make_mut(self.0.get_or_insert_default());
+            let key = (span.session, span.is_own);
+            let known = known.entry(key).or_insert_with(|| span.clone());
+            known.first = known.first.min(span.first);
+            known.last = known.last.max(span.last);
+            known.expires = known.expires.max(span.expires);
+        }
+    }
+
+    pub(super) fn is_pending(&self, now: Instant) -> bool {
+        self.spans().any(|span| span.is_pending(now))
+    }
+
+    /// Leaves out what `session` has caused itself. The recall reaches it before any response.
+    pub(super) fn seen_by(mut self, session: u64) -> Self {
+        let own = (session, true);
+        if let Some(spans) = self.0.as_mut().filter(|it| it.contains_key(&own)) {
+            Arc::make_mut(spans).remove(&own);
+        }
+        self
+    }
+
+    /// Waits until every lease has been returned or has expired.
+    pub(crate) async fn passed(self) {
+        for span in self.spans() {
+            let mut unanswered = span.unanswered.subscribe();
+            let answered = unanswered.wait_for(|it| span.is_answered(it));
+            // Expiry ends the wait just as well.
+            drop(tokio::time::timeout_at(span.expires.into(), answered).await);
+        }
+    }
+}
