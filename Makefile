@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -99,6 +99,10 @@ caps: ## 2 GiB of log written at a source whose mirror, with a cap of 256 MiB, i
 
 fuzz: ## A million rounds of decoding damaged segments and records
 	FUZZ_ITERATIONS=1000000 scripts/test --one of_any_bytes
+
+bench: ## heliofs beside JuiceFS on a bucket with cloud-like latency, as root; ONLY="large tree": some groups; `benches/compare --help` lists the settings
+	@scripts/setup bench
+	@benches/compare $(ONLY)
 
 bench-quick: ## heliofs beside JuiceFS, minutes; DIR_SYNC=1: with --dir-sync; OTHER=PROGRAM: beside another build
 	@benches/quick

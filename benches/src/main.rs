@@ -6,6 +6,7 @@
 //! - [`fsync`]: what one synced append costs on a device, the floor under every durable operation
 //! - [`gap`]: the longest time between two creates that succeeded
 //! - [`mirror`]: how far a mirror is behind over a slow link, and how quickly it comes back
+//! - [`null`]: a FUSE server that does almost nothing, as a limit for `benches/compare`
 //! - [`scale`]: millions of inodes, a file of a million extents, and others' latencies meanwhile
 //! - [`table`]: medians of repeated runs and their ratios
 
@@ -14,6 +15,7 @@ mod fsync;
 mod gap;
 mod load;
 mod mirror;
+mod null;
 mod scale;
 mod table;
 
@@ -24,6 +26,7 @@ use clap::{Parser, Subcommand};
 #[derive(Parser)]
 #[command(
     name = "heliofs-load",
+    version,
     about = "Measures metadata operations and small files on a mounted file system"
 )]
 struct Cli {
@@ -56,6 +59,8 @@ enum Command {
     FilerLag(filer::FilerLag),
     /// Let a mirror fall behind and print how fast it catches up.
     MirrorCatchUp(mirror::CatchUp),
+    /// Serve a FUSE file system that does almost nothing, at each path on standard input.
+    Null(null::Options),
     /// Compare two files of JSON lines in a table. The ratio is first / second.
     Table(table::Options),
 }
@@ -72,6 +77,7 @@ fn main() -> anyhow::Result<()> {
         Command::MirrorLag(options) => mirror::lag(&options),
         Command::FilerLag(options) => filer::lag(&options),
         Command::MirrorCatchUp(options) => mirror::catch_up(&options),
+        Command::Null(options) => null::serve(&options),
         Command::Table(options) => table::print(&options),
     }
 }

@@ -1,0 +1,93 @@
+"""Plans the trials, runs them one after another, and prints the results."""
+
+import json
+import os
+import shutil
+import signal
+import sys
+import tarfile
+import tempfile
+from datetime import UTC, datetime
+from pathlib import Path
+
+from . import programs, report, sandbox, trial
+from .errors import Failure
+from .results import Results, Trial
+from .settings import USAGE, Settings, parse
+
+
+def main() -> int:
+    if {"-h", "--help"} & set(sys.argv[1:]):
+        print(USAGE, end="")
+        return 0
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:
+            signal.signal(number, signal.default_int_handler)
+    try:
+        compare(parse(sys.argv[1:], os.environ))
+    except Failure as failure:
+        print(f"error: {failure}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        print("error: interrupted; the results are incomplete", file=sys.stderr)
+        return 130
+    return 0
+
+
+def compare(settings: Settings) -> None:
+    if os.geteuid() != 0:
+        raise Failure("the benchmark creates namespaces and mounts; run it as root")
+    if missing := [tool for tool in ("unshare", "ip") if not shutil.which(tool)]:
+        raise Failure(f"{missing[0]} is missing; run `scripts/setup bench`")
+    results = Results(settings.conditions)
+    plan = make_plan(settings, results)
+    paths = {name: programs.provide(name, settings) for name in sorted({it for _, it in plan})}
+    versions = {name: programs.version(path) for name, path in paths.items() if path}
+    failed = []
+    try:
+        for number, (group, system) in enumerate(plan, 1):
+            print(f"==> {number} of {len(plan)}: {group} on {system}", file=sys.stderr)
+            started = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
+            if samples := run_trial(group, system, paths[system], settings):
+                version = versions.get(system, "")
+                results.trials.append(Trial(group, system, version, started, samples))
+            else:
+                failed.append(f"{group} on {system}")
+            if settings.out:
+                results.write(settings.out)
+    finally:
+        if results.trials:
+            print(report.render(results))
+    if failed:
+        raise Failure(f"these trials failed and are missing from the results: {', '.join(failed)}")
+
+
+def make_plan(settings: Settings, results: Results) -> list[tuple[str, str]]:
+    """Returns the groups and systems to run, and adds the saved trials that replace the others."""
+    saved = results.read_saved(settings.saved) if settings.saved else []
+    plan = []
+    for group in settings.groups:
+        # A system that the user has named runs again, so one figure never mixes two runs.
+        reused = [it for it in saved if it.group == group and it.system not in settings.systems]
+        results.trials += reused
+        done = {it.system for it in reused}
+        turns = [(group, system) for system in settings.systems_for(group) if system not in done]
+        plan += turns * settings.rounds
+    return plan
+
+
+def run_trial(
+    group: str, system: str, program: Path | None, settings: Settings
+) -> dict[str, dict[str, float]] | None:
+    """Returns the samples, or None after a failure."""
+    with tempfile.TemporaryDirectory(prefix="heliofs-bench.", dir=settings.scratch) as name:
+        directory = Path(name)
+        if sandbox.run(trial.command(group, system, program, settings.conditions), directory) == 0:
+            return dict(json.loads((directory / trial.SAMPLES_FILE).read_text()))
+        kept = settings.cache / "failed" / f"{directory.name}.tar.gz"
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        with tarfile.open(kept, "w:gz") as archive:
+            for log in directory.glob("*.log"):
+                archive.add(log, log.name)
+        print(f"    logs of the failed trial: {kept}", file=sys.stderr)
+        return None

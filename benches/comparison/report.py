@@ -1,0 +1,187 @@
+"""Formats the results as Markdown."""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from .results import Results, machine
+from .rows import ROWS, Row
+from .workloads import scale
+
+NAMES = {
+    "heliofs": "heliofs",
+    "other": "other",
+    "juicefs": "JuiceFS",
+    "null": "null FUSE",
+    "bucket": "bucket",
+    "local": "local",
+}
+FILE_SYSTEMS = ("heliofs", "other", "juicefs")
+LIMITS = ("null", "bucket", "local")
+SAVED = "†"
+ABSENT = "-"
+
+
+def render(results: Results) -> str:
+    parts = [
+        comparison(results),
+        limits(results),
+        memory(results),
+        growth(results),
+        provenance(results),
+    ]
+    return "\n\n".join(part for part in parts if part)
+
+
+def comparison(results: Results) -> str:
+    systems = present(results, FILE_SYSTEMS)
+    rows = [row for row in ROWS if any(results.of(system, row.label) for system in systems)]
+    if not rows:
+        return ""
+    has_other = "other" in systems
+    header = ["Workload", *(f"{NAMES[system]}, s" for system in systems), "Speed-up"]
+    header += ["Speed-up of other"] * has_other
+    header += ["Target", "Limit", "Mount CPU, s", "MiB fetched", "Requests"]
+    lines = []
+    for row in rows:
+        line = [row.label, *(value(results, system, row.label) for system in systems)]
+        ours = speed_up(results, "heliofs", row.label)
+        line.append(f"**{ours}**" if misses_target(results, row) else ours)
+        line += [speed_up(results, "other", row.label)] * has_other
+        line += [f"{row.target:g}" + ", no more CPU" * row.limits_cpu, limit(results, row)]
+        for name, digits in (("cpu_seconds", 2), ("fetched_mib", 0), ("requests", 0)):
+            line.append(" / ".join(value(results, it, row.label, name, digits) for it in systems))
+        lines.append(line)
+    order = " / ".join(NAMES[system] for system in systems)
+    return (
+        f"{table(header, lines)}\n\n"
+        "The speed-up is JuiceFS's time divided by that of heliofs, and is bold if it misses the "
+        f"target. The last three columns show {order}."
+    )
+
+
+def misses_target(results: Results, row: Row) -> bool:
+    ours, theirs = (results.median(system, row.label) for system in ("heliofs", "juicefs"))
+    if ours is None or theirs is None:
+        return False
+    our_cpu, their_cpu = (
+        results.median(system, row.label, "cpu_seconds") or 0 for system in ("heliofs", "juicefs")
+    )
+    return theirs / ours < row.target or (row.limits_cpu and our_cpu > their_cpu)
+
+
+def speed_up(results: Results, system: str, label: str) -> str:
+    ours, theirs = results.median(system, label), results.median("juicefs", label)
+    if ours is None or theirs is None:
+        return ABSENT
+    return f"{theirs / ours:.2f}{mark(results, label, system, 'juicefs')}"
+
+
+def limit(results: Results, row: Row) -> str:
+    """The speed-up of the slowest part that the workload cannot avoid."""
+    systems = [
+        it for it in LIMITS if results.of(it, row.label) and (it != "local" or row.syncs_disk)
+    ]
+    if not systems or not results.of("juicefs", row.label):
+        return ABSENT
+    slowest = max(systems, key=lambda system: results.median(system, row.label) or 0)
+    return f"{speed_up(results, slowest, row.label)} ({NAMES[slowest]})"
+
+
+def limits(results: Results) -> str:
+    systems = present(results, LIMITS)
+    lines = []
+    for row in ROWS:
+        if any(results.of(system, row.label) for system in systems):
+            line = [row.label, *(value(results, system, row.label) for system in systems)]
+            lines.append(line + [throughput(results, row)] * ("bucket" in systems))
+    header = ["Limits", *(f"{NAMES[system]}, s" for system in systems)]
+    return table(header + ["bucket, MiB/s"] * ("bucket" in systems), lines)
+
+
+def throughput(results: Results, row: Row) -> str:
+    if (seconds := results.median("bucket", row.label)) is None:
+        return ABSENT
+    rate = (row.upload_mib + row.download_mib) / seconds
+    return f"{rate:,.0f}{mark(results, row.label, 'bucket')}"
+
+
+def memory(results: Results) -> str:
+    measured = dict.fromkeys(
+        (label, trial.system)
+        for trial in results.trials
+        if trial.group == "memory"
+        for label in trial.samples
+    )
+    lines = []
+    for label, system in measured:
+        # A bound must hold in every round, so a median would hide what matters.
+        peak = max(trial.samples[label]["peak_mib"] for trial in results.of(system, label))
+        line = [label, NAMES[system]]
+        line += [value(results, system, label, name, 0) for name in ("buffer_mib", "idle_mib")]
+        line += [f"{peak:,.0f}{mark(results, label, system)}", value(results, system, label)]
+        lines.append(line)
+    header = ["Memory", "System", "Configured, MiB", "Idle RSS, MiB", "Peak RSS, MiB", "Seconds"]
+    return table(header, lines)
+
+
+def growth(results: Results) -> str:
+    lines = []
+    steps = (scale.labels(results.conditions, factor).values() for factor in scale.FACTORS)
+    for small, large in zip(*steps):
+        for system in FILE_SYSTEMS:
+            before, after = results.median(system, small), results.median(system, large)
+            if before is not None and after is not None:
+                seconds = [value(results, system, label) for label in (small, large)]
+                ratio = f"{after / before:.1f}{mark(results, small, system)}"
+                lines.append([small, NAMES[system], *seconds, ratio])
+    return table(["Scale", "System", "1x, s", "10x, s", "Growth (10 is linear)"], lines)
+
+
+def provenance(results: Results) -> str:
+    it = results.conditions
+    bucket = f"{it.get_ms:g} {it.put_ms:g} {it.mb_per_second:g}"
+    lines = [
+        f"- Machine: {machine()}.",
+        f'- Settings: `TRASH_DAYS={it.trash_days} BUCKET="{bucket}"`.',
+    ]
+    for system in present(results, NAMES):
+        for is_saved in (False, True):
+            trials = [t for t in results.trials if (t.system, t.is_saved) == (system, is_saved)]
+            if not trials:
+                continue
+            counts = sorted(set(Counter(trial.group for trial in trials).values()))
+            rounds = " or ".join(map(str, counts)) + (" round" if counts == [1] else " rounds")
+            versions = sorted({trial.version for trial in trials if trial.version})
+            facts = ", ".join([*versions, rounds])
+            if is_saved:
+                since = min(trial.started for trial in trials)
+                facts += f". Figures with {SAVED} use results saved on {since}, not from this run"
+            lines.append(f"- {NAMES[system]}: {facts}.")
+    return "\n".join(lines)
+
+
+def present(results: Results, systems: Iterable[str]) -> list[str]:
+    return [name for name in systems if any(trial.system == name for trial in results.trials)]
+
+
+def value(results: Results, system: str, label: str, name: str = "seconds", digits: int = 3) -> str:
+    median = results.median(system, label, name)
+    return ABSENT if median is None else f"{median:,.{digits}f}{mark(results, label, system)}"
+
+
+def mark(results: Results, label: str, *systems: str) -> str:
+    return SAVED * any(trial.is_saved for system in systems for trial in results.of(system, label))
+
+
+def table(header: Sequence[str], lines: Sequence[Sequence[str]]) -> str:
+    """Pads the columns, so that the table is also readable in a terminal."""
+    if not lines:
+        return ""
+    widths = [max(map(len, column)) for column in zip(header, *lines)]
+    rule = ["-" * widths[0], *("-" * (width - 1) + ":" for width in widths[1:])]
+
+    def padded(line: Sequence[str]) -> str:
+        cells = [line[0].ljust(widths[0]), *map(str.rjust, line[1:], widths[1:])]
+        return f"| {' | '.join(cells)} |"
+
+    return "\n".join(map(padded, [header, rule, *lines]))

@@ -1,0 +1,160 @@
+"""Reads the settings of a run from the command line and the environment."""
+
+import math
+import os
+import shutil
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from .errors import Failure
+
+USAGE = """\
+Usage: [SETTING=VALUE]... benches/compare [GROUP]...
+       make bench [SETTING=VALUE]... [ONLY="GROUP..."]
+
+Groups: large, dataset, tree, names and far run by default. memory and scale run if you name them.
+
+ROUNDS=1              Trials of each group on each system. The tables show medians.
+TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
+BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
+SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, and the limits null, bucket, local.
+HELIOFS=PROGRAM       Measure this program instead of building one.
+OTHER=PROGRAM         Measure a second build of heliofs as well.
+JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
+HELIOFS_LOAD=PROGRAM  Use this heliofs-load for the system null instead of building one.
+OUT=FILE              Write every sample to this JSON file.
+SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The tables mark these figures.
+SCALE_MIB=256         The smaller file size of the group scale.
+SCALE_FILES=4000      The smaller file count of the group scale.
+HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a disk [default: TMPDIR].
+"""
+
+COMPARED = ("large", "dataset", "tree", "names", "far")
+GROUPS = (*COMPARED, "memory", "scale")
+
+# The groups that each system can run, in the order in which the systems take turns.
+SYSTEMS = {
+    "juicefs": GROUPS,
+    "heliofs": GROUPS,
+    "other": GROUPS,
+    "null": COMPARED,
+    "bucket": ("large", "dataset"),
+    "local": ("tree", "names", "far"),
+}
+BUILDS = ("heliofs", "other")
+
+PROGRAM_VARIABLES = {
+    "heliofs": "HELIOFS",
+    "other": "OTHER",
+    "juicefs": "JUICEFS",
+    "null": "HELIOFS_LOAD",
+}
+
+REPOSITORY = Path(__file__).resolve().parents[2]
+
+
+@dataclass(frozen=True)
+class Conditions:
+    """The settings that affect a measurement."""
+
+    trash_days: int
+    get_ms: float
+    put_ms: float
+    mb_per_second: float
+    scale_mib: int
+    scale_files: int
+
+
+@dataclass(frozen=True)
+class Settings:
+    groups: list[str]
+    # Empty unless the user has chosen the systems.
+    systems: list[str]
+    rounds: int
+    conditions: Conditions
+    # The programs that the user has given, by system.
+    programs: dict[str, Path]
+    out: Path | None
+    saved: Path | None
+    scratch: Path
+    cache: Path
+    target: Path
+
+    def systems_for(self, group: str) -> list[str]:
+        default = SYSTEMS if group in COMPARED else BUILDS
+        chosen = self.systems or [it for it in default if it != "other" or it in self.programs]
+        return [name for name, groups in SYSTEMS.items() if name in chosen and group in groups]
+
+
+def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
+    given = {name: value for name, value in environment.items() if value}
+
+    def number(name: str, default: int, least: int) -> int:
+        text = given.get(name, str(default))
+        if not text.isdecimal() or int(text) < least:
+            raise Failure(f"{name} must be a whole number of at least {least}, not {text!r}")
+        return int(text)
+
+    def path(name: str) -> Path | None:
+        return Path(given[name]).absolute() if name in given else None
+
+    user_cache = path("XDG_CACHE_HOME") or Path.home() / ".cache"
+    settings = Settings(
+        groups=choose("group", arguments, GROUPS) or list(COMPARED),
+        systems=choose("system", given.get("SYSTEMS", "").split(), list(SYSTEMS)),
+        rounds=number("ROUNDS", 1, 1),
+        conditions=Conditions(
+            number("TRASH_DAYS", 1, 0),
+            *bucket_timing(given.get("BUCKET", "25 50 90")),
+            number("SCALE_MIB", 256, 1),
+            number("SCALE_FILES", 4000, 1),
+        ),
+        programs={
+            system: program(variable, given[variable])
+            for system, variable in PROGRAM_VARIABLES.items()
+            if variable in given
+        },
+        out=path("OUT"),
+        saved=path("SAVED"),
+        scratch=path("HELIOFS_SCRATCH") or path("TMPDIR") or Path("/tmp"),
+        cache=path("HELIOFS_CACHE") or user_cache / "heliofs",
+        target=REPOSITORY / given.get("CARGO_TARGET_DIR", "target"),
+    )
+    if "other" in settings.systems and "other" not in settings.programs:
+        raise Failure("the system other needs OTHER=PROGRAM")
+    if not any(map(settings.systems_for, settings.groups)):
+        raise Failure("none of these systems runs any of these groups; see docs/PERFORMANCE.md")
+    if not settings.scratch.is_dir():
+        raise Failure(f"{settings.scratch} is not a directory; set HELIOFS_SCRATCH to one")
+    if (out := settings.out) and (out.is_dir() or not os.access(out.parent, os.W_OK)):
+        raise Failure(f"OUT must name a file in a writable directory, not {out}")
+    if out and settings.saved and out.resolve() == settings.saved.resolve():
+        raise Failure("OUT would overwrite SAVED; choose another file")
+    return settings
+
+
+def choose(kind: str, names: Sequence[str], known: Sequence[str]) -> list[str]:
+    for name in names:
+        if name not in known:
+            raise Failure(f"there is no {kind} {name!r}; choose from {', '.join(known)}")
+    return list(dict.fromkeys(names))
+
+
+def bucket_timing(text: str) -> tuple[float, float, float]:
+    invalid = Failure(
+        f'BUCKET must be "GET_MS PUT_MS MB_PER_SECOND", such as "25 50 90", not {text!r}'
+    )
+    try:
+        get_ms, put_ms, rate = map(float, text.split())
+    except ValueError:
+        raise invalid from None
+    if not math.isfinite(get_ms + put_ms + rate) or min(get_ms, put_ms) < 0 or rate <= 0:
+        raise invalid
+    return get_ms, put_ms, rate
+
+
+def program(variable: str, name: str) -> Path:
+    if not (found := shutil.which(name)):
+        raise Failure(f"{variable}={name} is not an executable file")
+    return Path(found).absolute()

@@ -1,0 +1,226 @@
+"""Starts each system in the current directory, mounts it, and measures workloads on it."""
+
+import http.client
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from typing import TypeVar
+
+from .content import MIB, verify, verify_piece
+from .processes import Servers, cpu_seconds, run
+from .settings import Conditions
+
+T = TypeVar("T")
+
+# Each trial has its own network namespace, so these ports are always free.
+BUCKET_PORT = 24000
+NODE_PORTS = {1: 24001, 2: 24002, 3: 24003}
+META_PORT = 24004
+RELAY_PORT = 24005
+
+FAR_ROUND_TRIP_MS = 20
+
+ENVIRONMENT = {
+    "HELIOFS_TOKEN": "a-secret-for-this-benchmark",
+    "ACCESS_KEY": "ak",
+    "SECRET_KEY": "sk",
+    "AWS_EC2_METADATA_DISABLED": "true",
+}
+
+
+class System:
+    """A bucket and the means to measure. Each subclass adds a file system."""
+
+    keeps_data = True
+
+    def __init__(self, program: str, group: str, conditions: Conditions) -> None:
+        self.program, self.group, self.conditions = program, group, conditions
+        self.servers = Servers()
+        # The process that serves each mount point.
+        self.mounts: dict[Path, int] = {}
+        self.samples: dict[str, dict[str, float]] = {}
+
+    def start(self) -> None:
+        timing = (self.conditions.get_ms, self.conditions.put_ms, self.conditions.mb_per_second)
+        self.start_module("bucket", BUCKET_PORT, *timing)
+        self.servers.retry(bucket_counters)
+
+    def start_module(self, name: str, *arguments: object) -> None:
+        self.servers.start(name, sys.executable, "-m", f"{__package__}.servers.{name}", *arguments)
+
+    def mount(self, *options: str) -> Path:
+        """Returns a new mount of the volume, with empty caches."""
+        point = Path(f"mount-{len(self.mounts) + 1}").absolute()
+        point.mkdir()
+        self.mounts[point] = self.serve(point, options)
+        self.servers.retry(lambda: run("mountpoint", "-q", point))
+        return point
+
+    def serve(self, point: Path, options: tuple[str, ...]) -> int:
+        """Starts to mount the volume, and returns the process that serves it."""
+        raise NotImplementedError
+
+    def set_quota(self, mount: Path, name: str) -> None:
+        """Limits a directory in the root to 100 GiB, if the system has quotas."""
+
+    def pause(self) -> None:
+        """Waits until background uploads have started and short-lived caches have expired."""
+
+    def usage(self) -> dict[str, float]:
+        self.servers.check()
+        counters = bucket_counters()
+        return {
+            "cpu_seconds": cpu_seconds(set(self.mounts.values())),
+            "fetched_mib": counters.get("bytes_out", 0) / MIB,
+            "requests": counters.get("GET", 0) + counters.get("PUT", 0),
+        }
+
+    def measure(self, label: str, work: Callable[[], T]) -> T:
+        # The kernel must not write back an earlier workload's pages during this one.
+        os.sync()
+        before, start = self.usage(), time.monotonic()
+        result = work()
+        seconds = time.monotonic() - start
+        used = {name: value - before[name] for name, value in self.usage().items()}
+        self.samples[label] = {"seconds": seconds, **used}
+        print(f"    {seconds:8.3f} s  {label}", flush=True)
+        return result
+
+    def verify(self, path: Path, size: int) -> None:
+        if self.keeps_data:
+            verify(path, size)
+
+    def verify_piece(self, path: Path, offset: int, length: int, data: bytes) -> None:
+        if self.keeps_data:
+            verify_piece(path, offset, length, data)
+
+
+class Distributed(System):
+    """What heliofs and JuiceFS have in common, so that both get the same treatment."""
+
+    def start(self) -> None:
+        os.environ.update(ENVIRONMENT)
+        super().start()
+        if self.group == "far":
+            self.start_module("relay", RELAY_PORT, META_PORT, FAR_ROUND_TRIP_MS)
+        bucket = ["--storage", "s3", "--bucket", f"http://127.0.0.1:{BUCKET_PORT}/bench"]
+        self.create_volume([*bucket, "--trash-days", str(self.conditions.trash_days)])
+
+    def create_volume(self, flags: list[str]) -> None:
+        raise NotImplementedError
+
+    def mount_arguments(self) -> list[str]:
+        raise NotImplementedError
+
+    def serve(self, point: Path, options: tuple[str, ...]) -> int:
+        arguments = [*self.mount_arguments(), point, "--cache-dir", f"{point}.cache", *options]
+        return self.servers.start(point.name, self.program, "mount", *arguments).pid
+
+    def pause(self) -> None:
+        # This is twice the flush age of heliofs, and twice the attribute timeout of JuiceFS.
+        time.sleep(2)
+
+
+class Heliofs(Distributed):
+    def create_volume(self, flags: list[str]) -> None:
+        if self.group == "far":
+            self.url = f"helio://127.0.0.1:{RELAY_PORT}"
+            self.start_node(1, META_PORT, "--init", "--advertise", f"127.0.0.1:{RELAY_PORT}")
+        else:
+            self.url = "helio://" + ",".join(f"127.0.0.1:{port}" for port in NODE_PORTS.values())
+            for node, port in NODE_PORTS.items():
+                self.start_node(node, port, *(["--init"] if node == 1 else []))
+            self.add_node(2)
+            self.add_node(3)
+        self.servers.retry(lambda: run(self.program, "format", self.url, "vol", *flags))
+
+    def start_node(self, node: int, port: int, *flags: str) -> None:
+        name = f"node-{node}"
+        place = ("--data-dir", Path(name).absolute(), "--listen", f"127.0.0.1:{port}")
+        self.servers.start(name, self.program, "meta", "--id", node, *place, *flags)
+
+    def add_node(self, node: int) -> None:
+        address = f"127.0.0.1:{NODE_PORTS[node]}"
+        self.servers.retry(lambda: run(self.program, "raft", "add", self.url, node, address))
+
+    def mount_arguments(self) -> list[str]:
+        return [self.url, "vol"]
+
+    def set_quota(self, mount: Path, name: str) -> None:
+        run(self.program, "quota", "set", mount / name, "--capacity", "100G")
+
+
+class JuiceFS(Distributed):
+    def create_volume(self, flags: list[str]) -> None:
+        self.url = f"redis://127.0.0.1:{RELAY_PORT if self.group == 'far' else META_PORT}/1"
+        place = ("--bind", "127.0.0.1", "--port", META_PORT, "--dir", Path.cwd())
+        durable = ("--appendonly", "yes", "--appendfsync", "always")
+        self.servers.start("redis", "redis-server", *place, *durable)
+        self.servers.retry(lambda: run(self.program, "format", *flags, self.url, "vol"))
+
+    def mount_arguments(self) -> list[str]:
+        # These flags only turn off background work.
+        return ["--no-usage-report", "--no-agent", "--backup-meta", "0", self.url]
+
+    def set_quota(self, mount: Path, name: str) -> None:
+        run(self.program, "quota", "set", self.url, "--path", f"/{name}", "--capacity", 100)
+
+
+class Null(System):
+    """The FUSE server of benches/src/null.rs, which does almost nothing."""
+
+    READ_AHEAD_KIB = 4096
+
+    def start(self) -> None:
+        super().start()
+        # The time that grep takes depends on the content.
+        self.keeps_data = self.group in ("tree", "far")
+        flags = ["--keep-data"] if self.keeps_data else []
+        self.server = self.servers.start("null", self.program, "null", *flags)
+
+    def serve(self, point: Path, options: tuple[str, ...]) -> int:
+        assert self.server.stdin
+        self.server.stdin.write(bytes(point) + b"\n")
+        self.server.stdin.flush()
+        return self.server.pid
+
+    def mount(self, *options: str) -> Path:
+        point = super().mount(*options)
+        # The kernel's default of 128 KiB would make this server slower than a real one can be.
+        device = point.stat().st_dev
+        setting = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/read_ahead_kb")
+        setting.write_text(str(self.READ_AHEAD_KIB))
+        return point
+
+
+class Local(System):
+    """A directory of the local file system. All mounts are the same, so no cache is ever cold."""
+
+    def mount(self, *options: str) -> Path:
+        directory = Path("local").absolute()
+        directory.mkdir(exist_ok=True)
+        return directory
+
+
+BY_NAME: dict[str, type[System]] = {
+    "heliofs": Heliofs,
+    "other": Heliofs,
+    "juicefs": JuiceFS,
+    "null": Null,
+    "bucket": System,
+    "local": Local,
+}
+
+
+def connect_to_bucket() -> http.client.HTTPConnection:
+    return http.client.HTTPConnection("127.0.0.1", BUCKET_PORT)
+
+
+def bucket_counters() -> dict[str, int]:
+    with closing(connect_to_bucket()) as connection:
+        connection.request("GET", "/counters")
+        return dict(json.load(connection.getresponse()))

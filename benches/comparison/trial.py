@@ -1,0 +1,46 @@
+"""Runs one group of workloads on one system. This is the command inside a sandbox."""
+
+import dataclasses
+import json
+import sys
+from collections.abc import Callable
+from pathlib import Path
+
+from . import systems
+from .errors import Failure
+from .settings import Conditions
+from .workloads import dataset, far, large, memory, names, scale, transfer, tree
+
+SAMPLES_FILE = "samples.json"
+
+WORKLOADS: dict[str, Callable[[systems.System], None]] = {
+    "large": large.run,
+    "dataset": dataset.run,
+    "tree": tree.run,
+    "names": names.run,
+    "far": far.run,
+    "memory": memory.run,
+    "scale": scale.run,
+}
+
+
+def command(group: str, name: str, program: Path | None, conditions: Conditions) -> list[str]:
+    encoded = json.dumps(dataclasses.asdict(conditions))
+    return [sys.executable, "-m", __name__, group, name, str(program or ""), encoded]
+
+
+def run(group: str, name: str, program: str, conditions: str) -> None:
+    system = systems.BY_NAME[name](program, group, Conditions(**json.loads(conditions)))
+    system.start()
+    workload = transfer.run if name == "bucket" else WORKLOADS[group]
+    workload(system)
+    system.servers.check()
+    # The samples count only now that everything has been verified.
+    Path(SAMPLES_FILE).write_text(json.dumps(system.samples))
+
+
+if __name__ == "__main__":
+    try:
+        run(*sys.argv[1:])
+    except Failure as failure:
+        sys.exit(f"error: {failure}")
