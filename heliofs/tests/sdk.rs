@@ -5,6 +5,7 @@ mod dependencies;
 mod lifetime;
 mod limits;
 mod paths;
+mod publish;
 mod regions;
 
 use std::fmt::Debug;

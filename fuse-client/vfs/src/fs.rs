@@ -13,6 +13,7 @@
 //!
 //! Operations wait through failovers within the session's deadline.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,6 +140,17 @@ impl Fs {
     /// been lost. Each loss is reported once.
     pub async fn sync_dir(&self, ino: u64) -> FsResult<()> {
         self.names.sync_dir(ino).await
+    }
+
+    /// Commits the data of those `files` that may be below `directory`, before it is renamed.
+    /// `files` maps each inode to the directory that it was opened in.
+    ///
+    /// [`Fs::rename`] skips data that a quota or a full volume has rejected, because on a mount
+    /// `close` has reported that. This call is for files whose `close` has reported nothing.
+    ///
+    /// Errors: one of those files cannot be flushed.
+    pub async fn commit_below(&self, directory: u64, files: &BTreeMap<u64, u64>) -> FsResult<()> {
+        self.names.commit_below(directory, files).await
     }
 
     /// `syncfs`: like [`Fs::sync_dir`], for all open and closed files of the mount.

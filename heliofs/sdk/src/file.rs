@@ -84,8 +84,8 @@ impl OpenOptions {
         Self::new().write(true).create(true).truncate(true)
     }
 
-    /// One attempt to open `path`. Returns the number of the handle, or the file's earlier loss.
-    pub(crate) async fn open(self, cx: &Context, path: &Bytes) -> FsResult<Result<u64>> {
+    /// One attempt to open `path`. Returns the handle, or the file's earlier loss.
+    pub(crate) async fn open(self, cx: &Context, path: &Bytes) -> FsResult<Result<Handle>> {
         let creates = self.create || self.create_new;
         if !self.write && (creates || self.truncate) || self.mode > 0o7777 {
             return Err(Errno::INVAL);
@@ -106,12 +106,18 @@ impl OpenOptions {
             let created = cx
                 .fs
                 .create(parent, name, modes, self.create_new, how, cx.caller);
-            return Ok(Ok(created.await?.1.handle));
+            return Ok(Ok(Handle {
+                number: created.await?.1.handle,
+                directory: parent,
+            }));
         }
         let attr = found.existing()?;
         match attr.kind() {
             FileKind::File => match cx.fs.open(attr.ino, how, cx.caller).await {
-                Ok(opened) => Ok(Ok(opened.handle)),
+                Ok(opened) => Ok(Ok(Handle {
+                    number: opened.handle,
+                    directory: found.entry.map_or(attr.parent, |(parent, _)| parent),
+                })),
                 // A truncation discards the loss, so it has failed for another reason.
                 Err(errno) if self.truncate => Err(errno),
                 Err(errno) => cx.loss(attr.ino).map(Err).ok_or(errno),
@@ -124,6 +130,13 @@ impl OpenOptions {
     pub(crate) fn is_writable(self) -> bool {
         self.write
     }
+}
+
+/// The file system's handle of an open file.
+pub(crate) struct Handle {
+    number: u64,
+    /// The inode of the directory in which the file was found.
+    directory: u64,
 }
 
 /// An open regular file. It has no cursor, and several tasks may use it at once.
@@ -151,7 +164,7 @@ pub struct File {
 struct Open {
     cx: Context,
     path: PathBuf,
-    handle: u64,
+    handle: Handle,
     /// Its number among the volume's unflushed files.
     id: u64,
     is_writable: bool,
@@ -160,7 +173,12 @@ struct Open {
 }
 
 impl File {
-    pub(crate) fn new(driver: Arc<Driver>, path: PathBuf, handle: u64, is_writable: bool) -> Self {
+    pub(crate) fn new(
+        driver: Arc<Driver>,
+        path: PathBuf,
+        handle: Handle,
+        is_writable: bool,
+    ) -> Self {
         let id = driver.context.unflushed.new_id();
         Self {
             open: Arc::new(Open::new(
@@ -339,7 +357,7 @@ pub(crate) async fn write_whole(cx: Context, path: PathBuf, id: u64, data: Bytes
 }
 
 impl Open {
-    fn new(cx: Context, path: PathBuf, handle: u64, id: u64, is_writable: bool) -> Self {
+    fn new(cx: Context, path: PathBuf, handle: Handle, id: u64, is_writable: bool) -> Self {
         Self {
             cx,
             path,
@@ -363,7 +381,7 @@ impl Open {
         }
         // After a failure, the file system retries, and the volume's shutdown reports a loss.
         self.is_dirty.store(false, Ordering::Relaxed);
-        let released = self.cx.fs.release(self.handle).await;
+        let released = self.cx.fs.release(self.handle.number).await;
         synced.and(released.map_err(|errno| self.error(Effect::Changes, errno)))
     }
 
@@ -376,7 +394,7 @@ impl Open {
     }
 
     fn file(&self) -> FsResult<Arc<FileHandle>> {
-        self.cx.fs.file(self.handle)
+        self.cx.fs.file(self.handle.number)
     }
 
     fn writable(&self) -> Result<Arc<FileHandle>> {
@@ -426,7 +444,9 @@ impl Open {
     async fn write(&self, offset: Option<u64>, data: Bytes) -> Result<()> {
         let file = self.writable()?;
         if !self.is_dirty.swap(true, Ordering::Relaxed) {
-            self.cx.unflushed.add(self.id, &self.path, &file.inode);
+            self.cx
+                .unflushed
+                .add(self.id, &self.path, self.handle.directory, &file.inode);
         }
         for start in (0..data.len()).step_by(WRITE_BYTES_MAX) {
             let piece = data.slice(start..data.len().min(start + WRITE_BYTES_MAX));

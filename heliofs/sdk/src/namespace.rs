@@ -1,9 +1,5 @@
 //! One attempt at each operation on paths, with the checks that the kernel makes for a mount.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
-
 use bytes::Bytes;
 use heliofs_proto::v1::{Attr, FileKind, FsError};
 use heliofs_vfs::fs::attr::AttrChange;
@@ -84,23 +80,19 @@ impl Context {
     }
 
     pub(crate) async fn rename(&self, from: &Bytes, to: &Bytes) -> FsResult<()> {
-        // The file system would publish such a file without its data, because on a mount `close`
-        // has reported the error.
-        if let Some(errno) = self
-            .unflushed
-            .refusal_below(Path::new(OsStr::from_bytes(from)))
-        {
-            return Err(errno);
-        }
         let from = resolve(&self.fs, from, Follow::Never).await?;
         let moved = from.existing()?;
         let to = resolve(&self.fs, to, Follow::Never).await?;
         if to.wants_directory && moved.kind() != FileKind::Directory {
             return Err(FsError::NotDirectory.into());
         }
-        self.fs
-            .rename(from.name()?, to.name()?, false, false, self.caller)
-            .await
+        let (from, to) = (from.name()?, to.name()?);
+        if moved.kind() == FileKind::Directory {
+            // A mere check would miss a file whose flush is rejected between it and the rename.
+            let files = self.unflushed.directories();
+            self.fs.commit_below(moved.ino, &files).await?;
+        }
+        self.fs.rename(from, to, false, false, self.caller).await
     }
 
     pub(crate) async fn hard_link(&self, original: &Bytes, link: &Bytes) -> FsResult<()> {

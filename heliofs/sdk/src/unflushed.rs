@@ -5,12 +5,12 @@
 //! [`Volume::close`](crate::Volume::close) can report its loss.
 
 use std::collections::BTreeMap;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use heliofs_vfs::Fs;
 use heliofs_vfs::inode::Inode;
-use heliofs_vfs::{Errno, Fs};
 use parking_lot::Mutex;
 
 /// See the module.
@@ -22,6 +22,8 @@ pub(crate) struct Unflushed {
 
 struct Written {
     path: PathBuf,
+    /// The inode of the directory that `path` led to.
+    directory: u64,
     inode: Arc<Inode>,
     /// The file system may forget a loss once the file is closed.
     is_lost: bool,
@@ -33,9 +35,10 @@ impl Unflushed {
         self.last_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    pub(crate) fn add(&self, id: u64, path: &Path, inode: &Arc<Inode>) {
+    pub(crate) fn add(&self, id: u64, path: &Path, directory: u64, inode: &Arc<Inode>) {
         self.files.lock().entry(id).or_insert_with(|| Written {
             path: path.to_owned(),
+            directory,
             inode: Arc::clone(inode),
             is_lost: false,
         });
@@ -52,15 +55,11 @@ impl Unflushed {
         self.files.lock().remove(&id);
     }
 
-    /// Why a file that was opened below `directory` does not fit, if no close has reported that.
-    pub(crate) fn refusal_below(&self, directory: &Path) -> Option<Errno> {
-        self.files.lock().values().find_map(|file| {
-            let mut names = names_in(&file.path);
-            let is_below = names_in(directory).all(|name| names.next() == Some(name));
-            let state = file.inode.lock();
-            let is_refused = state.is_refused() && !state.pieces.is_empty();
-            state.failure().filter(|_| is_below && is_refused)
-        })
+    /// The inode of each file, with the directory that it was opened in.
+    pub(crate) fn directories(&self) -> BTreeMap<u64, u64> {
+        let files = self.files.lock();
+        let entry = |file: &Written| (file.inode.ino, file.directory);
+        files.values().map(entry).collect()
     }
 
     /// The inodes and paths of the files whose writes are not durable after the shutdown of `fs`.
@@ -74,10 +73,4 @@ impl Unflushed {
         lost.map(|file| (file.inode.ino, file.path.display().to_string()))
             .collect()
     }
-}
-
-/// Paths are relative to the volume's root, with or without a leading slash.
-fn names_in(path: &Path) -> impl Iterator<Item = Component<'_>> {
-    path.components()
-        .filter(|it| !matches!(it, Component::RootDir | Component::CurDir))
 }

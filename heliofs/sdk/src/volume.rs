@@ -203,9 +203,8 @@ impl Volume {
     ///
     /// [`ErrorKind::IsADirectory`] or [`ErrorKind::DirectoryNotEmpty`] if `to` cannot be replaced,
     /// and [`ErrorKind::InvalidInput`] if it is inside `from`. [`ErrorKind::QuotaExceeded`] if an
-    /// open or dropped file has writes that do not fit, and the path that opened it begins with
-    /// `from`. A file that was opened by another path, such as through a symbolic link, is not
-    /// checked, so close your files before you rename their directory.
+    /// open or dropped file at or below `from` has writes that do not fit; remove that file first.
+    /// A file also counts as below `from` if it was opened there, or if it has several hard links.
     pub async fn rename(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<()> {
         let verb = format!("rename {} to", from.as_ref().display());
         let from = bytes_of(from.as_ref());

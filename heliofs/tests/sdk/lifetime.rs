@@ -61,7 +61,7 @@ async fn closing_a_volume_flushes_its_open_files() {
 }
 
 /// A cluster whose volume has the directory `small`, with a quota of 256 KiB.
-async fn with_quota() -> Cluster {
+pub(super) async fn with_quota() -> Cluster {
     let cluster = cluster(&[]);
     let volume = open(&cluster).await;
     volume.create_dir("small").await.unwrap();

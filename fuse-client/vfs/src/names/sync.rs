@@ -1,7 +1,8 @@
 //! Flushes the files of a directory, a tree or the whole mount, and reports what was lost there.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::StreamExt;
 use heliofs_proto::ids::Ino;
@@ -71,6 +72,18 @@ impl Search<'_> {
         Ok(links > 1 && coherence.inodes.get(ino).is_some_and(is_acknowledged))
     }
 
+    /// Like `has_file`, for a file that no kernel has looked up. A doubt counts as yes.
+    async fn may_have_file(&mut self, inode: &Inode, opened_in: u64) -> FsResult<bool> {
+        let Some((recorded, links)) = self.place(inode.ino).await? else {
+            return Ok(false);
+        };
+        // Other links may be anywhere, and the recorded parent is wrong once its link is removed.
+        Ok(links > 1
+            || inode.is_linked.load(Ordering::Relaxed)
+            || self.has_entries_of(recorded).await?
+            || self.has_entries_of(opened_in).await?)
+    }
+
     async fn has_entries_of(&mut self, mut directory: u64) -> FsResult<bool> {
         let top = match self.scope {
             Scope::Mount => return Ok(true),
@@ -130,6 +143,19 @@ impl Names {
         self.report_losses(Scope::Mount, Observer::Syncfs)
             .await
             .and(synced)
+    }
+
+    pub(crate) async fn commit_below(&self, top: u64, files: &BTreeMap<u64, u64>) -> FsResult<()> {
+        let (mut search, mut below) = (self.search(Scope::Tree(top)), Vec::new());
+        for (ino, opened_in) in files {
+            let dirty = self.data.dirty.lock().get(ino).cloned();
+            if let Some(inode) = dirty
+                && search.may_have_file(&inode, *opened_in).await?
+            {
+                below.push(inode);
+            }
+        }
+        self.commit_files(below).await
     }
 
     /// The files in a scope that have uncommitted data, ordered by inode number.
