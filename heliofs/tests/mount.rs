@@ -1,5 +1,6 @@
 //! Mounts: POSIX behaviour, consistency between mounts, and the safety of unflushed data.
 
+mod appends;
 mod clone;
 mod directory_leases;
 mod directory_soak;

@@ -26,6 +26,27 @@ pub const LINKS_MAX: u32 = 65000;
 /// A file this small may live in the metadata itself.
 pub const INLINE_BYTES_MAX: usize = 4096;
 
+/// The sum of [`inline_charge`] up to which a file accepts inline appends. The response to an open
+/// may contain all of them.
+pub const INLINE_FILE_CHARGE_MAX: u64 = 2 << 20;
+
+/// The sum of [`inline_charge`] up to which a volume accepts inline appends.
+pub const INLINE_VOLUME_CHARGE_MAX: u64 = 64 << 20;
+
+/// Inline extents that one `Relocate` moves. Each changes two records.
+pub const INLINE_EXTENTS_PER_RELOCATE: usize = 256;
+
+/// What an inline extent counts towards the limits on inline appends, in bytes. An extent within a
+/// file's first [`INLINE_BYTES_MAX`] bytes stays inline and counts nothing. Any other counts its
+/// length and a fixed amount for its records, which bounds the number of tiny extents.
+pub const fn inline_charge(offset: u64, length: u64) -> u64 {
+    const RECORD_BYTES: u64 = 128;
+    match offset.saturating_add(length) > INLINE_BYTES_MAX as u64 {
+        true => length.saturating_add(RECORD_BYTES),
+        false => 0,
+    }
+}
+
 /// From this feature version on, clients of encrypted volumes store no inline data, and root may
 /// change the mode of `/.snapshots`.
 pub const CORE_LEVEL_PRIVACY: u32 = 12;

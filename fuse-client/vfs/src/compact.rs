@@ -4,6 +4,8 @@
 //! Frames that are mostly alive are copied as they are, others by their live ranges; neighbours are read with one request, some
 //! segments ahead. Nothing is locked: the cluster moves only what still lies where it was copied from.
 
+mod inline;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
@@ -416,6 +418,7 @@ impl Compactor<'_> {
             let op = Op::Relocate(v1::Relocate {
                 segments: vec![record],
                 moves: moves.to_vec(),
+                inline: Vec::new(),
             });
             match self.session.mutate(v1::Caller::default(), op).await {
                 Ok(reply) => done.moved_bytes += reply.value,

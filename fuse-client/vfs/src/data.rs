@@ -17,6 +17,7 @@ use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
+use self::write::appends::Appends;
 use self::write::backlog::Backlog;
 use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
@@ -43,6 +44,7 @@ pub(crate) struct Data {
     /// Segments that are built and uploaded at once.
     upload_turns: tokio::sync::Semaphore,
     backlog: Backlog,
+    appends: Appends,
     /// Whether the volume is encrypted, which never changes.
     is_encrypted: bool,
     /// The highest feature version that the volume is known to have.
@@ -80,6 +82,7 @@ impl Data {
             packer: Packer::default(),
             upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
             backlog: Backlog::default(),
+            appends: Appends::default(),
             is_encrypted: outbox.cx.session().storage().encryption.is_some(),
             feature_version: AtomicU32::new(outbox.cx.session().settings().core_level),
             dirty: Mutex::default(),

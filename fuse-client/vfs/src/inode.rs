@@ -35,6 +35,8 @@ pub struct Inode {
     pub staging: tokio::sync::Mutex<()>,
     /// It may have a name outside the one parent that its record names, because of a hard link.
     pub(crate) is_linked: AtomicBool,
+    /// A sync has found uncommitted data since the file was opened.
+    pub(crate) was_synced: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
     budget: Arc<Budget>,
@@ -175,6 +177,7 @@ impl Inode {
             changing: tokio::sync::Mutex::new(()),
             staging: tokio::sync::Mutex::new(()),
             is_linked: AtomicBool::default(),
+            was_synced: AtomicBool::default(),
             promise: Mutex::default(),
             budget,
         }

@@ -85,6 +85,9 @@ impl Shutdown {
             fs.data.discard_abandoned();
             if missing.is_empty() {
                 fs.close_all().await;
+                give_up
+                    .run_until_cancelled(fs.data.move_last_appends())
+                    .await;
             }
             lost.extend(left(fs, missing, false).await);
             let mut earlier = std::mem::take(&mut *self.lost.lock());

@@ -73,6 +73,7 @@ impl Upkeep {
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
         runtime.spawn(data.clone().run_flusher());
+        cx.spawn_until_stop(data.clone().run_append_mover());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());
         cx.spawn_until_stop(upkeep.clone().run_reclaims());

@@ -80,6 +80,20 @@ impl Node {
         Err(ReadError::NoLeader { leader: None })
     }
 
+    async fn find_inline(
+        &self,
+        volume: &VolumeSessions,
+        ask: v1::FindInline,
+    ) -> Result<v1::Response, Failed> {
+        self.round().await?;
+        let page = meta_core::query::find_inline(&self.memory.0.read().records, volume.id, &ask)?;
+        let answer = Some(v1::maintained::Answer::Inline(page));
+        Ok(v1::Response {
+            body: Some(v1::response::Body::Maintained(v1::Maintained { answer })),
+            ..Default::default()
+        })
+    }
+
     /// Dead segments have no time of grace here.
     async fn deletions(
         &self,
@@ -134,6 +148,9 @@ impl meta_leader::Node for Node {
     ) -> BoxFuture<'a, Result<v1::Response, Failed>> {
         match chore {
             Chore::Deletions(ask) => Box::pin(self.deletions(volume, session, ask)),
+            Chore::Maintain(v1::Maintain {
+                ask: Some(v1::maintain::Ask::FindInline(ask)),
+            }) => Box::pin(self.find_inline(volume, ask)),
             Chore::Copies(_) | Chore::Maintain(_) => {
                 Box::pin(ready(Ok(reads::refusal(FsError::NotSupported))))
             }

@@ -1,6 +1,7 @@
 //! Faults that seeds have found, written down: a seed means another schedule after almost any change of the code. Here it only
 //! chooses delays and the options of mounts.
 
+mod appends;
 mod backlog;
 mod conflict;
 mod covered;
@@ -118,6 +119,8 @@ pub(crate) enum Scene {
     CrashAfterRemoteRename,
     /// A mount closes files, syncs their directory or the file system, and dies.
     CrashAfterSync,
+    /// A mount syncs small writes to a log, perhaps without its bucket, and then idles or dies.
+    SyncedLog,
     /// A partitioned mount has created several names, and another mount takes one of them.
     RejectedName,
     /// A partitioned mount has closed two files, and another mount overwrites one of them.
@@ -173,6 +176,7 @@ impl Scene {
             }
             Self::CrashAfterRemoteRename => crash::after_remote_rename(&a, &b).await,
             Self::CrashAfterSync => crash::after_sync(&a, &b).await,
+            Self::SyncedLog => appends::synced_log(&cluster, &a, &b).await,
             Self::RejectedName => conflict::rejected_name(&a, &b).await,
             Self::RejectedData => conflict::rejected_data(&a, &b).await,
         };

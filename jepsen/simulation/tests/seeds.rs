@@ -292,6 +292,11 @@ fn closed_files_survive_a_crash_after_an_fsync_of_their_directory() {
 }
 
 #[test]
+fn synced_appends_survive_a_crash_and_reach_the_bucket() {
+    holds("synced-log", 100);
+}
+
+#[test]
 fn a_conflict_spares_unrelated_files_and_is_reported() {
     holds("rejected-name", 100);
     holds("rejected-data", 100);

@@ -4,11 +4,13 @@
 //! - `namespace`: entries, links, directories, orphans
 //! - `attributes`: symlinks, extended attributes, ACLs
 //! - `content`: extents, segments
+//! - `inline`: the index of inline appends
 //! - `quotas`: what is charged to them
 //! - `usage`: counters, sessions, the digest
 
 mod attributes;
 mod content;
+mod inline;
 mod namespace;
 mod quotas;
 mod usage;
@@ -73,6 +75,7 @@ pub fn check_part(view: &impl View, volume: VolumeId, part: Part) -> Result<(), 
         content::check(view, volume, &records, &mut found)?;
         if part.is_first() {
             quotas::check(&records, &mut found);
+            inline::check(view, volume, &mut found)?;
         }
         usage::check(&records, &mut found);
         Ok(found.0)
@@ -209,6 +212,8 @@ impl Records {
             Tag::Session if keys::number(key, 0).is_none() => {
                 self.reserved = Record::decode(key, value)?
             }
+            // `inline` checks these.
+            Tag::Session if number(0)? == 0 => {}
             Tag::Session => put(&mut self.sessions, SessionId(number(0)?), key, value)?,
             Tag::Mount => drop(MountRecord::decode(key, value)?),
             Tag::Reply if self.part.is_first() => {

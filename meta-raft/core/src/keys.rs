@@ -17,6 +17,9 @@
 //! | 0x19 | ino | orphan |
 //! | 0x1a | intent, ino | directory that a tree removal still has to empty |
 //! | 0x1b | | reservations of all sessions |
+//! | 0x1b | 0, 0 | charge of the volume's inline appends |
+//! | 0x1b | 0, ino | charge of a file's inline appends |
+//! | 0x1b | 0, ino, offset | charge of one inline append |
 //! | 0x1b | session | session |
 //! | 0x1c | session, sequence | cached reply |
 //! | 0x1d | kind, id | quota of a directory (kind 1, its inode), a user (2, uid) or a group (3, gid) |
@@ -188,6 +191,27 @@ pub fn session(volume: VolumeId, session: SessionId) -> Bytes {
 /// Key of the reservations. It has the tag of sessions, which dumps of every release leave out.
 pub fn reservations(volume: VolumeId) -> Bytes {
     numbers(volume, Tag::Session, [])
+}
+
+/// The range of the index of inline appends. Like the reservations, it has the tag of sessions, so
+/// that the tools of every release can dump the volume. No session has the ID 0.
+pub(crate) fn inline_range(volume: VolumeId) -> (Bytes, Bytes) {
+    number_range(volume, Tag::Session, 0)
+}
+
+/// Key of the charge of the volume's inline appends.
+pub(crate) fn inline_volume(volume: VolumeId) -> Bytes {
+    inline_file(volume, Ino(0))
+}
+
+/// Key of the charge of a file's inline appends.
+pub(crate) fn inline_file(volume: VolumeId, ino: Ino) -> Bytes {
+    numbers(volume, Tag::Session, [0, ino.0])
+}
+
+/// Key of the charge of the inline append that starts at byte `offset`.
+pub(crate) fn inline_extent(volume: VolumeId, ino: Ino, offset: u64) -> Bytes {
+    numbers(volume, Tag::Session, [0, ino.0, offset])
 }
 
 /// Key of a mount.

@@ -8,12 +8,14 @@
 //! - [`mod@apply`]: control flow of one command; `ops/<op>.rs`: what each command does
 //! - [`query`]: what clients and drivers read
 //! - [`view`]: the reads that ops need, and [`view::Overlay`], changes on top of a view
+//! - [`inline`]: the index of inline appends
 //! - [`digest`]: the sums that replicas and mirrors compare
 
 pub mod apply;
 pub mod change;
 pub mod codec;
 pub mod digest;
+pub mod inline;
 pub mod invariants;
 pub mod keys;
 pub mod limits;

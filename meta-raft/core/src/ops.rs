@@ -26,6 +26,7 @@ pub(crate) mod quota;
 mod quota_depth;
 pub(crate) mod reap;
 pub(crate) mod relocate;
+mod relocate_inline;
 pub(crate) mod remove_tree;
 pub(crate) mod rename;
 pub(crate) mod reserve;

@@ -4,7 +4,7 @@
 //! - [`inode`]: attributes, symlinks, extended attributes
 //! - [`dir`]: lookups, listings, walks, children for summaries
 //! - [`segments`]: for gc, fsck and compaction
-//! - [`data`]: which extents hold a range of a file
+//! - [`data`]: which extents hold a range of a file; `inline`: which wait to be moved to segments
 //! - [`deferring`]: who may answer changes ahead, and where
 //! - [`objects`]: files by keys, in their order
 //! - [`quota`]: quotas, and the room that they leave
@@ -13,6 +13,7 @@
 pub mod data;
 pub mod deferring;
 pub mod dir;
+mod inline;
 pub mod inode;
 pub mod objects;
 pub mod quota;
@@ -24,6 +25,7 @@ pub mod work;
 pub use data::get_extents;
 pub use deferring::{holds, may_defer, passed_over};
 pub use dir::{Child, children, lookup, read_dir, walk, walk_below};
+pub use inline::find_inline;
 pub use inode::{enclosure, get_attr, get_version, get_xattr, list_xattr, read_link};
 pub use objects::{Listed, find, list_keys};
 pub use quota::{quota_room, quotas};

@@ -3,6 +3,7 @@
 
 mod dentry;
 mod extent;
+mod inline;
 mod inode;
 mod intent;
 mod quota;
@@ -14,6 +15,7 @@ mod volume;
 
 pub use dentry::{CookieRecord, NameRecord};
 pub use extent::{ExtentData, ExtentRecord};
+pub(crate) use inline::ChargeRecord;
 pub use inode::{Holder, InodeRecord, SNAPSHOT};
 pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};

@@ -256,6 +256,10 @@ impl Confined {
                 | response::Body::Summary(_),
             )
             | None => {}
+            // These are the extents of one file inside.
+            Some(response::Body::Maintained(v1::Maintained {
+                answer: Some(v1::maintained::Answer::Inline(_)),
+            })) => {}
             // Of the whole volume. Whoever asks is refused before.
             Some(
                 response::Body::Deletions(_)
@@ -332,6 +336,14 @@ fn numbers(body: &mut Body) -> Result<Numbers<'_>, FsError> {
         }
         // The path begins at the directory: see `reads::answer`.
         Body::Walk(_) | Body::Stored(_) => return Ok(Numbers::Held(None)),
+        Body::Maintain(v1::Maintain {
+            ask:
+                Some(v1::maintain::Ask::FindInline(v1::FindInline {
+                    ino,
+                    all_files: false,
+                    ..
+                })),
+        }) => ino,
         Body::TakeDeletions(_) | Body::TakeCopies(_) | Body::Maintain(_) => {
             return Err(FsError::NotPermitted);
         }
@@ -368,6 +380,9 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         Op::Fallocate(op) => vec![&mut op.ino],
         Op::CopyRange(op) => vec![&mut op.source, &mut op.target],
         Op::RemoveTree(op) => vec![&mut op.parent],
+        Op::Relocate(op) if op.moves.is_empty() && !op.inline.is_empty() => {
+            op.inline.iter_mut().map(|each| &mut each.ino).collect()
+        }
         Op::Reserve(op) if op.ino == 0 => Vec::new(),
         Op::Reserve(op) => vec![&mut op.ino],
         // Ids for its own segments.

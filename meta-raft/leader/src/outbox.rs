@@ -413,6 +413,10 @@ fn maintained_weight(maintained: &v1::Maintained) -> usize {
         Some(Answer::Segments(page)) => page.segments.len() * 32,
         Some(Answer::States(states)) => states.states.len(),
         Some(Answer::Extents(page)) => page.extents.len() * 40,
+        Some(Answer::Inline(page)) => {
+            let extents = page.extents.iter().filter_map(|it| it.extent.as_ref());
+            extents.map(|extent| 48 + extent.inline_bytes.len()).sum()
+        }
         Some(Answer::Sparse(sparse)) => sparse.segments.len() * 32,
         Some(Answer::Records(checked)) => checked.problems.iter().map(|it| it.len() + 8).sum(),
         Some(Answer::Quotas(page)) => page.quotas.len() * 48,

@@ -7,12 +7,13 @@
 //! - [`upload`]: bytes into the bucket; [`pack`]: small ones of all files together
 //! - [`staging`]: the folder on local disk of a mount with writeback; [`stage`]: into it, [`resume`]: on in a new session, also after a crash
 //! - [`stored`]: segments that no commit has named yet
-//! - [`inline`]: which files are stored in the metadata
+//! - [`inline`]: which files are stored in the metadata; `appends`: which synced writes are, for a while
 //! - `loss`: counts, logs and saves data that cannot be committed
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
 
+pub(crate) mod appends;
 pub(crate) mod backlog;
 pub mod conflict;
 pub mod flush;

@@ -221,6 +221,7 @@ impl Kernel {
             // With a lock its data is lost, and then nothing is left to be staged.
             return file.lost_lock().map_or(Ok(()), Err);
         }
+        self.data.seal_small_sync(&file.inode);
         loop {
             let session = self.cx.session();
             let mut flushed = self.data.flush(&file.inode).await;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use blockstore::Kind;
 use heliofs_proto::ids::SegmentId;
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{self, maintain::Ask, maintained::Answer};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
@@ -163,9 +164,6 @@ impl Upkeep {
         };
         let ids = sparse.segments.iter().map(|segment| segment.id);
         let chosen = sightings.choose(Instant::now(), ids);
-        if chosen.is_empty() {
-            return Ok(sightings.unsettled);
-        }
         let urgent = u128::from(sparse.dead_bytes) * 100
             > u128::from(sparse.live_bytes) * u128::from(options.urgent_dead_percent);
         let store = self.data.store();
@@ -180,6 +178,12 @@ impl Upkeep {
             },
             leased: Some(&|| Arc::ptr_eq(&store, &self.data.store())),
         };
+        if sparse.leased {
+            self.sweep_inline(&compactor).await;
+        }
+        if chosen.is_empty() {
+            return Ok(sightings.unsettled);
+        }
         let done = compactor.compact(&chosen).await?;
         if done.written_segments > 0 {
             tracing::info!(
@@ -193,5 +197,16 @@ impl Upkeep {
         let only_met = done.segments == 0 && sightings.unsettled;
         let busy = done.moved_bytes > 0 || sightings.unsettled;
         Ok(only_met || urgent && busy)
+    }
+
+    /// Moves the inline appends that no writer will move, because it has crashed or because they
+    /// are copies. After an error they are left for the next turn.
+    async fn sweep_inline(&self, compactor: &Compactor<'_>) {
+        let is_indexed = self.data.reaches_feature_version(CORE_LEVEL_FAST_PATHS);
+        if is_indexed.await == Ok(true)
+            && let Err(error) = compactor.move_all_inline().await
+        {
+            tracing::debug!(%error, "cannot move inline appends to the bucket yet");
+        }
     }
 }

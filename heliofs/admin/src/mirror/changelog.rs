@@ -196,8 +196,9 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
         Op::Relocate(op) => (
             "relocate",
             json!({
-                "moves": op.moves.len(),
-                "bytes": op.moves.iter().map(|each| each.length).sum::<u64>(),
+                "moves": op.moves.len() + op.inline.len(),
+                "bytes": op.moves.iter().map(|each| each.length).sum::<u64>()
+                    + op.inline.iter().map(|each| each.length).sum::<u64>(),
                 "segments": op.segments.iter().map(|each| format!("{:016x}", each.id)).collect::<Vec<_>>(),
             }),
         ),

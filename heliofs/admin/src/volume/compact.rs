@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use blockstore::{KeyOpener, SegmentStore, StoreOptions};
 use heliofs_proto::ids::Ino;
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::SegmentState;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
@@ -132,7 +133,10 @@ async fn all(
     let live = segments::live(compactor.session, 0).await?;
     let sparse: Vec<u64> = compact::sparse(&live, live_percent).into_iter().collect();
     let bar = progress.stage("compact", sparse.len() as u64, Unit::Items);
-    let mut total = Compacted::default();
+    let mut total = match compactor.session.settings().core_level >= CORE_LEVEL_FAST_PATHS {
+        true => compactor.move_all_inline().await.map_err(Error::new)?,
+        false => Compacted::default(),
+    };
     for batch in sparse.chunks(BATCH) {
         let done = compactor.compact(batch).await.map_err(Error::new)?;
         total.segments += done.segments;

@@ -14,11 +14,11 @@ use heliofs_proto::v1;
 use super::reserve::{self, Resource};
 use super::segments::Balance;
 use super::{extents, privileges};
-use crate::keys;
 use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
+use crate::{inline, keys};
 
 /// Publishes segments and extents of several files.
 ///
@@ -29,6 +29,7 @@ use crate::view::View;
 /// Refused as a whole: `INVALID` when there is too much of anything, a file comes twice or a segment contradicts its record;
 /// `NO_SPACE`; `BUSY` if too many erasures of a file wait; the first file's verdict if no file can be committed and none is
 /// gone. (If one is gone, its data must go too, so the command stands, with `error` set.)
+/// `NOT_SUPPORTED` if its inline appends exceed the limit of their file or of the volume.
 pub(crate) fn commit<V: View>(txn: &mut Txn<V>, op: &v1::Commit) -> OpResult {
     let extents_count: usize = op.files.iter().map(|file| file.extents.len()).sum();
     if op.files.is_empty()
@@ -57,13 +58,19 @@ pub(super) fn place<V: View>(
     let ids = extents.map(|extent| SegmentId(extent.segment));
     let named = Named::read(txn, segments, ids, &mut balance)?;
     let mut files = Vec::with_capacity(into.len());
+    let mut appended = Vec::new();
     for file in into {
         let committed = match check(txn, file, &named) {
-            Ok((inode, extents)) => v1::CommittedFile {
-                error: FsError::None as i32,
-                attr: Some(commit_file(txn, file, inode, extents, &mut balance)?),
-                quota_room: None,
-            },
+            Ok((inode, extents)) => {
+                if extents.iter().any(|(at, it)| inline::charge(*at, it) > 0) {
+                    appended.push(Ino(file.ino));
+                }
+                v1::CommittedFile {
+                    error: FsError::None as i32,
+                    attr: Some(commit_file(txn, file, inode, extents, &mut balance)?),
+                    quota_room: None,
+                }
+            }
             Err(OpError::Refused(error)) => v1::CommittedFile {
                 error: error as i32,
                 attr: None,
@@ -78,6 +85,9 @@ pub(super) fn place<V: View>(
         return Err(files[0].error().into());
     }
     balance.settle(txn)?;
+    for ino in appended {
+        inline::limit_commit(txn, ino)?;
+    }
     Ok(v1::Reply {
         error: files[0].error,
         attr: files[0].attr,

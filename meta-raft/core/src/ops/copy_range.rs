@@ -7,6 +7,7 @@ use heliofs_proto::v1;
 
 use super::segments::Balance;
 use super::{extents, privileges};
+use crate::inline;
 use crate::limits::EXTENTS_PER_COPY;
 use crate::records::ExtentRecord;
 use crate::txn::{OpResult, Txn};
@@ -18,6 +19,7 @@ use crate::view::View;
 /// The bytes count as used once per file that shows them.
 /// Refused: `STALE`; `IS_DIRECTORY`; `INVALID` for other files without content and for overlapping ranges of one file;
 /// `FILE_TOO_LARGE`; `NO_SPACE`; `BUSY` if too many erasures of the target wait. Source: copy_file_range(2).
+/// `NOT_SUPPORTED` if it would leave too many inline appends.
 pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpResult {
     let (source_ino, ino) = (Ino(op.source), Ino(op.target));
     let source = txn.inode(source_ino)?;
@@ -50,6 +52,7 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
         let mut balance = Balance::growing();
         let target = (op.target_offset, op.target_offset + copied);
         extents::erase(txn, ino, &mut inode, target, &mut balance)?;
+        let mut copies_inline = false;
         for (start, extent) in &page.extents {
             let from = op.source_offset.max(*start);
             let to = source_end.min(start + extent.length);
@@ -59,10 +62,14 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
                     ..extent.part(from - start, to - from)
                 };
                 let offset = op.target_offset + (from - op.source_offset);
+                copies_inline |= inline::charge(offset, &shared) > 0;
                 extents::write(txn, ino, &mut inode, offset, &shared, &mut balance)?;
             }
         }
         balance.settle(txn)?;
+        if copies_inline {
+            inline::limit_copy(txn, ino)?;
+        }
         inode.size = inode.size.max(target.1);
         extents::content_changed(txn, ino, &mut inode);
         privileges::drop_capability(txn, ino, &mut inode)?;

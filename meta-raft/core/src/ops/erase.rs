@@ -147,8 +147,9 @@ pub(crate) fn erase_inner<V: View>(
     let before = erased.clone();
     if inner.len() <= room {
         for (key, value) in inner {
-            balance.undefer(ino, inode, offset_of(&key)?);
-            balance.remove(ino, inode, &ExtentRecord::decode(&key, &value)?)?;
+            let start = offset_of(&key)?;
+            balance.undefer(ino, inode, start);
+            balance.remove(ino, inode, start, &ExtentRecord::decode(&key, &value)?)?;
             txn.remove(key)?;
         }
         erased.cut(from, to);
@@ -242,7 +243,7 @@ pub(crate) fn step<V: View>(txn: &mut Txn<V>, op: &v1::EraseStep) -> OpResult {
         for (key, value) in page {
             let extent = ExtentRecord::decode(&key, &value)?;
             if extent.seq < range.seq {
-                balance.remove(ino, &mut inode, &extent)?;
+                balance.remove(ino, &mut inode, offset_of(&key)?, &extent)?;
                 txn.remove(key)?;
             }
         }

@@ -204,7 +204,7 @@ pub(crate) fn erase<V: View>(
         && start + extent.length > to
     {
         let end = start + extent.length;
-        balance.remove(ino, inode, &extent)?;
+        balance.remove(ino, inode, start, &extent)?;
         txn.remove(keys::extent(volume, ino, start))?;
         put(
             txn,
@@ -255,7 +255,7 @@ pub(crate) fn write_fresh<V: View>(
     extent: &ExtentRecord,
     balance: &mut Balance,
 ) -> OpResult<()> {
-    balance.add(ino, inode, extent)?;
+    balance.add(ino, inode, offset, extent)?;
     txn.put_fresh(keys::extent(txn.volume, ino, offset), extent);
     inode.size = inode.size.max(offset + extent.length);
     Ok(())
@@ -272,17 +272,17 @@ pub(super) fn put<V: View>(
 ) -> Result<(), Corruption> {
     let key = keys::extent(txn.volume, ino, offset);
     // First added, then removed: no count falls below what it ends with.
-    balance.add(ino, inode, extent)?;
+    balance.add(ino, inode, offset, extent)?;
     if let Some(replaced) = txn.get::<ExtentRecord>(&key)? {
         balance.undefer(ino, inode, offset);
-        balance.remove(ino, inode, &replaced)?;
+        balance.remove(ino, inode, offset, &replaced)?;
     }
     txn.put(key, extent)
 }
 
 /// Both as one, if `right` continues `left` in the same frame. `right` is the newer one: a live extent may become younger, since
 /// only age kills.
-fn joined(left: &ExtentRecord, right: &ExtentRecord) -> Option<ExtentRecord> {
+pub(super) fn joined(left: &ExtentRecord, right: &ExtentRecord) -> Option<ExtentRecord> {
     let (
         ExtentData::Segment {
             segment,

@@ -4,6 +4,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
+use super::erase::offset_of;
 use super::segments::Balance;
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
@@ -42,7 +43,8 @@ pub(crate) fn reap<V: View>(txn: &mut Txn<V>, op: &v1::Reap) -> OpResult {
     let mut done = page.len() <= room;
     for (key, value) in page.into_iter().take(room) {
         room -= 1;
-        balance.remove(ino, &mut inode, &ExtentRecord::decode(&key, &value)?)?;
+        let extent = ExtentRecord::decode(&key, &value)?;
+        balance.remove(ino, &mut inode, offset_of(&key)?, &extent)?;
         txn.remove(key)?;
     }
     balance.settle(txn)?;

@@ -6,8 +6,8 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, FILE_BYTES_MAX, FRAME_BYTES_MAX}
 use heliofs_proto::v1::{self, FileKind};
 
 use super::commit::Named;
-use super::extents;
 use super::segments::Balance;
+use super::{extents, relocate_inline};
 use crate::keys;
 use crate::limits::{MOVES_PER_RELOCATE, PARTS_PER_RELOCATE};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord};
@@ -21,6 +21,9 @@ use crate::view::View;
 /// Refused: `INVALID` when there is too much of anything, a place makes no sense or a segment contradicts its record;
 /// `SEGMENT_FENCED` if a new place is in a segment that this session may not commit or that was freed.
 pub(crate) fn relocate<V: View>(txn: &mut Txn<V>, op: &v1::Relocate) -> OpResult {
+    if !op.inline.is_empty() {
+        return relocate_inline::relocate(txn, op);
+    }
     if op.moves.is_empty()
         || op.moves.len() > MOVES_PER_RELOCATE
         || op.segments.len() > COMMIT_EXTENTS_MAX

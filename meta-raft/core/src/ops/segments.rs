@@ -1,6 +1,6 @@
 //! Segments: ids for sessions, and what extents of a command add to and take from segments and counters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{Ino, SegmentId, SessionId};
@@ -10,11 +10,13 @@ use heliofs_proto::v1;
 use super::charge::Charges;
 use super::reserve::{self, Resource};
 use crate::change::Corruption;
-use crate::keys;
-use crate::limits::{EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX};
+use crate::limits::{
+    CORE_LEVEL_FAST_PATHS, EXTENTS_PER_COMMAND_MAX, EXTENTS_WEIGHED_MAX, IN_PLACE_RECORDS_MAX,
+};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
+use crate::{inline, keys};
 
 /// Gives the session consecutive fresh ids in whole blocks; `value` is the first.
 ///
@@ -56,6 +58,8 @@ pub(crate) fn allocate<V: View>(txn: &mut Txn<V>, op: &v1::SegmentsAllocate) -> 
 pub(crate) struct Balance {
     segments: BTreeMap<SegmentId, i64>,
     brought: BTreeMap<SegmentId, SegmentRecord>,
+    /// The places at which inline appends were added or removed.
+    inline: BTreeSet<(Ino, u64)>,
     bytes: i64,
     removed: usize,
     /// Extents of live files that this command made dead and leaves to later steps: their bytes by inode and place.
@@ -76,9 +80,10 @@ impl Balance {
         &mut self,
         ino: Ino,
         inode: &mut InodeRecord,
+        offset: u64,
         extent: &ExtentRecord,
     ) -> Result<(), Corruption> {
-        self.count(ino, inode, extent, extent.length as i64)
+        self.count(ino, inode, offset, extent, extent.length as i64)
     }
 
     /// Counts an extent that is being removed.
@@ -86,19 +91,24 @@ impl Balance {
         &mut self,
         ino: Ino,
         inode: &mut InodeRecord,
+        offset: u64,
         extent: &ExtentRecord,
     ) -> Result<(), Corruption> {
         self.removed += 1;
-        self.count(ino, inode, extent, -(extent.length as i64))
+        self.count(ino, inode, offset, extent, -(extent.length as i64))
     }
 
     fn count(
         &mut self,
         ino: Ino,
         inode: &mut InodeRecord,
+        offset: u64,
         extent: &ExtentRecord,
         bytes: i64,
     ) -> Result<(), Corruption> {
+        if inline::charge(offset, extent) > 0 {
+            self.inline.insert((ino, offset));
+        }
         if let ExtentData::Segment { segment, .. } = extent.data {
             *self.segments.entry(segment).or_default() += bytes;
         }
@@ -160,7 +170,10 @@ impl Balance {
 
     /// How many more extents this command may remove in place; each may change its segment's record as well.
     pub(crate) fn room<V: View>(&self, txn: &Txn<V>) -> usize {
-        let set = txn.changed() + self.segments.len();
+        let mut set = txn.changed() + self.segments.len();
+        if txn.core_level >= CORE_LEVEL_FAST_PATHS {
+            set += self.inline.len();
+        }
         let records = IN_PLACE_RECORDS_MAX.saturating_sub(set) / 2;
         records.min(EXTENTS_PER_COMMAND_MAX.saturating_sub(self.removed))
     }
@@ -182,6 +195,7 @@ impl Balance {
     /// count as used until the steps of the erasure remove them, but for what this very command erases.
     pub(crate) fn settle<V: View>(mut self, txn: &mut Txn<V>) -> OpResult<()> {
         txn.charges.absorb(self.charges);
+        inline::update(txn, &self.inline)?;
         let used = {
             let counters = txn.counters()?;
             let used = moved(counters.used_bytes, self.bytes, || "used bytes".to_owned())?;
@@ -236,7 +250,7 @@ impl Balance {
 }
 
 /// Counts never wrap: a count that would is a contradiction.
-pub(super) fn moved(count: u64, by: i64, what: impl FnOnce() -> String) -> Result<u64, Corruption> {
+pub(crate) fn moved(count: u64, by: i64, what: impl FnOnce() -> String) -> Result<u64, Corruption> {
     count.checked_add_signed(by).ok_or_else(|| {
         Corruption::Contradiction(format!("{} is {count} and cannot change by {by}", what()))
     })

@@ -84,7 +84,8 @@ pub fn sessions(
     max: usize,
 ) -> Result<Vec<(SessionId, SessionRecord)>, Corruption> {
     let (_, to) = keys::tag_range(volume, Tag::Session);
-    let from = keys::after(&keys::session(volume, after));
+    // The index of inline appends is stored under session 0.
+    let (_, from) = keys::number_range(volume, Tag::Session, after.0);
     view.scan(&from, &to, max.min(PAGE_MAX))?
         .iter()
         .map(|(key, value)| {

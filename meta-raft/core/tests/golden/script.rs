@@ -447,6 +447,7 @@ impl Volume {
                 Op::Relocate(v1::Relocate {
                     segments: words.new_segments()?,
                     moves: vec![each],
+                    inline: Vec::new(),
                 })
             }
             "reap" => Op::Reap(v1::Reap {

@@ -650,6 +650,7 @@ impl Writer {
         Some(Op::Relocate(v1::Relocate {
             segments: segments.collect(),
             moves: chosen,
+            inline: Vec::new(),
         }))
     }
 

@@ -6,6 +6,7 @@ mod bounds;
 mod enclosure;
 mod exactly_once;
 mod holds;
+mod inline;
 mod listing;
 mod mounts;
 mod objects;

@@ -102,6 +102,11 @@ pub(super) async fn serve(
                 extents: extents.collect(),
             })
         }
+        Ask::FindInline(ask) => {
+            let find =
+                move |state: State| state.snapshot_view(|view| query::find_inline(view, id, &ask));
+            Answer::Inline(search(ctx, find).await??)
+        }
         Ask::CheckRecords(ask) => {
             if ask.parts > PARTS_MAX || ask.part >= ask.parts.max(1) {
                 return Ok(refusal(FsError::Invalid));

@@ -81,6 +81,10 @@ impl From<FsError> for Error {
             FsError::SegmentFenced | FsError::Busy => {
                 Self::Unavailable("the cluster requested a retry".to_owned())
             }
+            // A copy exceeds the limit on inline appends, until those have been moved.
+            FsError::NotSupported => {
+                Self::Unavailable("the source's latest writes cannot be copied yet".to_owned())
+            }
             other => Self::Failed(other.as_str_name().to_owned()),
         }
     }
@@ -103,5 +107,16 @@ impl From<Errno> for Error {
             Errno::ROFS => Self::ReadOnly,
             _ => Self::Unavailable(format!("cannot write to the volume's bucket: {errno}")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_over_the_limit_on_inline_appends_may_be_retried() {
+        let error = Error::from(ClientError::Verdict(FsError::NotSupported));
+        assert!(matches!(error, Error::Unavailable(_)), "{error}");
     }
 }

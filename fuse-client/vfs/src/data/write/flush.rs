@@ -425,6 +425,7 @@ impl Data {
         (at, generation): (Position, Generation),
     ) {
         let (inode, cache) = (part.inode, &self.cx.coherence.cache);
+        self.appends.committed(inode.ino, &part.extents);
         let mut state = inode.lock();
         let current = generation == cache.generation();
 
@@ -465,6 +466,12 @@ impl Data {
                     state.take_back(first);
                 }
                 Refused::Fenced
+            }
+            // There are too many inline appends, so the next attempt uploads the data.
+            ClientError::Verdict(FsError::NotSupported) if let Some(first) = first => {
+                state.take_back(first);
+                self.appends.rejected(inode.ino);
+                Refused::Again
             }
             ClientError::Verdict(FsError::Stale | FsError::NotFound) => {
                 // The inode is gone (its last name was removed elsewhere and nobody had it open any more).

@@ -3,6 +3,7 @@
 use heliofs_proto::ids::{Epoch, Position, UnixNanos, VolumeId};
 use heliofs_proto::v1;
 use meta_core::Sums;
+use meta_core::inline::Rebuild;
 use meta_core::records::{HeadRecord, Record};
 use tokio::sync::mpsc;
 
@@ -30,27 +31,36 @@ pub(super) fn send(
     }) {
         return Ok(0);
     }
+    let mut index = Rebuild::new(volume);
     let end = loop {
-        let line = match reader.next().map_err(|error| error.to_string())? {
-            Ok(line) => line,
-            Err(end) => break end,
+        let (mut next, end) = match reader.next().map_err(|error| error.to_string())? {
+            Ok(line) => {
+                inodes += u64::from(matches!(line, Line::Inode(_)));
+                (line.records(volume)?, None)
+            }
+            Err(end) => (index.sums(), Some(end)),
         };
-        inodes += u64::from(matches!(line, Line::Inode(_)));
-        for record in line.records(volume)? {
+        if let Some(first) = next.first() {
+            next.extend(index.entry(first).map_err(|error| error.to_string())?);
+        }
+        for record in next {
             sums.add(&record.key, &record.value);
             count += 1;
             bytes += record.key.len() + record.value.len();
             records.push(record);
-        }
-        if bytes >= FRAME_BYTES {
-            bytes = 0;
-            let records = std::mem::take(&mut records);
-            if !send(v1::LoadFrame {
-                records,
-                ..v1::LoadFrame::default()
-            }) {
-                return Ok(inodes);
+            if bytes >= FRAME_BYTES {
+                bytes = 0;
+                let records = std::mem::take(&mut records);
+                if !send(v1::LoadFrame {
+                    records,
+                    ..v1::LoadFrame::default()
+                }) {
+                    return Ok(inodes);
+                }
             }
+        }
+        if let Some(end) = end {
+            break end;
         }
     };
     let head = HeadRecord {
