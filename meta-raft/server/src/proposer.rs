@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use heliofs_proto::ids::{NodeId, VolumeId};
@@ -38,6 +38,9 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 3;
 
 /// How long an entry waits for callers to come back. Their way is an answer, a system call or two, and a request.
 const GATHER_MAX: Duration = Duration::from_micros(800);
+/// If most of them are still missing then, it waits on until as much time has passed as the last
+/// entry took, because an entry of their own would cost them that much. This bounds the extension.
+const GATHER_EXTENDED_MAX: Duration = Duration::from_millis(4);
 /// Most entries that don't wait after waiting was in vain.
 const GATHER_SKIPS_MAX: u32 = 64;
 
@@ -56,12 +59,24 @@ struct Gather {
     expected: usize,
     /// How many of them must be there for the wait to be worth its time: half of those that were missing.
     worth: usize,
+    /// How long the last entry took, between [`GATHER_MAX`] and [`GATHER_EXTENDED_MAX`].
+    patience: Duration,
+    /// Set while nobody has come back: the first caller starts the wait if it comes before this.
+    first_by: Option<Instant>,
     /// Counts the waits, so that the end of an earlier one is not taken for this one's.
     wait: u64,
     /// Entries that are not held back any more, since the last wait was in vain.
     skips: u32,
     /// How many that were, last time.
     penalty: u32,
+}
+
+impl Gather {
+    /// Starts the wait with `here` callers, and returns its number.
+    fn begin(&mut self, here: usize) -> u64 {
+        self.worth = here + self.expected.saturating_sub(here).div_ceil(2);
+        self.wait
+    }
 }
 
 #[derive(Default)]
@@ -136,7 +151,7 @@ impl Proposer {
 
     async fn log(&self, item: Item) -> Result<Proposed, ProposeError> {
         let (waiter, reply) = oneshot::channel();
-        let formed = {
+        let (wait, formed) = {
             let mut queue = self.shared.queue.lock();
             queue.time = queue.time.max(now());
             let item = v1::LogItem {
@@ -150,8 +165,11 @@ impl Proposer {
                 bytes,
                 waiter,
             });
-            queue.form()
+            (queue.arrived(Instant::now()), queue.form())
         };
+        if let Some(wait) = wait {
+            self.shared.time(wait);
+        }
         if formed {
             self.shared.start();
         }
@@ -215,8 +233,8 @@ impl Queue {
     }
 
     /// An entry is done and `callers` of sessions were answered. `Some`: the next one waits for them; call
-    /// [`Queue::waited`] with this after [`GATHER_MAX`].
-    fn completed(&mut self, callers: usize) -> Option<u64> {
+    /// [`Shared::time`] with this.
+    fn completed(&mut self, callers: usize, took: Duration, now: Instant) -> Option<u64> {
         self.in_flight -= 1;
         let gather = &mut self.gather;
         if gather.skips > 0 {
@@ -229,9 +247,31 @@ impl Queue {
             return None;
         }
         gather.expected = expected;
-        gather.worth = here + (expected - here).div_ceil(2);
+        gather.patience = took.clamp(GATHER_MAX, GATHER_EXTENDED_MAX);
         gather.wait += 1;
-        Some(gather.wait)
+        // Time in which nobody is held back costs nothing. Callers that first look a name up take
+        // longer to come back than the wait lasts, but they come back together.
+        gather.first_by = (here == 0).then(|| now + 2 * gather.patience);
+        (here > 0).then(|| gather.begin(here))
+    }
+
+    /// An item has been queued. `Some`: it starts the wait, as in [`Queue::completed`].
+    fn arrived(&mut self, now: Instant) -> Option<u64> {
+        let gather = &mut self.gather;
+        if now > gather.first_by.take()? {
+            gather.expected = 0;
+            return None;
+        }
+        Some(gather.begin(self.waiting.len()))
+    }
+
+    /// How much longer a wait goes on that has lasted for [`GATHER_MAX`].
+    fn extension(&self, wait: u64) -> Duration {
+        let gather = &self.gather;
+        match gather.wait == wait && gather.expected > 0 && self.waiting.len() < gather.worth {
+            true => gather.patience - GATHER_MAX,
+            false => Duration::ZERO,
+        }
     }
 
     /// A wait is over. If most are still missing it was in vain, and is tried less often.
@@ -258,6 +298,24 @@ impl Shared {
         }
     }
 
+    /// Ends a wait for callers when its time is over.
+    fn time(self: &Arc<Self>, wait: u64) {
+        let (shared, began) = (self.clone(), tokio::time::Instant::now());
+        self.runtime.spawn(async move {
+            tokio::time::sleep_until(began + GATHER_MAX).await;
+            let extension = shared.queue.lock().extension(wait);
+            tokio::time::sleep_until(began + GATHER_MAX + extension).await;
+            let formed = {
+                let mut queue = shared.queue.lock();
+                queue.waited(wait);
+                queue.form()
+            };
+            if formed {
+                shared.start();
+            }
+        });
+    }
+
     /// Sends what is formed, one after the other, unless somebody is at it: he goes on with it.
     async fn send_formed(self: Arc<Self>) {
         let mut next = self.queue.lock().take_formed();
@@ -276,6 +334,7 @@ impl Shared {
         let mut in_flight = InFlight {
             callers: items.iter().filter(from_session).count(),
             waiters,
+            sent: Instant::now(),
             shared: Arc::downgrade(self),
         };
         let data = LogData::new(v1::LogBatch { items });
@@ -294,6 +353,7 @@ struct InFlight {
     waiters: Vec<Waiter>,
     /// How many of them are sessions'; drivers rest between their steps.
     callers: usize,
+    sent: Instant,
     shared: Weak<Shared>,
 }
 
@@ -324,22 +384,11 @@ impl Drop for InFlight {
         };
         let (wait, formed) = {
             let mut queue = shared.queue.lock();
-            (queue.completed(self.callers), queue.form())
+            let wait = queue.completed(self.callers, self.sent.elapsed(), Instant::now());
+            (wait, queue.form())
         };
         if let Some(wait) = wait {
-            let shared = shared.clone();
-            let runtime = shared.runtime.clone();
-            runtime.spawn(async move {
-                tokio::time::sleep(GATHER_MAX).await;
-                let formed = {
-                    let mut queue = shared.queue.lock();
-                    queue.waited(wait);
-                    queue.form()
-                };
-                if formed {
-                    shared.start();
-                }
-            });
+            shared.time(wait);
         }
         if formed {
             // Encoding and sending must not hold up the apply task, on which this usually runs.
@@ -383,6 +432,13 @@ mod tests {
             });
         }
 
+        /// An entry completes, and the time until the first caller comes back is negligible.
+        fn done(&mut self, callers: usize) -> Option<u64> {
+            let now = Instant::now();
+            let wait = self.completed(callers, Duration::ZERO, now);
+            wait.or_else(|| self.arrived(now))
+        }
+
         /// How many items the entry has that is sent when so many callers have come.
         fn come(&mut self, callers: usize) -> Option<usize> {
             for _ in 0..callers {
@@ -397,12 +453,12 @@ mod tests {
         let mut queue = Queue::default();
         assert_eq!(queue.come(1), Some(1));
         assert_eq!(queue.come(3), None, "an entry is under way");
-        let wait = queue.completed(1).expect("three wait, one was answered");
+        let wait = queue.done(1).expect("three wait, one was answered");
         assert_eq!(queue.come(0), None, "the fourth is likely to come back");
         assert_eq!(queue.come(1), Some(4));
         queue.waited(wait);
         assert_eq!(queue.gather.penalty, 0, "it was not in vain");
-        assert!(queue.completed(4).is_some());
+        assert!(queue.done(4).is_some());
         assert_eq!(queue.come(4), Some(4));
     }
 
@@ -427,11 +483,35 @@ mod tests {
     }
 
     #[test]
+    fn the_wait_starts_with_the_first_caller_and_is_extended_only_while_most_are_missing() {
+        let (mut queue, now, took) = (Queue::default(), Instant::now(), 3 * GATHER_MAX);
+        assert_eq!(queue.come(3), Some(3));
+        assert_eq!(queue.completed(3, took, now), None);
+        assert_eq!(queue.come(1), None);
+        let wait = queue.arrived(now + took).expect("it is the first");
+        assert_eq!(queue.extension(wait), 2 * GATHER_MAX);
+        assert_eq!(queue.come(1), None);
+        assert_eq!(queue.arrived(now + took), None);
+        assert_eq!(queue.extension(wait), Duration::ZERO);
+        assert_eq!(queue.come(1), Some(3));
+    }
+
+    #[test]
+    fn a_caller_that_comes_after_a_pause_does_not_wait() {
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        assert_eq!(queue.come(2), Some(2));
+        assert_eq!(queue.completed(2, Duration::from_secs(1), now), None);
+        queue.push(1);
+        assert_eq!(queue.arrived(now + 3 * GATHER_EXTENDED_MAX), None);
+        assert_eq!(queue.come(0), Some(1));
+    }
+
+    #[test]
     fn a_caller_alone_never_waits() {
         let mut queue = Queue::default();
         for _ in 0..3 {
             assert_eq!(queue.come(1), Some(1));
-            assert_eq!(queue.completed(1), None);
+            assert_eq!(queue.done(1), None);
         }
     }
 
@@ -441,12 +521,12 @@ mod tests {
         let mut rounds = Vec::new();
         for round in 0..40 {
             assert!(queue.come(3).is_some(), "round {round}");
-            if let Some(wait) = queue.completed(3) {
+            if let Some(wait) = queue.done(3) {
                 rounds.push(round);
                 assert_eq!(queue.come(1), None);
                 queue.waited(wait);
                 assert_eq!(queue.come(0), Some(1), "nobody waits for longer");
-                assert_eq!(queue.completed(0), None);
+                assert_eq!(queue.done(0), None);
             }
         }
         // The entry of one that came counts as one that did not wait.
@@ -460,10 +540,10 @@ mod tests {
     fn a_wait_that_brought_most_of_them_was_not_in_vain() {
         let mut queue = Queue::default();
         assert_eq!(queue.come(4), Some(4));
-        let wait = queue.completed(4).expect("four were answered");
+        let wait = queue.done(4).expect("four were answered");
         assert_eq!(queue.come(2), None);
         queue.waited(wait);
         assert_eq!(queue.come(0), Some(2));
-        assert!(queue.completed(2).is_some());
+        assert!(queue.done(2).is_some());
     }
 }
