@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use heliofs_proto::clock::BootInstant;
 use heliofs_proto::planted::Bug;
 pub use meta_leader::ReadError;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::metrics::WaitError;
 use openraft::{LinearizerOption, ReadPolicy};
@@ -213,6 +214,11 @@ impl Shared {
     }
 
     async fn applied(&self, index: u64) -> Result<(), ReadError> {
+        // This is the usual case, and waiting would copy all of the metrics and set a timer.
+        let applied = self.raft.data_metrics().borrow_watched().last_applied;
+        if applied.is_some_and(|applied| applied.index >= index) {
+            return Ok(());
+        }
         let wait = self.raft.wait(Some(self.round_max));
         match wait.applied_index_at_least(Some(index), "read").await {
             Ok(_) => Ok(()),

@@ -24,6 +24,10 @@ const IN_FLIGHT_MAX: usize = 32;
 /// apply but readers of its changelog, and whoever reads from it by read index.
 const COMMIT_EVERY: Duration = Duration::from_millis(5);
 
+/// Commits that are less than this far apart count as load. Another append is then likely to follow
+/// and to carry the commit index, which saves a request to each follower.
+const LOAD_PAUSE_MAX: Duration = Duration::from_millis(20);
+
 /// An open stream. It outlives openraft's replication sessions as long as no answer is outstanding between them.
 pub(super) struct AppendLink {
     requests: mpsc::Sender<v1::AppendRequest>,
@@ -163,9 +167,12 @@ where
 
     fn hold(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         if self.held.replace(request).is_none() {
-            self.hold
-                .as_mut()
-                .reset(self.commit_due.max(Instant::now()));
+            let now = Instant::now();
+            let deadline = match self.commit.is_some() && now < self.commit_due + LOAD_PAUSE_MAX {
+                true => self.commit_due.max(now) + COMMIT_EVERY,
+                false => now,
+            };
+            self.hold.as_mut().reset(deadline);
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::{Stream, StreamExt};
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
@@ -224,6 +224,11 @@ impl Peers {
     }
 }
 
+/// How often a heartbeat carries the commit index. Every linearizable read sends a heartbeat, which
+/// would otherwise make the followers apply each entry alone. The append stream tells them of each
+/// commit anyway, so only a follower that has restarted depends on this.
+const HEARTBEAT_COMMIT_EVERY: Duration = Duration::from_millis(100);
+
 impl RaftNetworkFactory<TypeConfig> for Dialer {
     type Network = PeerNetwork;
 
@@ -235,7 +240,15 @@ impl RaftNetworkFactory<TypeConfig> for Dialer {
             peer: node.clone(),
             link: None,
             acknowledged: Arc::default(),
+            commit_due: None,
             dialer: self.clone(),
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &RaftPeer) -> PeerNetwork {
+        PeerNetwork {
+            commit_due: Some(Instant::now()),
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -248,6 +261,8 @@ pub struct PeerNetwork {
     client: Result<PeerClient, String>,
     link: Option<AppendLink>,
     acknowledged: Arc<Acknowledged>,
+    /// On a connection for heartbeats: when the next one may carry the commit index.
+    commit_due: Option<Instant>,
     dialer: Dialer,
 }
 
@@ -383,9 +398,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let (idle_max, target) = (self.dialer.idle_max, self.target);
             let acknowledged = Arc::clone(&self.acknowledged);
             // openraft holds requests to a peer that is away back for a while: whoever connects without one does so without a pause.
-            let Some(first) = input.next().await else {
+            let Some(mut first) = input.next().await else {
                 return Ok(futures::stream::empty().boxed());
             };
+            match &mut self.commit_due {
+                Some(due) if Instant::now() < *due => first.leader_commit = None,
+                Some(due) => *due = Instant::now() + HEARTBEAT_COMMIT_EVERY,
+                None => {}
+            }
             let input = futures::stream::iter([first]).chain(input);
             let link = self.link().await?;
             let answers = link.run(input, idle_max).inspect(move |answer| {
