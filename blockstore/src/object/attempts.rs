@@ -91,6 +91,8 @@ impl Patience {
             .with_min_delay(BACKOFF_MIN)
             .with_max_delay(BACKOFF_MAX)
             .with_jitter()
+            // Without a seed, backon uses a constant, and all clients retry at the same moments.
+            .with_jitter_seed(rand::random())
             .without_max_times()
             .build();
         let mut attempts = 0;
@@ -214,5 +216,24 @@ mod tests {
         });
         assert_eq!(failed.await.unwrap_err().kind(), Kind::Unavailable);
         assert_eq!(attempts, 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_that_fail_together_are_retried_at_different_times() {
+        let retries = async || {
+            let (begin, mut times) = (Instant::now(), Vec::new());
+            let failed = put(|| {
+                times.push(begin.elapsed());
+                std::future::ready(Err(StoreError::Retry {
+                    operation: "put",
+                    key: "key".to_owned(),
+                    detail: "503".to_owned(),
+                }))
+            });
+            assert_eq!(failed.await.unwrap_err().kind(), Kind::Unavailable);
+            times
+        };
+        let (first, second) = tokio::join!(retries(), retries());
+        assert_ne!(first, second);
     }
 }
