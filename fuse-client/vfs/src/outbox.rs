@@ -3,8 +3,10 @@
 //!
 //! - `turn`: waits for a place in the queue of [`crate::deferred`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
+//! - `inodes`: reserves inodes for deferred creates
 
 mod holding;
+mod inodes;
 mod send;
 mod turn;
 
@@ -70,7 +72,10 @@ impl Outbox {
                 let before = state.queued();
                 let planned = match state.is_idle() || !self.cx.trusted() {
                     true => Plan::Usual,
-                    false => plan(&mut state),
+                    false => {
+                        state.is_fenced = state.is_read_only || !self.cx.session.load().may_defer();
+                        plan(&mut state)
+                    }
                 };
                 (planned, state.queued(), state.queued() - before, state.at())
             };
@@ -101,6 +106,9 @@ impl Outbox {
     /// changes, and waits for its turn. They are not requested again while the result lives.
     pub(crate) async fn admit(&self, op: &Op) -> FsResult<impl Sized + use<'_>> {
         let ahead = &self.cx.coherence.ahead;
+        if ahead.lock().is_read_only {
+            return Err(Errno::ROFS);
+        }
         let (mut directories, inos) = named(op);
         let turn = self.enqueue(Request::Operation {
             inos: inos.clone(),
@@ -155,6 +163,10 @@ impl Outbox {
         if let Some(made) = reply.attr.as_ref().filter(|_| reply.created) {
             self.cx.clock.saw_now(made.ctime, begun.elapsed());
         }
+        if reply.terms.is_some() {
+            self.cx.coherence.ahead.lock().saw_terms(reply.terms);
+            self.cx.coherence.ahead.wake();
+        }
         let parents = reply.parent.iter().chain(&reply.new_parent);
         let attrs = reply.attr.iter().chain(parents).chain(&reply.replaced);
         let inos: Vec<u64> = attrs.clone().map(|attr| attr.ino).collect();
@@ -188,9 +200,12 @@ impl Outbox {
             state.give_back(leased);
         }
         ahead.wake();
-        let given = ahead.until(|state| state.in_the_way(directories).is_empty().then_some(()));
+        let given = ahead.until(|state| match state.in_the_way(directories).is_empty() {
+            true => Some(Ok(())),
+            false => state.is_read_only.then_some(Err(Errno::ROFS)),
+        });
         let given = tokio::time::timeout(WAIT_MAX, given);
-        given.await.map_err(|_| Errno::IO)
+        given.await.map_err(|_| Errno::IO)?
     }
 
     /// Tells the server of files that were opened under a hold of their directory, for as long as it takes.

@@ -81,6 +81,7 @@ impl NewNode {
             umask: self.umask,
             rdev: self.rdev,
             symlink_target: self.target.clone(),
+            accepts_terms: self.kind == FileKind::Directory,
             ..v1::Create::default()
         }
     }

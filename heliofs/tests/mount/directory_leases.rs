@@ -4,6 +4,7 @@
 mod dir_sync;
 mod files;
 mod late;
+mod settings;
 
 use crate::support;
 
@@ -666,7 +667,7 @@ fn what_tar_and_cp_do_to_new_files_waits_for_nobody() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn with_dir_sync_or_a_trash_every_change_waits_for_the_cluster() {
+fn with_dir_sync_every_change_waits_for_the_cluster() {
     let cluster = volume("sync", 1);
     let mount = Mount::of(&cluster, "sync", &["-o", "dirsync"]);
     fs::create_dir(mount.join("d")).unwrap();
@@ -674,15 +675,6 @@ fn with_dir_sync_or_a_trash_every_change_waits_for_the_cluster() {
         File::create(mount.join(format!("d/f{n}"))).unwrap();
     }
     assert_eq!(commands(&cluster, "sync", "batch"), 0);
-    mount.unmount();
-    cluster.format_file("trash", &["--trash-days", "1"]);
-    let mount = cluster.mount("trash");
-    fs::create_dir(mount.join("d")).unwrap();
-    for n in 0..20 {
-        File::create(mount.join(format!("d/f{n}"))).unwrap();
-        fs::remove_file(mount.join(format!("d/f{n}"))).unwrap();
-    }
-    assert_eq!(commands(&cluster, "trash", "batch"), 0);
     mount.unmount();
 }
 

@@ -21,6 +21,7 @@ mod variant;
 
 use std::collections::HashMap;
 use std::process::ExitCode;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use clap::Parser;
@@ -50,6 +51,9 @@ struct Cli {
     /// Plays this instead of programs and faults that the seed chooses.
     #[arg(long)]
     scene: Option<Scene>,
+    /// Gives the volume a trash, and a quota that no schedule reaches.
+    #[arg(long, conflicts_with = "scene")]
+    production: bool,
 }
 
 /// Plays one schedule; returns the promises that were broken.
@@ -99,6 +103,7 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(variant) = cli.variant {
         VARIANT.get_or_init(|| variant);
     }
+    records::IS_PRODUCTION.store(cli.production, Ordering::Relaxed);
     let is_valid = match cli.seeds {
         1 => {
             let broken = one(&cli, cli.seed)?;

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{ClusterId, SessionId, UnixNanos, VolumeId};
@@ -18,6 +19,9 @@ use crate::variant;
 pub(crate) const NAME: &str = "simulated";
 pub(crate) const VOLUME: VolumeId = VolumeId(1);
 
+/// Whether the volume of this process has a trash and a quota.
+pub(crate) static IS_PRODUCTION: AtomicBool = AtomicBool::new(false);
+
 /// All nodes have the same.
 #[derive(Clone, Default)]
 pub(crate) struct Memory(pub(crate) Arc<RwLock<State>>);
@@ -29,12 +33,16 @@ pub(crate) struct State {
     pub(crate) changelog: Vec<v1::Command>,
     /// Segments that wait to be deleted.
     pub(crate) dead: BTreeSet<u64>,
+    /// When the lease on the fence marker ends. `None`: the volume has no fence store.
+    pub(crate) fence_until: Option<std::time::Instant>,
 }
 
 impl Memory {
     /// With an empty volume.
     pub(crate) fn new() -> Self {
+        let is_production = IS_PRODUCTION.load(Ordering::Relaxed);
         let settings = v1::VolumeSettings {
+            trash_days: is_production.into(),
             core_level: meta_core::limits::CORE_LEVEL_MAX,
             ..Default::default()
         };
@@ -45,6 +53,17 @@ impl Memory {
         });
         let memory = Self::default();
         memory.apply(of_the_system(init));
+        if is_production {
+            let quota = Op::QuotaSet(v1::QuotaSet {
+                kind: v1::QuotaKind::User.into(),
+                id: 0,
+                bytes_max: Some(1 << 40),
+                inodes_max: Some(1 << 30),
+            });
+            for op in [quota, Op::QuotaStep(v1::QuotaStep::default())] {
+                assert_eq!(memory.apply(of_the_system(op)).reply.error, 0);
+            }
+        }
         memory
     }
 

@@ -78,6 +78,8 @@ pub(crate) enum Variant {
     HollowSync,
     /// A mount exports no loss counters.
     Uncounted,
+    /// A mount ignores the fence lease.
+    Unfenced,
 }
 
 impl Variant {

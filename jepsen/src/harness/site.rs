@@ -139,8 +139,8 @@ impl Site {
         let s3 = host.runs(|| s3.ready());
         let relay = || thread_on(host, || FaultyS3::at(host.address(), &s3.url, seed));
         let (bucket, fence_store) = (relay(), features.has(Feature::FenceStore).then(relay));
-        // Clients that can fail over use neither directory delegations nor proxy writeback, so
-        // they are set up that way only in runs that promote.
+        // Clients that can fail over do not use proxy writeback, so they are set up that way only
+        // in runs that promote.
         let is_combined = plan.nemeses.iter().any(|it| it == "combined");
         let may_fail_over =
             needs.contains(&Needs::Failover) || (is_combined && features.has(Feature::TwoMirrors));

@@ -286,7 +286,7 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
     match op {
         Op::VolumeInit(op) => ops::volume::init(txn, op),
         Op::SettingsUpdate(op) => {
-            ops::reserve::limiting(txn, |txn| ops::volume::update_settings(txn, op))
+            ops::reserve::limiting(txn, None, |txn| ops::volume::update_settings(txn, op))
         }
         Op::SessionBegin(op) => ops::session::begin(txn, op),
         Op::SessionEnd(op) => ops::session::end(txn, op),
@@ -301,7 +301,14 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::Put(op) => ops::put::put(txn, op),
         Op::Link(op) => ops::link::link(txn, op),
         Op::Unlink(op) => ops::unlink::unlink(txn, op),
-        Op::Rename(op) => ops::rename::rename(txn, op),
+        Op::Rename(op) => {
+            let mut reply = ops::rename::rename(txn, op)?;
+            if op.parent != op.new_parent {
+                // The mount may hold directories that have moved under other limits.
+                reply.terms = ops::hold::volume_terms(txn)?;
+            }
+            Ok(reply)
+        }
         Op::SetAttr(op) => ops::set_attr::set_attr(txn, op),
         Op::SetXattr(op) => ops::xattr::set(txn, op),
         Op::RemoveXattr(op) => ops::xattr::remove(txn, op),
@@ -313,8 +320,12 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         Op::EraseStep(op) => ops::erase::step(txn, op),
         Op::RemoveTree(op) => ops::remove_tree::begin(txn, op),
         Op::RemoveTreeStep(op) => ops::remove_tree::step(txn, op),
-        Op::QuotaSet(op) => ops::reserve::limiting(txn, |txn| ops::quota::set(txn, op)),
-        Op::QuotaRemove(op) => ops::quota::remove(txn, op),
+        Op::QuotaSet(op) => ops::reserve::limiting(txn, Some((op.kind(), op.id)), |txn| {
+            ops::quota::set(txn, op)
+        }),
+        Op::QuotaRemove(op) => ops::reserve::limiting(txn, Some((op.kind(), op.id)), |txn| {
+            ops::quota::remove(txn, op)
+        }),
         Op::QuotaStep(op) => ops::quota::step(txn, op),
         Op::EpochBegin(op) => ops::volume::epoch_begin(txn, op),
     }

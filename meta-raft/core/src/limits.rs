@@ -60,6 +60,9 @@ pub const RESERVATIONS_MAX: usize = 1024;
 /// Reservations of one session, so that it cannot take them all.
 pub const RESERVATIONS_PER_SESSION_MAX: usize = 64;
 
+/// New inode limits that are remembered, so that they spare the creates that were deferred before.
+pub const NEW_LIMITS_MAX: usize = 128;
+
 /// Inodes of one `Hold` or `Yield`.
 pub const HOLDS_PER_COMMAND_MAX: usize = 500;
 

@@ -215,6 +215,12 @@ fn corpus() -> Vec<Bytes> {
         QuotaWalkRecord { after: 300 }.encode(),
         ReservationsRecord {
             unlimited_below: 9,
+            terms_version: 300,
+            new_limits: vec![meta_core::records::NewLimit {
+                quota: (1, 5),
+                is_moved: true,
+                inos_below: 1 << 48,
+            }],
             reservations: vec![Reservation {
                 session: SessionId(7),
                 sequence: 300,

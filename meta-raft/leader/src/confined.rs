@@ -4,13 +4,20 @@
 //! Everything that comes in passes [`Confined::enter`] or [`Confined::greet`], everything that leaves [`Confined::show`]; what is
 //! between them knows real numbers only. An inode outside is asked for as one that was never there, which is answered as such.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use heliofs_proto::ids::{Ino, VolumeId};
-use heliofs_proto::v1::{self, FsError, command::Op, request::Body, response};
+use heliofs_proto::ids::{Ino, MountId, VolumeId};
+use heliofs_proto::v1::{
+    self, FsError, change::Op as Change, command::Op, request::Body, response,
+};
+use meta_core::limits::CHANGES_PER_BATCH_MAX;
 use meta_core::query::{self, QueryError};
+use meta_core::records::{MountRecord, Record};
+use meta_core::{View, keys};
 
 use crate::Records;
 use crate::damage::Damage;
@@ -37,6 +44,8 @@ pub struct Confined {
     directory: Ino,
     /// Of a client that is shown a pinned position.
     pins: Option<Arc<VolumeSessions>>,
+    /// The client takes directory delegations.
+    defers: bool,
 }
 
 impl fmt::Debug for Confined {
@@ -59,6 +68,7 @@ impl Confined {
             volume,
             directory,
             pins: None,
+            defers: false,
         }
     }
 
@@ -66,6 +76,11 @@ impl Confined {
     #[must_use]
     pub fn pinned(self, pins: Option<Arc<VolumeSessions>>) -> Self {
         Self { pins, ..self }
+    }
+
+    /// The same, for a client that sends deferred operations if it `defers`.
+    pub(crate) fn deferring(self, defers: bool) -> Self {
+        Self { defers, ..self }
     }
 
     /// Whether an inode exists and lies inside.
@@ -99,6 +114,16 @@ impl Confined {
 
     /// A request as it is served. Errors: it can't be limited to a directory.
     pub fn enter(&self, body: &mut Body) -> Result<(), FsError> {
+        if let Body::Command(command) = body {
+            let mount = MountId(command.mount);
+            match &mut command.op {
+                Some(Op::Batch(batch)) if self.defers && self.has_terms() => {
+                    return self.enter_batch(batch, mount);
+                }
+                Some(Op::InosReserve(_)) if self.defers && self.has_terms() => return Ok(()),
+                _ => {}
+            }
+        }
         match numbers(body)? {
             Numbers::Of(named) => {
                 for (number, nowhere) in named.into_iter().zip((0..=NOWHERE).rev()) {
@@ -119,10 +144,86 @@ impl Confined {
         Ok(())
     }
 
-    /// What a session says that it has: as far as it lies inside. It is granted no directories, so that it never answers changes ahead,
-    /// under numbers that nobody knows yet.
+    /// Without terms, no directory in an enclosure is delegated.
+    fn has_terms(&self) -> bool {
+        let has_terms = |view: &&dyn View| query::deferring::has_terms(view, self.volume);
+        self.records
+            .snapshot_view(has_terms)
+            .unwrap_or_else(|corruption| {
+                self.damage.report("records for a session", &corruption);
+                false
+            })
+    }
+
+    /// A change may name an inode that an earlier one creates. That lies inside, because the batch
+    /// stops at a create that is rejected.
+    fn enter_batch(&self, batch: &mut v1::Batch, mount: MountId) -> Result<(), FsError> {
+        // Clients that do not heed terms are granted no directories in an enclosure.
+        let is_allowed = |change: &v1::Change| {
+            change.accepts_terms
+                && !change.caller.is_some_and(|caller| caller.snapshot)
+                && !matches!(&change.op, Some(Change::Create(op)) if op.enclosure)
+        };
+        if batch.changes.is_empty() || !batch.changes.iter().all(is_allowed) {
+            return Err(FsError::NotPermitted);
+        }
+        if batch.changes.len() > CHANGES_PER_BATCH_MAX {
+            return Err(FsError::Invalid);
+        }
+        // Before the inodes are read: an earlier copy of the batch may be using up these numbers.
+        let reserved = self.reserved_inos(mount);
+        let mut inside = BTreeMap::new();
+        for change in &mut batch.changes {
+            for number in numbers_of_change(change) {
+                let real = || self.real(*number).unwrap_or(NOWHERE);
+                *number = *inside.entry(*number).or_insert_with(real);
+            }
+            // The leader follows these for the session, also when it repeats an earlier reply.
+            if self.lies_outside(change.ino) {
+                change.ino = NOWHERE;
+            }
+            if let Some(Change::Create(op)) = &mut change.op {
+                if !reserved.iter().any(|it| it.contains(&op.ino)) && !self.holds(op.ino) {
+                    op.ino = NOWHERE;
+                }
+                inside.insert(op.ino, op.ino);
+            }
+        }
+        Ok(())
+    }
+
+    /// The inode numbers that a mount has reserved and not used.
+    fn reserved_inos(&self, mount: MountId) -> Vec<Range<u64>> {
+        let key = keys::mount(self.volume, mount);
+        let read = |view: &&dyn View| {
+            let value = view.get(&key)?;
+            value.map(|it| MountRecord::decode(&key, &it)).transpose()
+        };
+        match self.records.snapshot_view(read) {
+            Ok(record) => record.unwrap_or_default().inos,
+            Err(corruption) => {
+                self.damage.report("records for a session", &corruption);
+                Vec::new()
+            }
+        }
+    }
+
+    /// Whether an inode exists and lies outside.
+    fn lies_outside(&self, ino: u64) -> bool {
+        let enclosure = |view: &&dyn View| query::enclosure(view, self.volume, Ino(ino));
+        match self.records.snapshot_view(enclosure) {
+            Ok(enclosure) => enclosure != self.directory,
+            Err(QueryError::Refused(_)) => false,
+            Err(QueryError::Corrupt(corruption)) => {
+                self.damage.report("records for a session", &corruption);
+                true
+            }
+        }
+    }
+
+    /// What a session says that it has: as far as it lies inside.
     pub fn greet(&self, hello: &mut v1::Hello) {
-        (hello.takes_directories, hello.holds_directories) = (false, false);
+        hello.takes_directories = false;
         hello.directories.clear();
         let keep = |ino: &mut u64| match self.real(*ino) {
             Some(real) => {
@@ -149,6 +250,18 @@ impl Confined {
             op: command.op.take(),
             ..v1::Command::default()
         };
+        if let Some(Op::Batch(batch)) = &mut command.op {
+            batch.id = 0;
+            batch.changes.retain_mut(|change| {
+                change.caller = None;
+                let named = numbers_of_change(change);
+                !named.is_empty() && named.into_iter().all(|number| self.holds(*number))
+            });
+            if batch.changes.is_empty() {
+                command.op = None;
+            }
+            return;
+        }
         let named = numbers_of_command(command).unwrap_or_default();
         if named.is_empty() || !named.into_iter().all(|number| self.holds(*number)) {
             command.op = None;
@@ -163,6 +276,7 @@ impl Confined {
             responses,
             invalidations,
             pong: _,
+            defer_ms: _,
             moved: _,
             session_ended: _,
             recalls,
@@ -234,6 +348,7 @@ impl Confined {
                     self.show_attrs(&mut entry.attr);
                 }
                 self.show_attrs(&mut page.dir);
+                hide_trash(&mut page.terms);
             }
             Some(response::Body::Extents(page)) => self.show_attrs(&mut page.attr),
             Some(response::Body::Walk(walk)) => self.show_attrs(&mut walk.attrs),
@@ -287,6 +402,7 @@ impl Confined {
             scope: _,
             granted: _,
             deferrable: _,
+            terms,
             applied: _,
             refused: _,
             orphans: _,
@@ -298,6 +414,26 @@ impl Confined {
         self.show_attrs(files.iter_mut().filter_map(|file| file.attr.as_mut()));
         // Directories of the trash, which lies outside.
         forget.clear();
+        hide_trash(terms);
+    }
+}
+
+/// The trash lies outside, and takes nothing from an enclosure.
+fn hide_trash(terms: &mut Option<v1::Terms>) {
+    if let Some(terms) = terms {
+        terms.trash = 0;
+    }
+}
+
+/// The existing inodes that a deferred operation names.
+fn numbers_of_change(change: &mut v1::Change) -> Vec<&mut u64> {
+    match &mut change.op {
+        Some(Change::Create(op)) => vec![&mut op.parent],
+        Some(Change::Link(op)) => vec![&mut op.ino, &mut op.parent],
+        Some(Change::Unlink(op)) => vec![&mut op.parent],
+        Some(Change::Rename(op)) => vec![&mut op.parent, &mut op.new_parent],
+        Some(Change::SetAttr(op)) => vec![&mut op.ino],
+        None => Vec::new(),
     }
 }
 

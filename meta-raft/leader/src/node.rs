@@ -1,5 +1,7 @@
 //! What a leader asks of the node that it runs on.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use heliofs_proto::ids::VolumeId;
@@ -24,6 +26,11 @@ pub trait Node: Send + Sync {
 
     /// Ends when the records hold everything that was acknowledged anywhere before the call.
     fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>>;
+
+    /// How much longer the lease on the volume's fence marker lasts. `None`: it has no fence store.
+    fn fence_left(&self, _volume: VolumeId) -> Option<Duration> {
+        None
+    }
 
     /// Where the cluster's nodes are: at once, and after each change.
     fn peers(&self) -> BoxStream<'static, Vec<String>>;

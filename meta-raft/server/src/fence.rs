@@ -117,6 +117,19 @@ impl Fences {
         }
     }
 
+    /// How much longer the marker is this cluster's. `None`: the volume has no fence store.
+    pub(crate) fn left(&self, volume: VolumeId) -> Option<Duration> {
+        let left = || match self.told.borrow().standings.get(&volume) {
+            Some(Standing::Held { until, until_wall }) => {
+                let by_wall = until_wall.duration_since(SystemTime::now());
+                let by_boot = until.saturating_duration_since(BootInstant::now());
+                by_boot.min(by_wall.unwrap_or_default())
+            }
+            Some(Standing::Lapsed(_) | Standing::Lost(_)) | None => Duration::ZERO,
+        };
+        self.is_fenced(volume).then(left)
+    }
+
     /// Whether a command of the volume may be proposed; waits while that is not known yet. `true`: it has a fence store.
     pub(crate) async fn admit(&self, volume: VolumeId) -> Result<bool, Shut> {
         if !self.is_fenced(volume) {
@@ -209,6 +222,17 @@ mod tests {
         };
         fences.set(VOLUME, resumed);
         assert_eq!(fences.admit(VOLUME).await, Err(Shut(LATE.to_owned())));
+    }
+
+    #[test]
+    fn no_time_is_left_of_a_marker_that_is_not_held() {
+        let fences = fences();
+        assert_eq!(fences.left(VolumeId(2)), None);
+        assert_eq!(fences.left(VOLUME), Some(Duration::ZERO));
+        fences.set(VOLUME, held(3_600_000));
+        assert!(fences.left(VOLUME) > Some(Duration::ZERO));
+        fences.set(VOLUME, Standing::Lost("theirs".to_owned()));
+        assert_eq!(fences.left(VOLUME), Some(Duration::ZERO));
     }
 
     #[tokio::test]

@@ -120,12 +120,8 @@ impl Node for Context {
             }
             let reply = match self.proposer.fences().is_fenced(volume.id) {
                 false => self.propose_command(command).await?,
-                true => {
-                    // Whatever is answered ahead is answered without a look at the fence store.
-                    volume.soft().end_directories();
-                    // Rare, and large.
-                    Box::pin(refusals::propose_fenced(self, volume.id, command)).await?
-                }
+                // Rare, and large.
+                true => Box::pin(refusals::propose_fenced(self, volume.id, command)).await?,
             };
             self.trash_names.removed(volume.id, removed, &reply);
             Ok(reply)
@@ -134,6 +130,10 @@ impl Node for Context {
 
     fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(self.gate.linearizable())
+    }
+
+    fn fence_left(&self, volume: VolumeId) -> Option<std::time::Duration> {
+        self.proposer.fences().left(volume)
     }
 
     fn peers(&self) -> BoxStream<'static, Vec<String>> {

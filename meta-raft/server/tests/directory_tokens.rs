@@ -65,9 +65,13 @@ fn of(volume: u32, directory: u64) -> v1::AccessToken {
 }
 
 async fn place() -> Place {
+    place_at(CORE_LEVEL_ENCLOSURES).await
+}
+
+async fn place_at(core_level: u32) -> Place {
     let cluster = Cluster::start().await;
     let settings = v1::VolumeSettings {
-        core_level: CORE_LEVEL_ENCLOSURES,
+        core_level,
         ..Default::default()
     };
     let update = v1::UpdateVolumeRequest {
@@ -349,6 +353,119 @@ async fn numbers_from_outside_open_nothing() {
             }
         }
     }
+    place.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_changes_what_is_inside_and_stops_at_what_is_outside() {
+    use v1::change::Op as Change;
+
+    let place = place_at(meta_core::limits::CORE_LEVEL_FAST_PATHS).await;
+    let (outside, hidden) = place.outside;
+    let deferring = |hello: &mut v1::Hello| {
+        heeding(hello);
+        hello.holds_directories = true;
+    };
+    let mut client = place
+        .cluster
+        .attach_with(&place.token, deferring)
+        .await
+        .unwrap();
+    let reserve = Op::InosReserve(v1::InosReserve { count: 9 });
+    let mut sequence = 0;
+    let mut mutate = async |op, repeats: bool| {
+        sequence += u64::from(!repeats);
+        let command = v1::Command {
+            sequence,
+            mount: 7,
+            op: Some(op),
+            ..Default::default()
+        };
+        match client.read(Body::Command(command)).await.body {
+            Some(response::Body::Reply(reply)) => reply,
+            other => panic!("{other:?}"),
+        }
+    };
+    let first = mutate(reserve, false).await.value;
+    let make = |parent, ino: u64, enclosure| {
+        let Op::Create(op) = create(parent, &ino.to_string(), v1::FileKind::Directory) else {
+            unreachable!("it is a create")
+        };
+        Change::Create(v1::Create {
+            ino,
+            enclosure,
+            ..op
+        })
+    };
+    let chmod = |ino| {
+        Change::SetAttr(v1::SetAttr {
+            ino,
+            mode: Some(0o700),
+            ..Default::default()
+        })
+    };
+    let mut send = async |ops: Vec<Change>| {
+        let change = |op| v1::Change {
+            op: Some(op),
+            accepts_terms: true,
+            ..Default::default()
+        };
+        let changes = ops.into_iter().map(change).collect();
+        let reply = mutate(Op::Batch(v1::Batch { changes, id: 0 }), false).await;
+        assert!(!tells(&reply, place.outside), "{reply:?}");
+        (reply.error(), reply.applied)
+    };
+    let nested = vec![
+        make(ROOT, first, false),
+        make(first, first + 1, false),
+        chmod(hidden),
+    ];
+    assert_eq!(send(nested).await, (FsError::None, 2));
+    for escape in [
+        vec![make(outside, first + 2, false)],
+        vec![make(ROOT, outside, false), chmod(outside)],
+        vec![Change::Rename(v1::Rename {
+            parent: ROOT,
+            name: "file".into(),
+            new_parent: outside,
+            new_name: "file".into(),
+            ..Default::default()
+        })],
+    ] {
+        assert_eq!(send(escape).await, (FsError::None, 0));
+    }
+    let enclosing = vec![make(ROOT, first + 2, true)];
+    assert_eq!(send(enclosing).await, (FsError::NotPermitted, 0));
+    // A repeated sequence gets the first reply, and must not open a number that others will get.
+    let future = first + 1000;
+    for (ino, repeats) in [(first + 3, false), (future, true)] {
+        let Op::Create(op) = create(ROOT, "repeated", v1::FileKind::File) else {
+            unreachable!("it is a create")
+        };
+        let changes = vec![v1::Change {
+            op: Some(Change::Create(v1::Create { ino, ..op })),
+            accepts_terms: true,
+            ..Default::default()
+        }];
+        assert_eq!(
+            mutate(Op::Batch(v1::Batch { changes, id: 0 }), repeats)
+                .await
+                .applied,
+            1
+        );
+    }
+    let ask = v1::ListOpensRequest {
+        volume: "vol".to_owned(),
+        ..Default::default()
+    };
+    let open = place
+        .cluster
+        .admin()
+        .list_opens(ask)
+        .await
+        .unwrap()
+        .into_inner();
+    assert!(open.files.iter().all(|file| file.ino != future), "{open:?}");
     place.cluster.stop().await;
 }
 

@@ -46,7 +46,7 @@ async fn files_are_created_found_renamed_and_listed() {
         after: 0,
         entries_max: 10,
         plus: true,
-        hold: false,
+        ..Default::default()
     };
     let page = raw.read(Body::ReadDir(list)).await;
     let Some(response::Body::DirPage(page)) = page.body else {

@@ -32,6 +32,7 @@ pub use super::queue::Queued;
 
 mod changes;
 pub(crate) mod holding;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -60,6 +61,7 @@ struct Directory {
     used: u64,
     /// Others may have used it before it was leased.
     was_shared: bool,
+    terms: v1::Terms,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,13 @@ pub struct State {
     pub(crate) losses: Losses,
     /// Which directories are worth asking for.
     pub(crate) wishes: holding::Wishes,
+    limits: terms::Limits,
+    /// The number of the newest operation that removes a name.
+    last_removal: u64,
+    /// The cluster's lease on the fence marker is about to end, so nothing may be deferred.
+    pub(crate) is_fenced: bool,
+    /// A batch is being retried because the volume is read-only.
+    pub(crate) is_read_only: bool,
 }
 
 // Released code relies on these, and the private fields no longer imply them.
@@ -141,10 +150,7 @@ impl Ahead {
 
     /// Gives all directories back, since they can't be relied on.
     pub fn suspend(&self) {
-        let mut state = self.lock();
-        let leased = state.leased();
-        state.suspended |= !leased.is_empty();
-        state.give_back(leased);
+        self.lock().suspend();
         self.wake();
     }
 
@@ -214,13 +220,33 @@ impl State {
 
     /// The session granted the lease of a directory that it has just made, with these attributes, as of `at`.
     pub fn granted(&mut self, session: SessionId, attr: v1::Attr, at: Position) {
+        self.granted_on(session, attr, None, at);
+    }
+
+    /// Like [`State::granted`], with the terms of the grant. Returns `false` if they are outdated,
+    /// and the delegation is to be returned.
+    pub(crate) fn granted_on(
+        &mut self,
+        session: SessionId,
+        attr: v1::Attr,
+        terms: Option<v1::Terms>,
+        at: Position,
+    ) -> bool {
         if self.session != Some(session) {
             self.session = Some(session);
             self.inos.clear();
+            self.limits.reset();
+        }
+        if !self.saw_terms(terms) {
+            return false;
         }
         self.saw(at);
         let ino = attr.ino;
-        self.directories.insert(ino, Directory::default());
+        let directory = Directory {
+            terms: terms.unwrap_or_default(),
+            ..Directory::default()
+        };
+        self.directories.insert(ino, directory);
         self.pins.pin(ino, Entries::new(), at);
         let node = Node {
             attr: Some(attr),
@@ -229,6 +255,14 @@ impl State {
         };
         self.nodes.insert(ino, node);
         self.use_directory(ino);
+        true
+    }
+
+    /// See [`Ahead::suspend`].
+    fn suspend(&mut self) {
+        let leased = self.leased();
+        self.suspended |= !leased.is_empty();
+        self.give_back(leased);
     }
 
     /// The session that leases and numbers belong to.
@@ -261,6 +295,11 @@ impl State {
 
     fn is_frozen(&self) -> bool {
         !self.returning.is_empty()
+    }
+
+    /// Directories cannot be returned while the volume is read-only, but nobody changes them then.
+    fn reads_wait(&self) -> bool {
+        self.is_frozen() && (self.suspended || !self.is_read_only)
     }
 
     /// One of [`State::returning`] is given back.
@@ -468,7 +507,7 @@ impl State {
     /// The inode's attributes, if they are known here, as of [`State::at`].
     pub fn attr(&self, ino: u64) -> Plan<v1::Attr> {
         match self.nodes.get(&ino) {
-            Some(_) if self.is_frozen() => Plan::Wait,
+            Some(_) if self.reads_wait() => Plan::Wait,
             _ => self.known(ino).map_or(Plan::Usual, Plan::Answered),
         }
     }
@@ -492,7 +531,7 @@ impl State {
         if !self.is_leased(parent) {
             return Plan::Usual;
         }
-        if self.is_frozen() {
+        if self.reads_wait() {
             return Plan::Wait;
         }
         let found = self.pins.get(parent, name).map(|entry| entry.ino);

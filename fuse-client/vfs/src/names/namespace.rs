@@ -204,22 +204,35 @@ impl Names {
             ..node.to_wire(parent, &name)
         };
         let session = self.cx.session();
-        let changed = if open {
-            let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
-            let asked = (self.cx.generation(), Instant::now());
-            let reply = self.cx.session().create_open(caller.into(), create).await?;
-            self.outbox.replied(asked, reply, false).await
-        } else {
-            self.outbox.mutate(caller, Op::Create(create)).await?
+        let changed = match self.propose_create(create.clone(), open, caller).await {
+            Err(errno) if self.outbox.fits_soon(errno, parent, caller).await => {
+                self.propose_create(create, open, caller).await?
+            }
+            changed => changed?,
         };
         let entry = changed.entry(&self.cx)?;
         self.named(&changed, parent, &name, entry.attr.ino);
         if node.kind == FileKind::Directory {
             let (cache, at) = (&self.cx.coherence.cache, changed.at);
             cache.put_new_directory(changed.generation, entry.attr.ino, at);
-            self.outbox.directory_made(&session, &entry.attr, at);
+            self.outbox.directory_made(&session, &entry.attr, &changed);
         }
         Ok((entry, changed.reply.created, changed.reply.quota_room))
+    }
+
+    async fn propose_create(
+        &self,
+        create: v1::Create,
+        open: bool,
+        caller: Caller,
+    ) -> FsResult<Changed> {
+        if !open {
+            return self.outbox.mutate(caller, Op::Create(create)).await;
+        }
+        let _turn = self.outbox.admit(&Op::Create(create.clone())).await?;
+        let asked = (self.cx.generation(), Instant::now());
+        let reply = self.cx.session().create_open(caller.into(), create).await?;
+        Ok(self.outbox.replied(asked, reply, false).await)
     }
 
     pub(crate) async fn unlink(

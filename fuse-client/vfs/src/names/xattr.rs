@@ -82,7 +82,10 @@ impl Names {
             return Err(Errno::NODATA);
         }
         let cache = &self.cx.coherence.cache;
+        let is_changing =
+            name == ACL_ACCESS && self.cx.coherence.ahead.lock().has_pending_chmod(ino);
         if self.cx.trusted()
+            && !is_changing
             && let Some(value) = cache.xattr(ino, name)
         {
             return value.ok_or(Errno::NODATA);

@@ -6,12 +6,12 @@
 use std::mem::take;
 use std::time::Instant;
 
-use heliofs_proto::ids::{Ino, Position};
+use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 use meta_client::Session;
 
 use super::Outbox;
-use crate::context::next_cookie;
+use crate::context::{Changed, next_cookie};
 use crate::deferred::ahead::holding::ENTRIES_MAX;
 use crate::errno::FsResult;
 use crate::meta_cache::Found;
@@ -19,7 +19,8 @@ use crate::meta_cache::Found;
 impl Outbox {
     /// A directory was made in the usual way, by `session`: from here on its names are this mount's, if the lease came with it
     /// and nothing has happened in it yet.
-    pub(crate) fn directory_made(&self, session: &Session, attr: &v1::Attr, at: Position) {
+    pub(crate) fn directory_made(&self, session: &Session, attr: &v1::Attr, made: &Changed) {
+        let at = made.at;
         let (ino, ahead) = (Ino(attr.ino), &self.cx.coherence.ahead);
         let mut state = ahead.lock();
         if !session.holds_directory(ino) {
@@ -29,8 +30,11 @@ impl Outbox {
         if known.is_none_or(|(_, known)| known != at) || session.id() != self.cx.session().id() {
             session.return_directory(ino);
         } else if self.cx.options.defer_names {
-            state.granted(session.id(), *attr, at);
+            if !state.granted_on(session.id(), *attr, made.reply.terms, at) {
+                session.return_directory(ino);
+            }
             ahead.work.notify_one();
+            ahead.wake();
         } else {
             self.undeferred.lock().insert(attr.ino, true);
         }
@@ -104,7 +108,7 @@ impl Outbox {
         let (generation, listing) = (cache.generation(), cache.listing(ino));
         let (mut pages, mut entries, mut after) = (Vec::new(), 0, 0);
         let listed_at = loop {
-            let Some((page, at)) = session.hold_page(Ino(ino), after).await? else {
+            let Some((page, at)) = session.hold_page_on_terms(Ino(ino), after).await? else {
                 return Ok(());
             };
             self.cx.keep_page(generation, ino, &page, at);
@@ -130,6 +134,7 @@ impl Outbox {
         } else if is_current && state.held(session.id(), pages) {
             tracing::debug!(ino, entries, "acquired a directory delegation");
             ahead.work.notify_one();
+            ahead.wake();
         }
         Ok(())
     }

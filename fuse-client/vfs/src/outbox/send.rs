@@ -10,9 +10,9 @@ use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, change};
 use meta_client::{ClientError, Session, Watcher};
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{BATCH, Outbox};
+use super::{BATCH, Outbox, WAIT_MAX};
 use crate::base::Base;
 use crate::context::paths;
 use crate::deferred::queue::Queued;
@@ -29,10 +29,15 @@ const GATHER: Duration = Duration::from_millis(10);
 const INOS: u32 = 4096;
 const INOS_LOW: u64 = 2048;
 
+/// The pause before a batch is sent again to a volume that is read-only for the moment.
+const READ_ONLY_PAUSE: Duration = Duration::from_millis(250);
+
 /// What the data path has to know about a file after a deferred operation.
 pub(crate) enum Fate<'a> {
     /// It has lost its last name.
     Orphaned(u64),
+    /// It may have moved to the trash.
+    Trashed(u64),
     /// Its creation was rejected.
     NotCreated(&'a v1::Create),
 }
@@ -46,11 +51,14 @@ impl Outbox {
             if ahead.lock().needs_inos(INOS_LOW) {
                 self.reserve_inos().await;
             }
+            self.update_inodes().await;
             let due = ahead.lock().due(BATCH, GATHER);
             if due != Ok(None) {
+                let expiry = ahead.lock().inodes_due().map(|at| sleep_until(at.into()));
                 let gathered = due.ok().flatten().map(|at| sleep_until(at.into()));
                 tokio::select! {
                     Some(()) = OptionFuture::from(gathered) => {}
+                    Some(()) = OptionFuture::from(expiry) => continue,
                     () = ahead.work.notified() => continue,
                     () = stop.cancelled() => return,
                 }
@@ -66,7 +74,9 @@ impl Outbox {
         match session.mutate(v1::Caller::default(), op).await {
             Ok(reply) => {
                 let inos = reply.value..reply.value + u64::from(INOS);
-                self.cx.coherence.ahead.lock().reserved(session.id(), inos);
+                let mut state = self.cx.coherence.ahead.lock();
+                state.saw_terms(reply.terms);
+                state.reserved(session.id(), inos);
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot reserve inode numbers, so namespace operations wait for their commit");
@@ -97,7 +107,9 @@ impl Outbox {
             changes: changes.iter().map(|queued| queued.change.clone()).collect(),
             id: rand::random(),
         };
-        let mut newest = self.newest.subscribe();
+        let ahead = &self.cx.coherence.ahead;
+        scopeguard::defer! { ahead.lock().is_read_only = false; }
+        let (mut newest, mut rejected_since) = (self.newest.subscribe(), None);
         loop {
             let (session, answered_in) = (newest.borrow_and_update().clone(), self.cx.session());
             if session.seen().epoch > answered_in.seen().epoch && session.id() != answered_in.id() {
@@ -105,6 +117,23 @@ impl Outbox {
             }
             match session.send_batch(batch.clone()).await {
                 Ok(reply) if reply.error() == FsError::None => return Ok((session, reply)),
+                Ok(reply) if reply.error() == FsError::ReadOnly => {
+                    let since = *rejected_since.get_or_insert_with(|| {
+                        tracing::warn!(
+                            "the volume is read-only, so deferred operations cannot commit"
+                        );
+                        Instant::now()
+                    });
+                    if !self.may_become_writable(&session, since) {
+                        return Err(Errno::ROFS);
+                    }
+                    // A mount that is about to move lets its programs wait instead.
+                    ahead.lock().is_read_only = !session.welcome().mirror;
+                    ahead.wake();
+                    let paused = self.cx.stop.run_until_cancelled(sleep(READ_ONLY_PAUSE));
+                    paused.await.ok_or(Errno::ROFS)?;
+                    continue;
+                }
                 Ok(reply) => return Err(reply.error().into()),
                 Err(ClientError::SessionGone(_)) => {}
                 Err(error) => return Err(error.into()),
@@ -112,6 +141,14 @@ impl Outbox {
             let renewed = self.cx.stop.run_until_cancelled(newest.changed()).await;
             renewed.and_then(Result::ok).ok_or(Errno::IO)?;
         }
+    }
+
+    /// A source is read-only only until it renews its fence marker. At a former source, a mount
+    /// that follows promotions gets some time to find the new one.
+    fn may_become_writable(&self, session: &Session, since: Instant) -> bool {
+        let welcome = session.welcome();
+        let may_move = self.cx.options.follow_promotion && since.elapsed() < WAIT_MAX;
+        !welcome.read_only && (!welcome.mirror || may_move)
     }
 
     async fn send_changes(&self, changes: Vec<Queued>, notify: impl Fn(Fate<'_>)) {
@@ -134,6 +171,7 @@ impl Outbox {
         let known = {
             let mut state = self.cx.coherence.ahead.lock();
             let (known, mut made) = state.took_effect(done, at);
+            state.saw_terms(reply.terms);
             // Without a lease of its own it is this mount's only as long as the directory that names it is.
             made.retain(|ino| !session.holds_directory(Ino(*ino)));
             state.give_back(made);
@@ -173,6 +211,11 @@ impl Outbox {
             self.cx.coherence.ahead.suspend();
         }
         self.cx.coherence.ahead.wake();
+        if !reply.forget.is_empty() {
+            let unnamed = done.iter().filter_map(Queued::unnamed);
+            let kept = unnamed.filter(|ino| !reply.orphans.contains(ino));
+            kept.map(Fate::Trashed).for_each(&notify);
+        }
         reply
             .orphans
             .into_iter()
@@ -191,6 +234,12 @@ impl Outbox {
         for queued in changes {
             for ino in &queued.inos {
                 cache.attr_changed(*ino, at);
+            }
+            if let Some(change::Op::SetAttr(op)) = &queued.change.op
+                && op.mode.is_some()
+            {
+                // An ACL follows the mode.
+                cache.xattrs_changed(op.ino, at);
             }
             let inodes = &self.cx.coherence.inodes;
             match &queued.change.op {

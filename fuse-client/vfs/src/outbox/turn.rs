@@ -3,6 +3,8 @@
 //! A caller whose turn has come submits its request to the session itself. Handing it to the task
 //! that sends batches would add two thread switches to every synchronous operation.
 
+use heliofs_proto::ids::Ino;
+
 use super::{Outbox, WAIT_MAX};
 use crate::deferred::ahead::Ahead;
 use crate::deferred::queue::{Request, Status};
@@ -59,11 +61,26 @@ impl Outbox {
     /// Waits for the deferred operations on these inodes and on names in them, so that a read from
     /// the cluster observes them.
     pub(crate) async fn settled(&self, inos: &[u64]) -> FsResult<()> {
-        let last = self.cx.coherence.ahead.lock().queue.last_on(inos);
+        let (mut last, trash) = {
+            let state = self.cx.coherence.ahead.lock();
+            (state.queue.last_on(inos), state.pending_trash())
+        };
+        if let Some((trash, removal)) = trash
+            && inos.iter().any(|ino| self.gains_removed(trash, *ino))
+        {
+            last = last.max(removal);
+        }
         match last {
             0 => Ok(()),
             last => self.enqueue(Request::Barrier(last)).wait().await,
         }
+    }
+
+    /// Whether removals add names to a directory: the trash, one of its hours, or the root while
+    /// that stands in for the trash.
+    fn gains_removed(&self, trash: Ino, ino: u64) -> bool {
+        let parent = || Some(self.cx.coherence.cache.attr(ino)?.0.parent);
+        ino == trash.0 || trash != Ino::ROOT && parent() == Some(trash.0)
     }
 
     /// Waits for all deferred operations. Reports those on `ino`, or in it, that were rejected.

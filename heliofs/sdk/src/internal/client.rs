@@ -162,8 +162,7 @@ pub fn attach(
             read_only: config.read_only,
             watcher: Some(coherence.clone()),
             takes_leases: defers && (!deferral.close_sync || deferral.writeback),
-            // Deferred operations would not go along to another cluster.
-            takes_directories: defers && !moves,
+            takes_directories: defers,
             complete: config.mirror_read == MirrorRead::Complete,
             arrival: Some(home.clone()),
             proxies: Some(home.group.serves()),

@@ -68,6 +68,7 @@ impl Forger {
         };
         match VARIANT.get()? {
             Variant::TrustStays => frame.welcome.as_mut()?.lease_ms *= 20,
+            Variant::Unfenced => frame.defer_ms = None,
             Variant::QuietChange => frame.invalidations.clear(),
             Variant::LateWaits => {
                 for response in &frame.responses {

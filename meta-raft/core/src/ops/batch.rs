@@ -5,9 +5,11 @@ use heliofs_proto::ids::{Ino, SessionId, UnixNanos};
 use heliofs_proto::v1::{self, FileKind, change::Op};
 
 use super::set_attr::{sets_attributes, sets_content};
-use super::{create, link, rename, set_attr, unlink};
+use super::{charge, create, hold, link, rename, set_attr, unlink};
 use crate::keys;
-use crate::limits::{CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX, CORE_LEVEL_BATCHES};
+use crate::limits::{
+    CHANGE_AGE_MAX, CHANGES_PER_BATCH_MAX, CORE_LEVEL_BATCHES, CORE_LEVEL_FAST_PATHS,
+};
 use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
@@ -41,10 +43,13 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
     }
     let now = txn.time;
     let mut earliest = UnixNanos(now.0.saturating_sub(CHANGE_AGE_MAX));
+    let on_terms =
+        txn.core_level >= CORE_LEVEL_FAST_PATHS && op.changes.iter().all(|it| it.accepts_terms);
     let mut reply = v1::Reply {
-        deferrable: create::volume_may_defer(txn)?,
+        deferrable: on_terms || create::volume_may_defer(txn)?,
         ..v1::Reply::default()
     };
+    let mut checked = Vec::new();
     for (index, change) in op.changes.iter().take(count).enumerate() {
         txn.caller = change.caller.unwrap_or_default();
         txn.time = match change.time {
@@ -55,7 +60,10 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
         let done = judge(txn, change).and_then(|last| {
             // Also where the mount's clock is behind the one by which the inode was changed last.
             txn.time = txn.time.max(last.min(now));
-            make(txn, change)
+            match on_terms {
+                true => make_on_terms(txn, change, &mut checked),
+                false => make(txn, change),
+            }
         });
         let done = match done {
             Ok(done) => done,
@@ -79,7 +87,45 @@ pub(crate) fn run<V: View>(txn: &mut Txn<V>, op: &v1::Batch, count: usize) -> Op
     }
     reply.applied = count.min(changes) as u32;
     txn.time = now;
+    if on_terms {
+        reply.terms = hold::volume_terms(txn)?;
+        reply.forget.sort_unstable();
+        reply.forget.dedup();
+    }
     Ok(Ran::Whole(Box::new(reply)))
+}
+
+/// Makes a change and charges it at once, so that a limit cannot reject the changes before it.
+/// `checked` lists the directories that are known not to be discarded.
+fn make_on_terms<V: View>(
+    txn: &mut Txn<V>,
+    change: &v1::Change,
+    checked: &mut Vec<u64>,
+) -> OpResult {
+    let parents = match &change.op {
+        Some(Op::Create(op)) => [op.parent, 0],
+        Some(Op::Link(op)) => [op.parent, 0],
+        Some(Op::Unlink(op)) => [op.parent, 0],
+        Some(Op::Rename(op)) => [op.parent, op.new_parent],
+        Some(Op::SetAttr(_)) | None => [0, 0],
+    };
+    for parent in parents {
+        if parent == 0 || checked.contains(&parent) {
+            continue;
+        }
+        // Another client has removed the directory since the delegation was revoked. In the trash,
+        // a new file would expire unnoticed, and a removed one would be gone for good.
+        if hold::is_discarded(txn, Ino(parent))? {
+            return Err(FsError::NotFound.into());
+        }
+        checked.push(parent);
+    }
+    let done = make(txn, change)?;
+    // Under the terms, a rename or chown moves no usage between quotas. If it does now, the quota
+    // was set after the change was acknowledged.
+    let is_limited = matches!(change.op, Some(Op::Create(_) | Op::Link(_)));
+    charge::book(txn, is_limited)?;
+    Ok(done)
 }
 
 fn make<V: View>(txn: &mut Txn<V>, change: &v1::Change) -> OpResult {

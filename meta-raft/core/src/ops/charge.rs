@@ -163,15 +163,6 @@ pub(crate) fn settle<V: View>(
     command: &v1::Command,
     mut reply: v1::Reply,
 ) -> OpResult {
-    let charges = std::mem::take(&mut txn.charges);
-    let tells_room = matches!(command.op, Some(Op::Create(_) | Op::Commit(_)));
-    if charges.list.is_empty() && !tells_room {
-        return Ok(reply);
-    }
-    let quotas = txn.counters()?.quotas;
-    if quotas == QuotaCounters::default() {
-        return Ok(reply);
-    }
     let refuses = txn.session != SessionId::SYSTEM
         && matches!(
             command.op,
@@ -189,6 +180,25 @@ pub(crate) fn settle<V: View>(
     let is_first_link =
         matches!(command.op, Some(Op::Link(_))) && reply.attr.is_some_and(|attr| attr.nlink == 1);
     let refuses = refuses || is_first_link && txn.session != SessionId::SYSTEM;
+    book(txn, refuses)?;
+    if matches!(command.op, Some(Op::Create(_) | Op::Commit(_)))
+        && txn.counters()?.quotas != QuotaCounters::default()
+    {
+        tell_room(txn, &mut reply)?;
+    }
+    Ok(reply)
+}
+
+/// Writes what has been charged so far. Limits apply only if it `refuses`.
+pub(crate) fn book<V: View>(txn: &mut Txn<V>, refuses: bool) -> OpResult<()> {
+    let charges = std::mem::take(&mut txn.charges);
+    if charges.list.is_empty() {
+        return Ok(());
+    }
+    let quotas = txn.counters()?.quotas;
+    if quotas == QuotaCounters::default() {
+        return Ok(());
+    }
     let unasked = charges.unasked;
     let mut totals: BTreeMap<(QuotaKind, u64), (QuotaRecord, Delta)> = BTreeMap::new();
     for charge in charges.list {
@@ -230,10 +240,7 @@ pub(crate) fn settle<V: View>(
         }
         write(txn, kind, id, &record)?;
     }
-    if tells_room {
-        tell_room(txn, &mut reply)?;
-    }
-    Ok(reply)
+    Ok(())
 }
 
 /// Users and groups that are charged for an inode.

@@ -8,16 +8,15 @@ use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::posix_acl::{self, Acl};
 use super::reserve::{self, Resource};
-use super::{dir, privileges, session, trash, xattr};
-use crate::change::Corruption;
+use super::{dir, hold, privileges, session, trash, xattr};
 use crate::keys;
 use crate::limits::{
-    CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_MOUNTS, CORE_LEVEL_QUOTAS,
-    CORE_LEVEL_SAFE_CLOSE,
+    CORE_LEVEL_BATCHES, CORE_LEVEL_ENCLOSURES, CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS,
+    CORE_LEVEL_QUOTAS, CORE_LEVEL_SAFE_CLOSE,
 };
-use crate::query::deferring;
+use crate::query::deferring::{self, terms};
 use crate::records::{Holder, InodeRecord, SNAPSHOT, Version};
-use crate::txn::{OpError, OpResult, Txn};
+use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// Creates an inode and its first name, or an unnamed file.
@@ -50,13 +49,12 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         };
     }
     trash::protect(txn, parent, &op.name)?;
-    let reservation = op.reservation.filter(|_| op.ino != 0);
-    let reserved = reserve::draw(txn, reservation, Resource::Inodes, 1)?;
+    let reserved = reserve::draw_inode(txn, op, &dir)?;
     let ino = match op.ino {
         wanted if wanted != 0 && txn.settings()?.core_level >= CORE_LEVEL_BATCHES => {
             reserved_ino(txn, Ino(wanted), reserved > 0)?
         }
-        _ => new_ino(txn)?,
+        _ => new_ino(txn, false)?,
     };
     let mut inode = InodeRecord {
         kind,
@@ -119,7 +117,26 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
     }
     txn.charges.inode(ino, &inode, 1);
     txn.charges.reserved(ino, &inode, 0, reserved);
-    let deferrable = deferring::in_directory(&inode) && volume_may_defer(txn)?;
+    let on_terms = op.accepts_terms && txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let deferrable = match on_terms {
+        true => terms::is_delegable(ino, &inode) && !is_discarded(txn, parent, &op.name)?,
+        false => deferring::in_directory(&inode) && volume_may_defer(txn)?,
+    };
+    // A deferred mkdir names its inode, and its mount knows the terms from the parent.
+    let terms = match on_terms && deferrable && op.ino == 0 {
+        true => {
+            let (settings, quotas) = (txn.settings()?, txn.counters()?.quotas);
+            let limits = (&settings, &quotas);
+            Some(terms::of_directory(
+                txn.view(),
+                txn.volume,
+                limits,
+                ino,
+                &inode,
+            )?)
+        }
+        false => None,
+    };
     let can_be_held = deferrable || kind == FileKind::File && !inode.is_snapshot();
     if op.hold && can_be_held && txn.core_level >= CORE_LEVEL_MOUNTS {
         let (session, grant) = (txn.session, txn.position.seq);
@@ -132,9 +149,15 @@ pub(crate) fn create<V: View>(txn: &mut Txn<V>, op: &v1::Create) -> OpResult {
         parent: Some(dir.attr(parent)),
         created: true,
         deferrable,
+        terms,
         holds: inode.holder.map(|_| ino.0).into_iter().collect(),
         ..v1::Reply::default()
     })
+}
+
+/// Whether a new directory is the trash, is in it, or is in a tree that is being removed.
+fn is_discarded<V: View>(txn: &Txn<V>, parent: Ino, name: &[u8]) -> OpResult<bool> {
+    Ok(parent == Ino::ROOT && name == trash::NAME || hold::is_discarded(txn, parent)?)
 }
 
 /// As far as the volume is concerned: see `Reply.deferrable`.
@@ -170,7 +193,8 @@ pub(crate) fn plain_directory<V: View>(
     mode: u32,
 ) -> OpResult<Ino> {
     let mut dir = dir::live_directory(txn, parent)?;
-    let ino = new_ino(txn)?;
+    // `trash::keeps` has found room for it.
+    let ino = new_ino(txn, txn.core_level >= CORE_LEVEL_FAST_PATHS)?;
     let inode = InodeRecord {
         kind: FileKind::Directory,
         mode,
@@ -203,8 +227,8 @@ pub(crate) fn plain_directory<V: View>(
     Ok(ino)
 }
 
-fn new_ino<V: View>(txn: &mut Txn<V>) -> OpResult<Ino> {
-    count_inode(txn, false)?;
+fn new_ino<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<Ino> {
+    count_inode(txn, is_exempt)?;
     let epoch = txn.epoch();
     let counters = txn.counters()?;
     let ino = Ino::new(epoch, counters.next_ino).ok_or(FsError::NoSpace)?;
@@ -219,7 +243,7 @@ fn reserved_ino<V: View>(txn: &mut Txn<V>, ino: Ino, is_exempt: bool) -> OpResul
     Ok(ino)
 }
 
-/// `is_exempt`: the inode was taken from a reservation, so the volume's limit does not apply.
+/// `is_exempt`: the inode is reserved or is the trash's, so the volume's limit does not apply.
 fn count_inode<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<()> {
     let inodes_max = txn.settings()?.inodes_max;
     let used = txn.counters()?.used_inodes + 1;
@@ -266,7 +290,7 @@ pub(super) fn inherit_acl<V: View>(
         inode.mode &= !(umask & 0o777);
         return Ok(());
     };
-    let mut acl = stored_acl(&key, &default)?;
+    let mut acl = Acl::stored(&key, &default)?;
     let (mode, equivalent) = acl.create_masq(inode.mode);
     inode.mode = mode;
     if !equivalent {
@@ -276,15 +300,4 @@ pub(super) fn inherit_acl<V: View>(
         xattr::write(txn, ino, inode, posix_acl::DEFAULT, default)?;
     }
     Ok(())
-}
-
-/// An ACL that was checked when it was set.
-pub(crate) fn stored_acl(key: &[u8], value: &[u8]) -> OpResult<Acl> {
-    let acl = Acl::parse(value).ok().flatten();
-    acl.ok_or_else(|| {
-        OpError::Corrupt(Corruption::Record {
-            key: key.to_vec(),
-            why: "stored ACL is invalid",
-        })
-    })
 }

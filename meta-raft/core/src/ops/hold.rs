@@ -6,8 +6,8 @@ use heliofs_proto::v1::{self, FileKind};
 
 use crate::change::Corruption;
 use crate::keys;
-use crate::limits::{CORE_LEVEL_MOUNTS, HOLDS_PER_COMMAND_MAX};
-use crate::query::deferring::{holds, may_defer, own_hold, standing};
+use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_MOUNTS, HOLDS_PER_COMMAND_MAX};
+use crate::query::deferring::{holds, may_defer, may_defer_on_terms, own_hold, standing, terms};
 use crate::records::{Holder, InodeRecord, SessionRecord};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -41,7 +41,9 @@ pub(crate) fn hold<V: View>(txn: &mut Txn<V>, op: &v1::Hold) -> OpResult {
         let holds = holds(view, volume, ino)?;
         let can_be_held = match inode.kind {
             FileKind::File => !inode.is_snapshot(),
-            _ => ino != Ino::ROOT && may_defer(view, volume, ino)?,
+            _ if ino == Ino::ROOT => false,
+            _ if op.accepts_terms => may_defer_on_terms(view, volume, ino)?,
+            _ => may_defer(view, volume, ino)?,
         };
         if can_be_held && holds.iter().flatten().all(|hold| hold.session == session.0) {
             let grant = txn.position.seq;
@@ -92,4 +94,25 @@ pub(crate) fn in_the_way<V: View>(txn: &Txn<V>) -> Result<Vec<v1::Grant>, Corrup
         held.extend(hold.filter(|hold| hold.session != txn.session.0 && !held.contains(hold)));
     }
     Ok(held)
+}
+
+/// See [`terms::is_discarded`]. The removal of a tree recalls all delegations, so the ancestors of
+/// a directory that the session holds need not be read.
+pub(crate) fn is_discarded<V: View>(txn: &Txn<V>, directory: Ino) -> Result<bool, Corruption> {
+    let hold = own_hold(txn.view(), txn.volume, directory)?;
+    Ok(hold.is_none_or(|hold| hold.session != txn.session.0)
+        && terms::is_discarded(txn.view(), txn.volume, directory)?)
+}
+
+/// The part of the terms that all directories share, from feature version 14 on.
+pub(crate) fn volume_terms<V: View>(txn: &mut Txn<V>) -> OpResult<Option<v1::Terms>> {
+    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+        return Ok(None);
+    }
+    let (settings, quotas) = (txn.settings()?, txn.counters()?.quotas);
+    Ok(Some(terms::of_volume(
+        txn.view(),
+        txn.volume,
+        (&settings, &quotas),
+    )?))
 }

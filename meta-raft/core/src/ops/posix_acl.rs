@@ -6,6 +6,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use heliofs_proto::error::FsError;
 
+use crate::change::Corruption;
+
 /// Extended attribute of the ACL that guards an inode.
 pub(crate) const ACCESS: &[u8] = b"system.posix_acl_access";
 /// Extended attribute of the ACL that a directory hands to what is created in it.
@@ -59,6 +61,15 @@ impl Acl {
         }
         check(&entries)?;
         Ok(Some(Self(entries)))
+    }
+
+    /// An ACL that was checked when it was set.
+    pub(crate) fn stored(key: &[u8], value: &[u8]) -> Result<Self, Corruption> {
+        let acl = Self::parse(value).ok().flatten();
+        acl.ok_or_else(|| Corruption::Record {
+            key: key.to_vec(),
+            why: "stored ACL is invalid",
+        })
     }
 
     /// The bytes of the extended attribute.

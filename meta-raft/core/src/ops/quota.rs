@@ -11,7 +11,7 @@ use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, QuotaKind};
 
 use super::quota_depth::refuse_depth;
-use super::{charge, dir};
+use super::{charge, dir, reserve};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::limits::{
@@ -356,6 +356,7 @@ pub(crate) fn step<V: View>(txn: &mut Txn<V>, op: &v1::QuotaStep) -> OpResult {
         };
         record.from = Ino(0);
         charge::write(txn, QuotaKind::Directory, quota.0, &record)?;
+        reserve::change_terms(txn)?;
     }
     Ok(v1::Reply {
         done,
@@ -459,6 +460,9 @@ pub(crate) fn adopt<V: View>(
             }
             enclose(txn, &mut own, into);
             txn.put(key, &own)?;
+            // The directories below it have come under other limits.
+            reserve::change_terms(txn)?;
+            reserve::note_limit(txn, Some((QuotaKind::Directory, ino.0)), true)?;
         }
         return Ok(());
     }

@@ -10,11 +10,16 @@ use heliofs_proto::ids::{Ino, SessionId};
 use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, QuotaKind, SpaceLimits, command::Op};
 
+use super::{hold, privileges};
 use crate::change::Corruption;
 use crate::keys;
-use crate::limits::{CORE_LEVEL_SAFE_CLOSE, RESERVATIONS_MAX, RESERVATIONS_PER_SESSION_MAX};
+use crate::limits::{
+    CORE_LEVEL_FAST_PATHS, CORE_LEVEL_SAFE_CLOSE, NEW_LIMITS_MAX, RESERVATIONS_MAX,
+    RESERVATIONS_PER_SESSION_MAX,
+};
+use crate::query::deferring::terms;
 use crate::query::space;
-use crate::records::{InodeRecord, QuotaRecord, Reservation, ReservationsRecord, Scope};
+use crate::records::{InodeRecord, NewLimit, QuotaRecord, Reservation, ReservationsRecord, Scope};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -78,6 +83,7 @@ pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64
     if txn.session == SessionId::SYSTEM || op.keep.len() > RESERVATIONS_MAX {
         return Err(FsError::Invalid.into());
     }
+    let has_terms = txn.core_level >= CORE_LEVEL_FAST_PATHS;
     let mut record = read(txn)?;
     for own in &mut record.reservations {
         if own.session != txn.session {
@@ -88,8 +94,12 @@ pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64
         }
         let id = own.scope.id();
         let kept = op.keep.iter().find(|kept| kept.scope == id);
-        own.bytes = own.bytes.min(kept.map_or(0, |kept| kept.bytes));
-        own.inodes = own.inodes.min(kept.map_or(0, |kept| kept.inodes));
+        if !(has_terms && op.keeps_bytes) {
+            own.bytes = own.bytes.min(kept.map_or(0, |kept| kept.bytes));
+        }
+        if !(has_terms && op.keeps_inodes) {
+            own.inodes = own.inodes.min(kept.map_or(0, |kept| kept.inodes));
+        }
         own.sequence = sequence;
     }
     write(txn, record)?;
@@ -102,11 +112,22 @@ pub(crate) fn reserve<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64
 fn grant<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult {
     // Not `Txn::inode`: a reservation need not wait for anybody's delegation.
     let inode: Option<InodeRecord> = txn.get(&keys::inode(txn.volume, Ino(op.ino)))?;
-    let scope = space::scope_of(&inode.ok_or(FsError::Stale)?, &txn.counters()?.quotas);
+    let mut scope = space::scope_of(&inode.ok_or(FsError::Stale)?, &txn.counters()?.quotas);
+    let has_terms = txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let mut granted = v1::Granted::default();
+    let mut terms = None;
+    if has_terms && op.for_creates {
+        scope.owner = scope.owner.map(|_| (txn.caller.uid, txn.caller.gid));
+        granted.unlimited = !limits_inodes(txn, scope)?;
+        terms = hold::volume_terms(txn)?;
+    }
     let bytes = offer(txn, scope, Resource::Bytes, op.bytes, op.spare_bytes)?;
     let inodes = offer(txn, scope, Resource::Inodes, op.inodes, op.spare_inodes)?;
-    let mut granted = v1::Granted::default();
     match (bytes, inodes) {
+        _ if granted.unlimited => {}
+        (Offer::Fits(bytes), Offer::Fits(inodes)) if has_terms && op.dry_run => {
+            (granted.bytes, granted.inodes) = (bytes, inodes);
+        }
         (Offer::Fits(bytes), Offer::Fits(inodes)) => {
             let mut record = read(txn)?;
             if let Some(own) = entry(&mut record.reservations, txn.session, scope) {
@@ -123,8 +144,17 @@ fn grant<V: View>(txn: &mut Txn<V>, op: &v1::Reserve, sequence: u64) -> OpResult
     Ok(v1::Reply {
         scope: scope.id(),
         granted: Some(granted),
+        terms,
         ..v1::Reply::default()
     })
+}
+
+/// Whether an inode limit applies to a scope, or may come to apply under the current terms.
+fn limits_inodes<V: View>(txn: &mut Txn<V>, scope: Scope) -> OpResult<bool> {
+    let quotas = txn.counters()?.quotas;
+    Ok(txn.settings()?.inodes_max != 0
+        || quotas_of(txn, scope)?.values().any(|it| it.inodes_max != 0)
+        || terms::is_counting(txn.view(), txn.volume, &quotas)?)
 }
 
 /// The session's reservation in a scope. A missing one is added unless there are too many.
@@ -275,6 +305,92 @@ pub(crate) fn draw<V: View>(
     Ok(drawn)
 }
 
+/// Like [`draw`], for the inode of a deferred create in `dir`. One that was acknowledged under no
+/// limit is exempt if its number is older than every inode limit that applies to it.
+pub(crate) fn draw_inode<V: View>(
+    txn: &mut Txn<V>,
+    op: &v1::Create,
+    dir: &InodeRecord,
+) -> OpResult<u64> {
+    let scope = op.reservation.filter(|_| op.ino != 0);
+    if scope != Some(SCOPE_UNLIMITED) {
+        return Ok(draw(txn, scope, Resource::Inodes, 1)?);
+    }
+    let mut later = read(txn)?.new_limits;
+    later.retain(|it| op.ino < it.inos_below);
+    if later.is_empty() {
+        return Ok(0);
+    }
+    let has = |limit, is_moved| {
+        later
+            .iter()
+            .any(|it| (it.quota, it.is_moved) == (key_of(limit), is_moved))
+    };
+    let gid = match dir.mode & privileges::SETGID {
+        0 => txn.caller.gid,
+        _ => dir.gid,
+    };
+    let mut scope = space::scope_of(dir, &txn.counters()?.quotas);
+    scope.owner = scope.owner.map(|_| (txn.caller.uid, gid));
+    let mut quotas = quotas_of(txn, scope)?;
+    let mut at = scope.directory;
+    let mut is_above_moved = false;
+    while let Some(quota) = quotas.remove(&Some((QuotaKind::Directory, at.0))) {
+        let limit = Some((QuotaKind::Directory, at.0));
+        if quota.inodes_max != 0 && !is_above_moved && !has(limit, false) {
+            return Ok(0);
+        }
+        is_above_moved |= has(limit, true);
+        at = quota.parent;
+    }
+    let mut others = quotas.iter().map(|(limit, it)| (*limit, it.inodes_max));
+    let is_known = |(limit, max): (Limit, u64)| max != 0 && !has(limit, false);
+    Ok((!others.any(is_known) && !is_known((None, txn.settings()?.inodes_max))).into())
+}
+
+fn key_of(limit: Limit) -> (u8, u64) {
+    limit.map_or((0, 0), |(kind, id)| (kind as u8, id))
+}
+
+/// Outdates the terms of all delegations.
+pub(crate) fn change_terms<V: View>(txn: &mut Txn<V>) -> OpResult<()> {
+    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+        return Ok(());
+    }
+    let mut record = read(txn)?;
+    record.terms_version = txn.position.seq;
+    Ok(write(txn, record)?)
+}
+
+/// Records that `limit` has begun to limit inodes, or that it `is_moved` under other quotas.
+pub(crate) fn note_limit<V: View>(txn: &mut Txn<V>, limit: Limit, is_moved: bool) -> OpResult<()> {
+    if txn.core_level < CORE_LEVEL_FAST_PATHS {
+        return Ok(());
+    }
+    let next = Ino::new(txn.epoch(), txn.counters()?.next_ino);
+    let (mut record, quota) = (read(txn)?, key_of(limit));
+    let limits = &mut record.new_limits;
+    limits.retain(|it| (it.quota, it.is_moved) != (quota, is_moved));
+    if limits.len() == NEW_LIMITS_MAX {
+        limits.remove(0);
+    }
+    let inos_below = next.map_or(u64::MAX, |ino| ino.0);
+    limits.push(NewLimit {
+        quota,
+        is_moved,
+        inos_below,
+    });
+    Ok(write(txn, record)?)
+}
+
+fn inodes_max<V: View>(txn: &Txn<V>, limit: Limit) -> OpResult<u64> {
+    let Some((kind, id)) = limit else {
+        return Ok(txn.settings()?.inodes_max);
+    };
+    let quota: Option<QuotaRecord> = txn.get(&keys::quota(txn.volume, kind, id))?;
+    Ok(quota.map_or(0, |it| it.inodes_max))
+}
+
 /// Ends the reservations of a session.
 pub(crate) fn end<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(), Corruption> {
     let mut record = read(txn)?;
@@ -285,21 +401,28 @@ pub(crate) fn end<V: View>(txn: &mut Txn<V>, session: SessionId) -> Result<(), C
     write(txn, record)
 }
 
-/// Runs a command that may set the volume's first limit, and records which sessions precede it.
+/// Runs a command that changes the settings or the quota `limit`. If it sets the volume's first limit, this
+/// records which sessions precede it.
 pub(crate) fn limiting<V: View>(
     txn: &mut Txn<V>,
+    limit: Limit,
     command: impl FnOnce(&mut Txn<V>) -> OpResult,
 ) -> OpResult {
     let is_unlimited = |txn: &mut Txn<V>| -> OpResult<bool> {
         Ok(space::limits(&txn.settings()?, &txn.counters()?.quotas) == SpaceLimits::Unlimited)
     };
     let was_unlimited = is_unlimited(txn)?;
+    let had_inode_limit = inodes_max(txn, limit)? != 0;
     let reply = command(txn)?;
+    if !had_inode_limit && inodes_max(txn, limit)? != 0 {
+        note_limit(txn, limit, false)?;
+    }
     if was_unlimited && !is_unlimited(txn)? {
         let mut record = read(txn)?;
         record.unlimited_below = txn.counters()?.next_session;
         write(txn, record)?;
     }
+    change_terms(txn)?;
     Ok(reply)
 }
 

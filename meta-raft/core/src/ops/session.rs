@@ -6,7 +6,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{ClusterId, Ino, SessionId};
 use heliofs_proto::v1;
 
-use super::{mount, reserve};
+use super::{hold, mount, reserve};
 use crate::keys::{self, Tag};
 use crate::limits::{
     CORE_LEVEL_BATCHES, INO_RANGES_MAX, INOS_PER_RESERVATION_MAX, REPLIES_PER_SESSION_END,
@@ -87,6 +87,8 @@ pub(crate) fn reserve_inos<V: View>(txn: &mut Txn<V>, op: &v1::InosReserve) -> O
     })?;
     Ok(v1::Reply {
         value: first.0,
+        // These numbers are not exempt from a limit that the mount has yet to learn of.
+        terms: hold::volume_terms(txn)?,
         ..v1::Reply::default()
     })
 }

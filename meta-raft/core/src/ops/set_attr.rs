@@ -5,7 +5,6 @@ use heliofs_proto::ids::{Ino, UnixNanos};
 use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::v1::{self, AttrFlag, FileKind, set_time};
 
-use super::create::stored_acl;
 use super::{extents, posix_acl, privileges};
 use crate::keys;
 use crate::limits::{CORE_LEVEL_PRIVACY, CORE_LEVEL_READS};
@@ -121,7 +120,7 @@ fn change_mode<V: View>(
     }
     let key = keys::xattr(txn.volume, ino, posix_acl::ACCESS);
     if let Some(value) = txn.get_bytes(&key)? {
-        let mut acl = stored_acl(&key, &value)?;
+        let mut acl = posix_acl::Acl::stored(&key, &value)?;
         acl.chmod_masq(mode);
         txn.put_bytes(key, acl.encode())?;
         txn.touch(ino, true, false, true);

@@ -12,7 +12,8 @@ use heliofs_proto::v1;
 
 use super::reserve::{self, Resource};
 use super::{create, dir};
-use crate::limits::{CORE_LEVEL_TRASH, TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
+use crate::keys;
+use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_TRASH, TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
 use crate::records::InodeRecord;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -48,7 +49,12 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
         return Ok(false);
     }
     let used = txn.counters()?.used_inodes + 2;
-    if reserve::exceeds(txn, None, Resource::Inodes, used, settings.inodes_max)? {
+    let is_full = match txn.core_level >= CORE_LEVEL_FAST_PATHS {
+        // An idle reservation must not make a removal permanent.
+        true => settings.inodes_max != 0 && used > settings.inodes_max,
+        false => reserve::exceeds(txn, None, Resource::Inodes, used, settings.inodes_max)?,
+    };
+    if is_full {
         return Ok(false);
     }
     let Some(entry) = txn.entry(Ino::ROOT, NAME)? else {
@@ -67,13 +73,24 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
         if at == Ino::ROOT {
             return Ok(true);
         }
-        let inode = txn.named_inode(at)?;
+        let inode = ancestor(txn, at)?;
         if inode.nlink == 0 {
             return Ok(false);
         }
         at = inode.parent;
     }
     Ok(true)
+}
+
+/// Reads a directory without waiting for its holder, since no deferred operation gives a directory
+/// another parent. Two mounts that each hold an ancestor of the other's directory would deadlock.
+fn ancestor<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<InodeRecord> {
+    if txn.core_level >= CORE_LEVEL_FAST_PATHS
+        && let Some(inode) = txn.get(&keys::inode(txn.volume, ino))?
+    {
+        return Ok(inode);
+    }
+    txn.named_inode(ino)
 }
 
 /// Gives an inode, whose entry `name` of `parent` was just removed, its place in the trash, and writes it. The directories that

@@ -1,6 +1,8 @@
 //! Who may answer changes before the cluster has them, and in which directories: nothing but the order of commands decides what becomes
 //! of names there.
 
+pub(crate) mod terms;
+
 use heliofs_proto::ids::{Ino, SessionId, VolumeId};
 use heliofs_proto::v1::{self, AttrFlag};
 
@@ -10,6 +12,8 @@ use crate::keys::{self, Tag};
 use crate::limits::{CORE_LEVEL_BATCHES, INODES_SPARE};
 use crate::records::{CountersRecord, Holder, InodeRecord, QuotaCounters, SessionRecord};
 use crate::view::View;
+
+pub use terms::{has_terms, may_defer_on_terms, terms};
 
 /// The holds of an inode: its own, and that of the directory which covers it. Who has the first need not heed the second.
 pub fn holds(
@@ -67,7 +71,7 @@ pub fn passed_over(
     Ok(Some(record.passed_over.max(epoch_began.unwrap_or(0))))
 }
 
-/// What `Reply.deferrable` says of a new directory, of one that is there. `false` for what is no directory.
+/// What `Reply.deferrable` tells a client without terms of a new directory, of one that is there. `false` for what is no directory.
 pub fn may_defer(view: &impl View, volume: VolumeId, ino: Ino) -> Result<bool, Corruption> {
     let inode: Option<InodeRecord> = get(view, &keys::inode(volume, ino))?;
     match (inode, settings(view, volume)?) {

@@ -7,7 +7,7 @@ use heliofs_proto::limits::SCOPE_VOLUME;
 use super::Record;
 use crate::change::Corruption;
 use crate::codec::{Reader, Writer};
-use crate::limits::RESERVATIONS_MAX;
+use crate::limits::{NEW_LIMITS_MAX, RESERVATIONS_MAX};
 
 /// The limits that apply to an inode, besides those of the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -63,6 +63,17 @@ pub struct Reservation {
     pub inodes: u64,
 }
 
+/// An inode limit that mounts did not know of when they got lower inode numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NewLimit {
+    /// The kind of the quota as a number, and its ID. Both are 0 for the volume.
+    pub quota: (u8, u64),
+    /// The quota's directory was moved, so the new limits are those above it.
+    pub is_moved: bool,
+    /// The first inode number that was given out afterwards.
+    pub inos_below: u64,
+}
+
 /// All reservations of a volume. Only mounts that are writing under a limit have any.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct ReservationsRecord {
@@ -71,11 +82,16 @@ pub struct ReservationsRecord {
     pub unlimited_below: u64,
     /// At most one for each session and scope. None is empty.
     pub reservations: Vec<Reservation>,
+    /// The seq at which the settings or a quota last changed, from feature version 14 on.
+    pub terms_version: u64,
+    /// The latest events that brought inodes under an inode limit, oldest first.
+    pub new_limits: Vec<NewLimit>,
 }
 
 impl Record for ReservationsRecord {
     fn encode(&self) -> Bytes {
-        let mut w = Writer::record(1);
+        let has_terms = self.terms_version != 0 || !self.new_limits.is_empty();
+        let mut w = Writer::record(if has_terms { 2 } else { 1 });
         w.varint(self.unlimited_below)
             .varint(self.reservations.len() as u64);
         for it in &self.reservations {
@@ -83,11 +99,21 @@ impl Record for ReservationsRecord {
             it.scope.write(&mut w);
             w.varint(it.bytes).varint(it.inodes);
         }
+        if has_terms {
+            w.varint(self.terms_version)
+                .varint(self.new_limits.len() as u64);
+            for it in &self.new_limits {
+                w.u8(it.quota.0)
+                    .varint(it.quota.1)
+                    .u8(it.is_moved.into())
+                    .varint(it.inos_below);
+            }
+        }
         w.finish()
     }
 
     fn decode(key: &[u8], value: &Bytes) -> Result<Self, Corruption> {
-        let mut r = Reader::record(key, value, 1)?;
+        let (version, mut r) = Reader::record_up_to(key, value, 2)?;
         let (unlimited_below, count) = (r.varint()?, r.varint()?);
         if count > RESERVATIONS_MAX as u64 {
             return Err(r.corrupt("number of reservations"));
@@ -102,10 +128,31 @@ impl Record for ReservationsRecord {
             })
         };
         let reservations = (0..count).map(read).collect::<Result<_, Corruption>>()?;
+        let (terms_version, count) = match version {
+            1 => (0, 0),
+            _ => (r.varint()?, r.varint()?),
+        };
+        if count > NEW_LIMITS_MAX as u64 || version == 2 && (terms_version, count) == (0, 0) {
+            return Err(r.corrupt("number of new limits"));
+        }
+        let read = |_| {
+            Ok(NewLimit {
+                quota: (r.u8()?, r.varint()?),
+                is_moved: match r.u8()? {
+                    0 => false,
+                    1 => true,
+                    _ => return Err(r.corrupt("unknown kind of new limit")),
+                },
+                inos_below: r.varint()?,
+            })
+        };
+        let new_limits = (0..count).map(read).collect::<Result<_, Corruption>>()?;
         r.end()?;
         Ok(Self {
             unlimited_below,
             reservations,
+            terms_version,
+            new_limits,
         })
     }
 }

@@ -41,7 +41,11 @@ impl Scene {
         let (session, inos) = (self.sessions[by].0, vec![ino]);
         let reply = self
             .volume
-            .run(Op::Hold(v1::Hold { session, inos }))
+            .run(Op::Hold(v1::Hold {
+                session,
+                inos,
+                accepts_terms: false,
+            }))
             .unwrap();
         let number = reply.position.unwrap().seq;
         (reply.holds == [ino]).then_some(v1::Grant {

@@ -7,11 +7,13 @@ use futures::future::join_all;
 use heliofs_proto::ids::{ALL_DIRECTORIES, Ino, Position, SessionId};
 use heliofs_proto::v1::{self, AttrFlag, FileKind, Grant, command::Op, request::Body, response};
 use meta_core::limits::HOLDS_PER_COMMAND_MAX;
-use meta_core::{Corruption, View, query};
+use meta_core::query::{self, deferring};
+use meta_core::{Corruption, View};
 
 use super::SessionStream;
 use super::round::Read;
 use crate::hub::VolumeSessions;
+use crate::outbox::Outgoing;
 use crate::reads::Answer;
 use crate::recalls::{Returned, at_once, queries};
 use crate::soft::confirming::Removes;
@@ -19,6 +21,9 @@ use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
 const SETTINGS_WAIT: Duration = Duration::from_secs(3);
+
+/// A mount stops deferring this long before the fence lease ends, so that its queue can still commit.
+const FENCE_MARGIN: Duration = Duration::from_millis(400);
 
 /// What a session waits for. As long as this lives nobody else is granted it.
 pub(super) struct Wanted {
@@ -111,28 +116,50 @@ impl Drop for Wanted {
 }
 
 impl VolumeSessions {
-    /// Recalls all directories; none is granted while the result lives. For settings under which names may not be deferred.
+    /// Recalls all directories; none is granted while the result lives. For new settings, and for readers of the trash.
     pub async fn take_directories(self: &Arc<Self>) -> impl Send + use<> {
         let mut wanted = Wanted::new(self, SessionId::SYSTEM.0);
         // A silent mount defers nothing, and hears the recall when it is back.
         let returned = join_all(wanted.recall_directories());
         if tokio::time::timeout(SETTINGS_WAIT, returned).await.is_err() {
-            tracing::warn!(
-                "changing the settings before all mounts have sent their deferred operations"
-            );
+            tracing::warn!("continuing before all mounts have sent their deferred operations");
         }
         wanted
     }
 }
 
 impl SessionStream {
+    /// Whether the volume's fence store, if any, lets this client hold directories. Only a client
+    /// that heeds terms stops deferring when the fence lease ends.
+    pub(super) fn fence_admits(&self, accepts_terms: bool) -> Result<bool, Corruption> {
+        let (leader, volume) = (&self.leader, self.volume.id);
+        let has_terms = |view: &&dyn View| deferring::has_terms(view, volume);
+        Ok(leader.node.fence_left(volume).is_none()
+            || accepts_terms && leader.records().snapshot_view(has_terms)?)
+    }
+
+    /// Responds to a ping, and caps the time for which the client may defer by the fence lease.
+    pub(super) fn pong(&self, ping: u64) {
+        let left = self.leader.node.fence_left(self.volume.id);
+        self.outbox
+            .cap_deferral(left.map(|left| left.saturating_sub(FENCE_MARGIN)));
+        self.outbox.send(Outgoing::Pong(ping));
+    }
+
     /// Logs the holds that reads ask for and may have, before they are answered. Returns whether a command was committed.
     pub(super) async fn grant(&self, reads: &mut [Read]) -> Result<bool, Failed> {
         let (leader, volume) = (&self.leader, &self.volume);
         let (session, stream) = (self.session, self.stream);
         let (mut asking, mut directories) = (Vec::new(), Vec::new());
+        let mut accepts_terms = true;
         for read in reads {
             read.grant = 0;
+            if let Body::ReadDir(ask) = &mut read.body
+                && std::mem::take(&mut ask.recalls_directories)
+                && self.confined.is_none()
+            {
+                drop(volume.take_directories().await);
+            }
             let ino = match &mut read.body {
                 Body::Open(open)
                     if open.write && volume.soft().may_hold_file(session, open.ino) =>
@@ -140,12 +167,12 @@ impl SessionStream {
                     open.ino
                 }
                 Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
-                    // What is answered ahead is answered without a look at the fence store.
-                    let is_plain = |record: v1::Volume| record.fence.is_none();
-                    let may_defer =
-                        |view: &&dyn View| query::may_defer(view, volume.id, Ino(ask.ino));
+                    let may_defer = |view: &&dyn View| match ask.accepts_terms {
+                        true => deferring::may_defer_on_terms(view, volume.id, Ino(ask.ino)),
+                        false => query::may_defer(view, volume.id, Ino(ask.ino)),
+                    };
                     let may_hold = Ino(ask.ino) != Ino::ROOT
-                        && leader.records().volume(volume.id).is_some_and(is_plain)
+                        && self.fence_admits(ask.accepts_terms)?
                         && volume.soft().may_hold_directory(
                             (session, stream),
                             ask.ino,
@@ -156,6 +183,7 @@ impl SessionStream {
                         (ask.hold, ask.entries_max) = (false, 1);
                         continue;
                     }
+                    accepts_terms &= ask.accepts_terms;
                     directories.push(ask.ino);
                     ask.ino
                 }
@@ -168,7 +196,11 @@ impl SessionStream {
             return Ok(false);
         }
         let inos = asking.iter().map(|(ino, _)| *ino).collect();
-        let hold = Op::Hold(v1::Hold { session, inos });
+        let hold = Op::Hold(v1::Hold {
+            session,
+            inos,
+            accepts_terms,
+        });
         let hold = leader.node.propose(volume.id, hold);
         let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
             Err(ProposeError::Fenced(_)) => return Ok(false),
@@ -232,7 +264,11 @@ impl<V: View> Look<'_, V> {
                 let own = self.holds(ask.ino)?[0].filter(|it| it.session == self.wanted.session);
                 answer.response.write_lease = own.map_or(0, |it| it.number);
             }
-            self.sift(ask.ino, page, answer.response.write_lease != 0)?;
+            let holds = answer.response.write_lease != 0;
+            if holds && ask.accepts_terms {
+                page.terms = deferring::terms(self.view, self.wanted.volume.id, Ino(ask.ino))?;
+            }
+            self.sift(ask.ino, page, holds)?;
         }
         Ok(recalled)
     }

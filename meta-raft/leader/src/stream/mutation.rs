@@ -59,7 +59,13 @@ impl SessionStream {
             let reply = match again {
                 Some(reply) => reply,
                 // No reply: the client sends it again elsewhere, under the same sequence.
-                None => stream.propose(command).await?,
+                None => {
+                    let is_admitted = stream.screen_for_fence(&mut command)?;
+                    let mut reply = stream.propose(command).await?;
+                    // The mount then returns the delegations that it had before the fence store.
+                    reply.deferrable &= is_admitted;
+                    reply
+                }
             };
             let removed = removes.given(&reply);
             stream.volume.names_dropped(stream.session, removed).await;
@@ -72,6 +78,30 @@ impl SessionStream {
             barrier.passed().await;
             Ok(Done::Mutation { id, makes, reply })
         })
+    }
+
+    /// Withholds new directories from a client that the fence store does not admit, and returns
+    /// `false` then.
+    fn screen_for_fence(&self, command: &mut v1::Command) -> Result<bool, Corruption> {
+        let (accepts_terms, creates) = match &mut command.op {
+            Some(Op::Create(op)) if op.kind() == v1::FileKind::Directory => {
+                (op.accepts_terms, vec![op])
+            }
+            Some(Op::Batch(batch)) => {
+                let accepts_terms = batch.changes.iter().all(|it| it.accepts_terms);
+                let creates = batch.changes.iter_mut().filter_map(|it| match &mut it.op {
+                    Some(Change::Create(op)) if op.kind() == v1::FileKind::Directory => Some(op),
+                    _ => None,
+                });
+                (accepts_terms, creates.collect())
+            }
+            _ => return Ok(true),
+        };
+        let is_admitted = self.fence_admits(accepts_terms)?;
+        for create in creates {
+            create.hold &= is_admitted;
+        }
+        Ok(is_admitted)
     }
 
     /// Sends a command's reply.

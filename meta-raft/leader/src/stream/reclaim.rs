@@ -73,9 +73,14 @@ impl SessionStream {
             }
         }
         let inos = vec![ino];
-        let hold = leader
-            .node
-            .propose(volume.id, Op::Hold(v1::Hold { session, inos }));
+        let hold = leader.node.propose(
+            volume.id,
+            Op::Hold(v1::Hold {
+                session,
+                inos,
+                accepts_terms: false,
+            }),
+        );
         let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
             Err(ProposeError::Fenced(_)) => return Ok(0),
             reply => reply?,

@@ -91,6 +91,7 @@ impl Data {
     /// Covers the file's dirty data, and sees to it that `more` bytes are spare.
     async fn try_reserve(&self, inode: &Inode, more: u64) -> Outcome {
         let session = self.cx.session();
+        self.learn_delegated_scope(inode.ino);
         if let Ok(outcome) = self.cover(&session, inode, more) {
             return outcome;
         }
@@ -101,6 +102,16 @@ impl Data {
                 tracing::debug!(ino = inode.ino, %error, "cannot reserve space");
                 Outcome::Denied
             })
+    }
+
+    /// No reply names the scope of a file that was created or opened in a delegated directory.
+    fn learn_delegated_scope(&self, ino: u64) {
+        let coherence = &self.cx.coherence;
+        let known = coherence.ahead.lock().known(ino);
+        let attr = known.or_else(|| Some(coherence.cache.attr(ino)?.0));
+        if let Some(scope) = attr.and_then(|attr| coherence.ahead.lock().scope_of(&attr)) {
+            self.cx.space.saw(ino, scope);
+        }
     }
 
     async fn ask_for_space(
@@ -199,6 +210,8 @@ impl Data {
         mut op: v1::Reserve,
     ) -> FsResult<v1::Granted> {
         let (space, ino) = (&self.cx.space, op.ino);
+        // The outbox manages the reserved inodes.
+        op.keeps_inodes = true;
         op.keep.extend(keep.iter().map(|(&scope, &bytes)| v1::Kept {
             scope,
             bytes,

@@ -1,6 +1,7 @@
 //! The changes that are answered ahead, and what they do: as `meta-core` does it, where nobody else can interfere. Whatever is
 //! rare goes the usual way.
 
+use super::terms::inherit_permissions;
 use super::{
     Bytes, Caller, Directory, Entries, Entry, Errno, FileKind, Instant, NewNode, Node, Op, Plan,
     QUEUE_MAX, State, v1,
@@ -14,7 +15,7 @@ const SETGID: u32 = 0o2000;
 impl State {
     /// Whether a change of names in this directory may be answered; `Err`: what to do instead.
     fn may_change(&mut self, directory: u64) -> Result<(), Plan<Result<v1::Attr, Errno>>> {
-        if !self.is_leased(directory) {
+        if !self.is_leased(directory) || self.is_fenced {
             return Err(Plan::Usual);
         }
         if self.is_frozen() || self.queued() >= QUEUE_MAX {
@@ -48,8 +49,12 @@ impl State {
             ino,
             replaces,
             known_seq: covered.map(|node| node.known_seq),
+            accepts_terms: true,
         };
         self.queue.defer(change, inos, Instant::now());
+        if replaces.unwrap_or(ino) != 0 {
+            self.last_removal = self.mark();
+        }
     }
 
     /// Names in `directory` change at `time`: their lengths by `length`, its subdirectories by `subdirectories`.
@@ -108,9 +113,19 @@ impl State {
         let Some(dir) = self.known(parent) else {
             return Plan::Usual;
         };
-        let Some(ino) = self.next_ino() else {
+        if self.needs_inos(1) {
             return Plan::Wait;
+        }
+        let gid = match dir.mode & SETGID {
+            0 => caller.gid,
+            _ => dir.gid,
         };
+        let reservation = match self.claim_inode(parent, (caller.uid, gid), Instant::now()) {
+            Ok(scope) => Some(scope),
+            Err(plan) => return plan,
+        };
+        let ino = self.next_ino().expect("a number is left");
+        let terms = self.terms_of(parent);
         let time = self.stamp(now, &[parent]);
         let is_directory = kind == FileKind::Directory;
         let mut attr = v1::Attr {
@@ -119,7 +134,7 @@ impl State {
             mode: node.mode & 0o7777,
             nlink: if is_directory { 2 } else { 1 },
             uid: caller.uid,
-            gid: caller.gid,
+            gid,
             atime: time,
             mtime: time,
             ctime: time,
@@ -127,9 +142,6 @@ impl State {
             parent,
             ..v1::Attr::default()
         };
-        if dir.mode & SETGID != 0 {
-            attr.gid = dir.gid;
-        }
         match kind {
             FileKind::Directory => attr.mode |= dir.mode & SETGID,
             FileKind::CharDevice | FileKind::BlockDevice => attr.rdev = node.rdev,
@@ -137,11 +149,12 @@ impl State {
         }
         match kind {
             FileKind::Symlink => (attr.mode, attr.size) = (0o777, target as u64),
-            _ => attr.mode &= !(node.umask & 0o777),
+            _ => inherit_permissions(&mut attr, &terms, node.umask),
         }
         let op = Op::Create(v1::Create {
             exclusive: true,
             ino,
+            reservation,
             ..node.to_wire(parent, name)
         });
         self.push(caller, time, op, vec![ino]);
@@ -155,7 +168,11 @@ impl State {
         };
         self.nodes.insert(ino, made);
         if is_directory {
-            self.directories.insert(ino, Directory::default());
+            let directory = Directory {
+                terms,
+                ..Directory::default()
+            };
+            self.directories.insert(ino, directory);
             self.pins.pin(ino, Entries::new(), self.at);
             self.use_directory(ino);
         }
@@ -188,7 +205,10 @@ impl State {
             return Plan::Answered(Err(Errno::NOENT));
         };
         let sources = self.losses.sources(Instant::now());
-        if sources.is_some_and(|it| it.contains(&entry.ino)) || !self.covers(entry) {
+        if sources.is_some_and(|it| it.contains(&entry.ino))
+            || !self.covers(entry)
+            || !self.may_remove(name)
+        {
             return Plan::Usual;
         }
         match (directory, entry.kind == FileKind::Directory) {
@@ -242,7 +262,9 @@ impl State {
         match target {
             Some(_) if no_replace => return Plan::Answered(Err(Errno::EXIST)),
             _ if !self.covers(moved) => return Plan::Usual,
+            _ if !self.may_move(parent, new_parent) => return Plan::Usual,
             Some(target) if !self.covers(target) => return Plan::Usual,
+            Some(_) if !self.may_remove(new_name) => return Plan::Usual,
             Some(target) if target.ino == moved.ino => return Plan::Usual,
             Some(target) if is_directory || target.kind == FileKind::Directory => {
                 return Plan::Usual;
@@ -296,6 +318,9 @@ impl State {
         };
         let symlink = attr.kind() == FileKind::Symlink;
         if change.size.is_some() || change.mode.is_some() && symlink {
+            return Plan::Usual;
+        }
+        if self.is_fenced || !self.may_set(&attr, change) {
             return Plan::Usual;
         }
         if self.is_frozen() || self.queued() >= QUEUE_MAX {

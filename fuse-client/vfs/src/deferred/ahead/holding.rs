@@ -123,11 +123,15 @@ impl State {
         if !is_quiet || self.is_frozen() || self.is_leased(ino) {
             return false;
         }
+        let terms = pages.last().and_then(|(page, _)| page.terms);
+        if !self.granted_on(session, attr, terms, at) {
+            return false;
+        }
         self.wishes.walks = true;
-        self.granted(session, attr, at);
         let directory = Directory {
             used: self.uses,
             was_shared: true,
+            terms: terms.unwrap_or_default(),
         };
         let mut entries = Entries::new();
         for (page, at) in pages {

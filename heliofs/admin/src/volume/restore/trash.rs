@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::limits::NAME_BYTES_MAX;
-use heliofs_proto::v1::{self, FileKind, FsError};
+use heliofs_proto::v1::{self, FileKind, FsError, request::Body};
 use heliofs_sdk::Result;
 use meta_client::{ClientError, Session};
 use meta_core::trash::NAMES;
@@ -63,6 +63,14 @@ pub(super) fn text(bytes: &[u8]) -> String {
 
 /// All removals, in their order.
 pub(super) async fn read(session: &Session) -> Result<Vec<Removal>> {
+    // A removal that a mount has just acknowledged may not have reached the trash yet.
+    let recall = v1::ReadDir {
+        ino: Ino::ROOT.0,
+        entries_max: 1,
+        recalls_directories: true,
+        ..Default::default()
+    };
+    session.read(Body::ReadDir(recall)).await?;
     let name = Bytes::from_static(meta_core::trash::NAME);
     let trash = match session.lookup(Ino::ROOT, name).await {
         Ok((attr, _)) => attr,
