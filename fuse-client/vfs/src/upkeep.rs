@@ -70,6 +70,7 @@ impl Upkeep {
         let files = data.clone();
         runtime.spawn(outbox.clone().run_ahead(move |fate| match fate {
             Fate::Orphaned(ino) => files.orphaned(ino),
+            Fate::Trashed(ino) => files.trashed(ino),
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
         runtime.spawn(data.clone().run_flusher());

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::cluster::NODES;
 use crate::machine::pause;
-use crate::records::{Memory, of_the_system};
+use crate::records::{Memory, VOLUME, of_the_system};
 
 /// A command, and who waits for its reply.
 pub(crate) type Proposal = (v1::Command, oneshot::Sender<v1::Reply>);
@@ -128,7 +128,18 @@ impl meta_leader::Node for Node {
         _: &'a VolumeSessions,
         command: v1::Command,
     ) -> BoxFuture<'a, Result<v1::Reply, ProposeError>> {
+        if self.fence_left(VOLUME).is_some_and(|left| left.is_zero()) {
+            return Box::pin(std::future::ready(Ok(v1::Reply {
+                error: v1::FsError::ReadOnly.into(),
+                ..Default::default()
+            })));
+        }
         Box::pin(self.log(command))
+    }
+
+    fn fence_left(&self, _: VolumeId) -> Option<std::time::Duration> {
+        let until = self.memory.0.read().fence_until?;
+        Some(until.saturating_duration_since(Instant::now()))
     }
 
     fn linearizable(&self) -> BoxFuture<'_, Result<(), ReadError>> {

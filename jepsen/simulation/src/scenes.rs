@@ -15,6 +15,7 @@ mod outage;
 mod reports;
 mod space;
 mod staged;
+mod terms;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -125,6 +126,14 @@ pub(crate) enum Scene {
     RejectedName,
     /// A partitioned mount has closed two files, and another mount overwrites one of them.
     RejectedData,
+    /// Two mounts create files up to an inode limit. The leader may change.
+    InodesFilled,
+    /// A partitioned mount has created files, and an inode limit is set or lowered.
+    InodesLimitedLate,
+    /// Two mounts remove files below each other's directories. The trash is switched on meanwhile.
+    CrossedRemovals,
+    /// A mount creates files while the lease on the fence marker ends. Its link may be slow.
+    FenceLapses,
 }
 
 impl Scene {
@@ -179,6 +188,10 @@ impl Scene {
             Self::SyncedLog => appends::synced_log(&cluster, &a, &b).await,
             Self::RejectedName => conflict::rejected_name(&a, &b).await,
             Self::RejectedData => conflict::rejected_data(&a, &b).await,
+            Self::InodesFilled => terms::inodes_filled(&cluster, &a, &b).await,
+            Self::InodesLimitedLate => terms::inodes_limited_late(&cluster, &a, &b).await,
+            Self::CrossedRemovals => terms::crossed_removals(&cluster, &a, &b).await,
+            Self::FenceLapses => terms::fence_lapses(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));

@@ -44,6 +44,12 @@ fn schedules_with_faults_break_no_promise() {
 }
 
 #[test]
+fn schedules_break_no_promise_with_a_trash_and_a_quota() {
+    let (is_valid, said) = simulate(&["--production", "--seeds", &seeds(400), "--jobs", "1"]);
+    assert!(is_valid, "{said}");
+}
+
+#[test]
 fn each_rule_that_is_broken_on_purpose_is_noticed() {
     for (variant, scene, by) in [
         ("no-recall", None, ""),
@@ -82,6 +88,8 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ),
         ("listing-waits", Some("outage-listing"), "listings"),
         ("no-reservation", Some("filled-by-other"), "closes"),
+        ("no-reservation", Some("inodes-limited-late"), ""),
+        ("unfenced", Some("fence-lapses"), "fence"),
         ("shared-fate", Some("rejected-name"), "closes"),
         ("hollow-sync", Some("crash-after-sync"), "closes"),
         ("uncounted", Some("rejected-data"), "losses"),
@@ -300,4 +308,20 @@ fn synced_appends_survive_a_crash_and_reach_the_bucket() {
 fn a_conflict_spares_unrelated_files_and_is_reported() {
     holds("rejected-name", 100);
     holds("rejected-data", 100);
+}
+
+#[test]
+fn deferred_creates_reach_an_inode_limit_exactly_and_survive_a_new_one() {
+    holds("inodes-filled", 100);
+    holds("inodes-limited-late", 300);
+}
+
+#[test]
+fn deferred_removals_reach_a_trash_that_is_switched_on() {
+    holds("crossed-removals", 100);
+}
+
+#[test]
+fn a_lapsed_fence_lease_ends_the_deferring_and_loses_nothing() {
+    holds("fence-lapses", 200);
 }

@@ -364,6 +364,12 @@ impl Session {
         self.shared().lease.valid()
     }
 
+    /// Whether namespace operations may be acknowledged before they commit. This ends with the
+    /// session's lease, or earlier with the cluster's lease on the volume's fence marker.
+    pub fn may_defer(&self) -> bool {
+        self.lease_valid() && self.shared().deferral.valid()
+    }
+
     /// How much longer [`Session::lease_valid`] holds without another pong: what a cached answer may be passed on for.
     pub fn lease_left(&self) -> Duration {
         self.shared().lease.left()

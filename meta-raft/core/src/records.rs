@@ -19,7 +19,7 @@ pub(crate) use inline::ChargeRecord;
 pub use inode::{Holder, InodeRecord, SNAPSHOT};
 pub use intent::{EraseRecord, ErasedRange, OrphanRecord, RemoveTreeRecord};
 pub use quota::{QuotaRecord, QuotaState, QuotaWalkRecord};
-pub use reservation::{Reservation, ReservationsRecord, Scope};
+pub use reservation::{NewLimit, Reservation, ReservationsRecord, Scope};
 pub use segment::{SegmentBlockRecord, SegmentRecord};
 pub use session::{MountRecord, SessionRecord};
 pub use version::Version;

@@ -209,7 +209,9 @@ impl Leader {
         let confined = rights.directory.map(|directory| {
             let (records, damage) = (Arc::clone(self.hub.records()), self.damage.clone());
             let pins = is_pinned.then(|| Arc::clone(&volume));
-            Confined::new(records, damage, volume.id, directory).pinned(pins)
+            Confined::new(records, damage, volume.id, directory)
+                .pinned(pins)
+                .deferring(hello.holds_directories)
         });
         if let Some(confined) = &confined {
             confined.greet(&mut hello);
@@ -341,6 +343,7 @@ impl Leader {
             if !soft.attach(session, stream, outbox.clone(), facts, now) {
                 return Ok(None);
             }
+            soft.set_follows_promotion(session, hello.follows_promotion);
             if hello.session != 0 {
                 soft.follow_all(stream, now + lease);
             }

@@ -118,6 +118,8 @@ struct Waiting {
     invalidations: AtomicUsize,
     response_bytes: AtomicUsize,
     room: Notify,
+    /// See `ServerFrame.defer_ms`. A later measurement also holds for the pongs that wait.
+    defer_ms: Mutex<Option<u64>>,
 }
 
 /// The frames that leave.
@@ -165,6 +167,11 @@ impl Outbox {
             held: Some(Arc::new(Mutex::new(held))),
             ..self
         }
+    }
+
+    /// Sets for how long the pongs from now on let the client defer namespace operations.
+    pub(crate) fn cap_deferral(&self, cap: Option<Duration>) {
+        *self.waiting.defer_ms.lock() = cap.map(|cap| cap.as_millis() as u64);
     }
 
     /// For a client that caches names for up to `lease`, and confirms invalidations when asked.
@@ -353,7 +360,9 @@ impl Frames {
                 Outgoing::Recall(lease) => frame.recalls.push(lease),
                 // A later call is for all that an earlier one was for.
                 Outgoing::Store(call) => frame.store = call,
-                Outgoing::Pong(ping) => frame.pong = ping,
+                Outgoing::Pong(ping) => {
+                    (frame.pong, frame.defer_ms) = (ping, *self.count.defer_ms.lock());
+                }
                 Outgoing::Peers(peers) => frame.peers = peers,
                 Outgoing::Moved(address) => frame.moved = Some(address),
                 Outgoing::SessionEnded => frame.session_ended = true,

@@ -90,6 +90,8 @@ struct Session {
     ending: bool,
     /// See [`Outbox::name_lifetime`].
     name_lifetime: Option<Duration>,
+    /// See `Hello.follows_promotion`.
+    follows_promotion: bool,
     lock_waits: usize,
     storing: storing::Storing,
 }
@@ -104,6 +106,7 @@ impl Session {
             left: false,
             ending: false,
             name_lifetime: None,
+            follows_promotion: false,
             lock_waits: 0,
             storing: storing::Storing::default(),
         }
@@ -178,7 +181,7 @@ pub struct Soft {
     calls: u64,
     /// The volume's core level has holders. Until then nothing is granted.
     knows_holders: bool,
-    /// The volume has a fence store: no directories are granted.
+    /// See [`Soft::end_directories`].
     stopped: bool,
     /// The metadata's disks are nearly full: nothing is granted, as what is answered ahead can't be refused.
     full: bool,
@@ -508,6 +511,13 @@ impl Soft {
         }
     }
 
+    /// Notes what the session's hello says about following a promotion.
+    pub(crate) fn set_follows_promotion(&mut self, session: u64, follows: bool) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.follows_promotion = follows;
+        }
+    }
+
     /// What `heliofs status` shows.
     pub fn status(&self, volume: u32, now: Instant) -> Vec<v1::SessionStatus> {
         let status = |(id, known): (&u64, &Session)| v1::SessionStatus {
@@ -521,9 +531,9 @@ impl Soft {
             locks: self.locks.held(*id) as u64,
             silent_ms: now.saturating_duration_since(known.heard).as_millis() as u64,
             connected: known.stream.is_some(),
-            // A writing mount declines directory delegations only in order to follow.
+            // A writing mount of an earlier release declines directory delegations only in order to follow.
             follows_promotion: (known.facts.takes_leases || known.facts.takes_directories)
-                .then_some(!known.facts.takes_directories),
+                .then_some(known.follows_promotion || !known.facts.takes_directories),
             token: known.facts.token.clone(),
             proxies: known.facts.proxies.clone(),
         };

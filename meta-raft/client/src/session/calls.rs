@@ -358,7 +358,7 @@ impl Session {
             after,
             entries_max,
             plus,
-            hold: false,
+            ..Default::default()
         });
         expect_body!(
             settle(self.call_with(body, wish).await?)?,
@@ -374,6 +374,24 @@ impl Session {
         ino: Ino,
         after: u64,
     ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        self.ask_to_hold(ino, after, false).await
+    }
+
+    /// Like [`Session::hold_page`], for a caller that heeds the page's `terms`.
+    pub async fn hold_page_on_terms(
+        &self,
+        ino: Ino,
+        after: u64,
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        self.ask_to_hold(ino, after, true).await
+    }
+
+    async fn ask_to_hold(
+        &self,
+        ino: Ino,
+        after: u64,
+        accepts_terms: bool,
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
         if !self.shared().options.takes_directories {
             return Ok(None);
         }
@@ -383,6 +401,8 @@ impl Session {
             entries_max: HELD_ENTRIES,
             plus: true,
             hold: true,
+            accepts_terms,
+            ..Default::default()
         });
         let response = self.read(body).await?;
         match response.write_lease {

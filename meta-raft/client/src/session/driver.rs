@@ -40,6 +40,8 @@ pub(super) struct Shared {
     pub(super) options: SessionOptions,
     pub(super) state: Mutex<State>,
     pub(super) lease: Lease,
+    /// Like `lease`, but capped by the lease on the volume's fence marker.
+    pub(super) deferral: Lease,
     /// Rises with every [`super::Watcher::forget_all`].
     pub(super) generation: AtomicU64,
     pub(super) invalidated_seq: AtomicU64,
@@ -335,11 +337,13 @@ impl Shared {
     }
 
     /// A pong arrived.
-    fn renew_lease(&self, sent: BootInstant) {
+    fn renew_lease(&self, sent: BootInstant, defer_ms: Option<u64>) {
         let now = BootInstant::now();
         self.check_lease(now);
         let length = Duration::from_millis(self.state.lock().welcome.lease_ms);
         let mut lost = self.lease_lost.lock();
+        let cap = defer_ms.map_or(length, Duration::from_millis);
+        self.deferral.extend(sent, length.min(cap));
         self.lease.extend(sent, length);
         if *lost && self.lease.valid_at(now) {
             *lost = false;
@@ -422,6 +426,7 @@ impl Driver {
             options,
             state: Mutex::new(state),
             lease: Lease::new(now),
+            deferral: Lease::new(now),
             generation: AtomicU64::new(0),
             invalidated_seq: AtomicU64::new(0),
             confirmations: Default::default(),
@@ -648,7 +653,7 @@ impl Driver {
             }
         }
         if let Some(sent) = sent {
-            shared.renew_lease(sent);
+            shared.renew_lease(sent, frame.defer_ms);
         }
         if let Some(call) = store {
             let watcher = shared.options.watcher.as_ref();
@@ -700,7 +705,8 @@ async fn greet(shared: Arc<Shared>, peer: String) -> Result<Attached, Answer> {
     let line = shared.next_line.fetch_add(1, Ordering::Relaxed);
     let (hello, wrote) = {
         let state = shared.state.lock();
-        let hello = state.hello(&shared.options, region.volume.clone(), line);
+        let mut hello = state.hello(&shared.options, region.volume.clone(), line);
+        hello.follows_promotion = shared.regions.may_move();
         (hello, !state.welcome.mirror)
     };
     let resumes = hello.session != 0;

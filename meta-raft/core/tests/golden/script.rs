@@ -242,6 +242,7 @@ impl Volume {
                 op => return Err(format!("{op:?} in a batch")),
             };
             Ok(v1::Change {
+                accepts_terms: false,
                 caller: Some(v1::Caller {
                     uid: words.or("uid", 0)? as u32,
                     ..v1::Caller::default()
@@ -308,6 +309,7 @@ impl Volume {
                     0o644
                 };
                 Op::Create(v1::Create {
+                    accepts_terms: false,
                     hold: false,
                     unnamed: false,
                     parent,

@@ -577,6 +577,7 @@ impl Writer {
                 _ => (0, None),
             };
             changes.push(v1::Change {
+                accepts_terms: false,
                 ino,
                 replaces,
                 known_seq: None,

@@ -145,7 +145,7 @@ impl SessionStream {
             outbox.send(Outgoing::Response(response));
         }
         if round.ping != 0 {
-            outbox.send(Outgoing::Pong(std::mem::take(&mut round.ping)));
+            self.pong(std::mem::take(&mut round.ping));
         }
         let mut reads_left = reads.into_iter().peekable();
         while reads_left.peek().is_some() {

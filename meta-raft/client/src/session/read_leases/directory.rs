@@ -88,6 +88,7 @@ impl Directory {
             entries: rest.iter().take(entries_max).map(listed).collect(),
             end: self.is_complete && rest.len() <= entries_max,
             dir: None,
+            terms: None,
         })
     }
 

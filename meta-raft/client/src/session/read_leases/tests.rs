@@ -26,6 +26,7 @@ fn list(leases: &mut ReadLeases, after: u64, cookies: &[u64], end: bool) {
         entries: cookies.iter().map(entry).collect(),
         end,
         dir: None,
+        terms: None,
     };
     let response = respond(response::Body::DirPage(page));
     leases.granted(&request::Body::ReadDir(ask), &response);

@@ -152,6 +152,7 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
         assert_eq!(soft.may_hold_directory((1, 101), HOLD.ino, now), may_hold);
     }
     let op = Op::Hold(v1::Hold {
+        accepts_terms: false,
         session: 1,
         inos: vec![HOLD.ino],
     });
