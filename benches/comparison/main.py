@@ -13,7 +13,12 @@ from pathlib import Path
 from . import programs, report, sandbox, trial
 from .errors import Failure
 from .results import Results, Trial
-from .settings import USAGE, Settings, parse
+from .settings import BUILDS, USAGE, Settings, parse
+
+# By default, both file systems stop caching when less than this part of the disk is free.
+FREE_SPACE_RATIO = 0.1
+# Approximately what the caches of all mounts take in the group large.
+CACHE_BYTES = 4 << 30
 
 
 def main() -> int:
@@ -47,6 +52,8 @@ def compare(settings: Settings) -> None:
     try:
         for number, (group, system) in enumerate(plan, 1):
             print(f"==> {number} of {len(plan)}: {group} on {system}", file=sys.stderr)
+            if system in (*BUILDS, "juicefs"):
+                check_free_space(settings.scratch)
             started = f"{datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
             if samples := run_trial(group, system, paths[system], settings):
                 version = versions.get(system, "")
@@ -74,6 +81,16 @@ def make_plan(settings: Settings, results: Results) -> list[tuple[str, str]]:
         turns = [(group, system) for system in settings.systems_for(group) if system not in done]
         plan += turns * settings.rounds
     return plan
+
+
+def check_free_space(scratch: Path) -> None:
+    disk = shutil.disk_usage(scratch)
+    needed = disk.total * FREE_SPACE_RATIO + CACHE_BYTES
+    if disk.free < needed:
+        raise Failure(
+            f"{scratch} has {disk.free / 2**30:.1f} GiB free, but the disk caches work only with "
+            f"{needed / 2**30:.1f} GiB; free some space, or set HELIOFS_SCRATCH to another disk"
+        )
 
 
 def run_trial(
