@@ -4,13 +4,15 @@
 //! - [`disk`]: runs of pages as they lie in the object, verified whenever they are read, kept over a restart
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
+//! - `nowait`: reads that never wait for a disk
 //! - [`slots`]: which part of a cache directory a mount has
 //! - [`two_lists`]: what caches evict first; one scan does not drive out what is used often
 
 pub mod disk;
-mod disk_file;
+pub(crate) mod disk_file;
 pub mod disks;
 pub mod memory;
+mod nowait;
 pub mod slots;
 pub mod two_lists;
 

@@ -1,5 +1,9 @@
-//! What to read ahead.
+//! What to read ahead. All of it is pure; `store::prefetch` drives it.
 //!
-//! - [`window`]: the window of one open file; pure
+//! - [`window`]: the access pattern of one open file
+//! - `stream`: the window of one sequential stream
+//! - `allowance`: how much the link may have in flight
 
+pub(crate) mod allowance;
+mod stream;
 pub mod window;

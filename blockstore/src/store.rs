@@ -6,6 +6,7 @@
 //! - `frames`: whole frames, many with one request
 //! - `keep`: what goes into the caches
 //! - `local`: segments that lie on local disk
+//! - `prefetch`: read-ahead, and the memory that it takes
 //! - `scans`: how far a fetch reaches
 //! - [`nearby`]: caches in front of the bucket
 //! - `second`: another region's bucket, for what the own one lacks
@@ -18,12 +19,13 @@ mod keep;
 mod local;
 pub mod nearby;
 pub mod options;
+mod prefetch;
 mod scans;
 mod second;
 mod stored;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -32,7 +34,7 @@ use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1::StorageConfig;
 use object_store::PutPayload;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 use crate::metrics::Metrics;
 use crate::object::Bucket;
@@ -50,24 +52,21 @@ use second::Second;
 /// Deletions of one [`SegmentStore::delete`] in flight.
 const DELETES_MAX: usize = 16;
 
-/// Least read-ahead: an object of the default size.
-const READ_AHEAD_BYTES_MIN: u64 = 4 << 20;
-
-/// Read-ahead before anything is known of the link.
-const READ_AHEAD_BYTES_UNKNOWN: u64 = 8 << 20;
+/// The part of a file that is cached when it is written. Caching the rest of a large file would take
+/// a third of the writer's CPU time and evict data that was read.
+const CACHED_WRITE_BYTES: u64 = 32 << 20;
 
 /// Of a frame, decoded on the runtime's own threads.
 const DECODE_INLINE_BYTES: u32 = 256 << 10;
-
-/// Prefetch budget is counted in units of this many bytes, so that it fits a semaphore's permits.
-const BUDGET_UNIT: u64 = 4096;
 
 /// The segments of one volume. One per mount; share it by `Arc`.
 #[derive(Debug)]
 pub struct SegmentStore {
     shared: Arc<Shared>,
-    prefetch_budget: Arc<Semaphore>,
     cache_uploads: bool,
+    /// See [`SegmentStore::cache_large_writes`].
+    caches_large_writes: AtomicBool,
+    uploads_max: usize,
     /// Bytes that caches took instead of the bucket.
     handed_bytes: AtomicU64,
     runtime: Handle,
@@ -186,12 +185,10 @@ impl SegmentStore {
     ) -> Result<Arc<Self>, StoreError> {
         let runtime = Handle::try_current()
             .map_err(|_| StoreError::Invalid("a segment store needs a tokio runtime".to_owned()))?;
-        let budget = options.prefetch_bytes_max / BUDGET_UNIT;
         Ok(Arc::new(Self {
-            prefetch_budget: Arc::new(Semaphore::new(
-                (budget as usize).min(Semaphore::MAX_PERMITS),
-            )),
             cache_uploads: options.cache_uploads,
+            caches_large_writes: AtomicBool::new(false),
+            uploads_max: options.uploads_max.max(1),
             handed_bytes: AtomicU64::new(0),
             shared: Arc::new(Shared::new(
                 bucket,
@@ -251,6 +248,12 @@ impl SegmentStore {
     /// Errors: `AlreadyExists` (other bytes lie there: a segment id was used twice), `Denied`, `Unavailable` (it may or may not
     /// be stored: put it again, or abandon it), `Invalid` (built for another volume).
     pub async fn put(&self, segment: EncodedSegment) -> Result<(), StoreError> {
+        self.upload(&segment).await?;
+        self.keep_written(&segment);
+        Ok(())
+    }
+
+    async fn upload(&self, segment: &EncodedSegment) -> Result<(), StoreError> {
         if segment.volume != self.shared.volume {
             return Err(StoreError::Invalid(format!(
                 "a segment of volume {} cannot be stored in volume {}",
@@ -271,7 +274,6 @@ impl SegmentStore {
                     );
                 }
             })?;
-        self.keep_written(&segment);
         if let Some(nearby) = &self.shared.nearby {
             nearby.keep(segment.id, &segment.chunks);
         }
@@ -281,15 +283,47 @@ impl SegmentStore {
     /// As [`SegmentStore::put`], but caches nearby may take the segment instead of the bucket. Whether they did: its commit must then
     /// name it as dirty.
     pub async fn put_or_hand_over(&self, segment: EncodedSegment) -> Result<bool, StoreError> {
-        if let Some(nearby) = &self.shared.nearby
-            && nearby.hand_over(segment.id, &segment.chunks).await
-        {
+        self.put_for_file(segment, 0).await
+    }
+
+    /// As [`SegmentStore::put_or_hand_over`], for data that was written in bulk at
+    /// `offset` of a file. Only the first 32 MiB of a file are cached when they are written.
+    #[doc(hidden)]
+    pub async fn put_for_file(
+        &self,
+        segment: EncodedSegment,
+        offset: u64,
+    ) -> Result<bool, StoreError> {
+        let is_handed_over = match &self.shared.nearby {
+            Some(nearby) => nearby.hand_over(segment.id, &segment.chunks).await,
+            None => false,
+        };
+        if is_handed_over {
             self.handed_bytes
                 .fetch_add(segment.length, Ordering::Relaxed);
-            self.keep_written(&segment);
-            return Ok(true);
+        } else {
+            self.upload(&segment).await?;
         }
-        self.put(segment).await.map(|()| false)
+        if offset < CACHED_WRITE_BYTES || self.caches_large_writes.load(Ordering::Relaxed) {
+            self.keep_written(&segment);
+        }
+        Ok(is_handed_over)
+    }
+
+    /// Makes [`SegmentStore::put_for_file`] cache files of any size.
+    #[doc(hidden)]
+    pub fn cache_large_writes(&self) {
+        self.caches_large_writes.store(true, Ordering::Relaxed);
+    }
+
+    /// How many full segments a writer should build and upload at once. Each takes memory beside
+    /// the write buffer if it has to be encoded, or if `is_copied`; then at most `copies_max` may.
+    #[doc(hidden)]
+    pub fn uploads_at_once(&self, is_copied: bool, copies_max: usize) -> usize {
+        match is_copied || !self.shared.encoder.is_plain() {
+            true => self.uploads_max.min(copies_max),
+            false => self.uploads_max,
+        }
     }
 
     fn keep_written(&self, segment: &EncodedSegment) {
@@ -323,6 +357,12 @@ impl SegmentStore {
         self.read_pages(at, Reuse::Unlikely).await
     }
 
+    /// As [`Self::read`], page by page, for callers that need no contiguous copy.
+    #[doc(hidden)]
+    pub async fn read_vectored(&self, at: FrameRange) -> Result<Vec<Bytes>, StoreError> {
+        self.read_pages(at, Reuse::Likely).await
+    }
+
     async fn read_pages(&self, at: FrameRange, reuse: Reuse) -> Result<Vec<Bytes>, StoreError> {
         if u64::from(at.offset) + u64::from(at.length) > FRAME_BYTES_MAX {
             return Err(StoreError::Invalid(format!(
@@ -335,6 +375,7 @@ impl SegmentStore {
         let wanted = at.pages();
         let first = wanted.start;
         let pages = Shared::pages(&self.shared, at.segment, at.frame, wanted, reuse).await?;
+        self.shared.prefetcher.note_read(&at);
         let beyond = |page: u32| {
             self.shared.corrupt(
                 &at,
@@ -393,38 +434,6 @@ impl SegmentStore {
             .spawn_blocking(move || shared.frame_data(segment, &entry, &encoded))
             .await
             .map_err(|error| StoreError::Invalid(format!("decoding was aborted: {error}")))?
-    }
-
-    /// How far ahead of a sequential reader to fetch: twice what the link to the bucket holds, so that it is never idle, but whole
-    /// requests at least.
-    pub fn read_ahead_bytes(&self) -> u64 {
-        match self.shared.bucket.link_holds() {
-            Some(bytes) => bytes.saturating_mul(2).max(READ_AHEAD_BYTES_MIN),
-            None => READ_AHEAD_BYTES_UNKNOWN,
-        }
-    }
-
-    /// Fetches ranges into the caches in the background. What exceeds the budget, or fails, is left to the read that needs it.
-    pub fn prefetch(&self, ranges: Vec<FrameRange>) {
-        for range in ranges {
-            let pages = range.pages();
-            let bytes = u64::from(pages.end - pages.start) * PAGE_BYTES as u64;
-            let metrics = self.metrics();
-            let units = u32::try_from(bytes / BUDGET_UNIT).unwrap_or(u32::MAX);
-            let Ok(permit) = Arc::clone(&self.prefetch_budget).try_acquire_many_owned(units) else {
-                metrics.prefetch_skipped_bytes.inc_by(bytes);
-                continue;
-            };
-            metrics.prefetched_bytes.inc_by(bytes);
-            // Registered before this returns: a read that follows at once shares the fetch.
-            let warming = Shared::warm(&self.shared, range.segment, range.frame, pages);
-            self.runtime.spawn(async move {
-                if let Err(error) = warming.await {
-                    tracing::debug!(?range, %error, "read-ahead failed; the read itself will retry");
-                }
-                drop(permit);
-            });
-        }
     }
 
     /// See [`crate::Bucket::check_epoch`].

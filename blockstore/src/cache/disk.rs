@@ -19,7 +19,7 @@ use heliofs_proto::ids::{SegmentId, VolumeId};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
-use super::disk_file::{self, Found, RunKey};
+use super::disk_file::{self, Found, RunKey, length_of};
 use super::slots;
 use super::two_lists::TwoLists;
 use crate::metrics::Metrics;
@@ -52,6 +52,8 @@ struct Inner {
     stopping: AtomicBool,
     /// Nothing could be written for lack of free space, the last time that it was tried.
     full: AtomicBool,
+    /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
+    can_read_cached: AtomicBool,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
     _lock: File,
@@ -71,7 +73,7 @@ enum Job {
     Write {
         key: RunKey,
         origin: PageIdentity,
-        raw: Bytes,
+        raw: Vec<Bytes>,
     },
     Forget(SegmentId),
     Flush(tokio::sync::oneshot::Sender<()>),
@@ -107,6 +109,7 @@ impl DiskTier {
             pending_bytes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             full: AtomicBool::new(false),
+            can_read_cached: AtomicBool::new(true),
             metrics,
             _lock: lock,
         });
@@ -160,6 +163,76 @@ impl DiskTier {
         found
     }
 
+    /// The files that have all of `pages`, each with its part of them.
+    pub(super) fn parts(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        mut pages: Range<u32>,
+    ) -> Option<Vec<(RunKey, Range<u32>)>> {
+        let index = self.inner.index.lock();
+        let mut parts = Vec::new();
+        while !pages.is_empty() {
+            let key = index.peek(segment, frame, pages.start)?;
+            let end = pages.end.min(key.pages().end);
+            parts.push((key, pages.start..end));
+            pages.start = end;
+        }
+        Some(parts)
+    }
+
+    /// All of `pages`, verified, if the kernel has them cached. It never waits for the disk. Damage
+    /// gives `None` too, and is left for [`Self::read`] to find and repair.
+    pub(super) fn read_cached(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+    ) -> Option<Vec<Page>> {
+        let inner = &self.inner;
+        let mut found = Vec::with_capacity(pages.len());
+        for (key, part) in self.parts(segment, frame, pages)? {
+            match disk_file::read_cached(&inner.directory, &key, inner.volume, part) {
+                Ok(Found::Pages(pages)) => found.extend(pages),
+                Ok(Found::Gone | Found::Corrupt(_)) => return None,
+                Err(error) => {
+                    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+                    if matches!(error.kind(), Unsupported | InvalidInput | PermissionDenied) {
+                        tracing::debug!(%error, "the cache disk does not support non-blocking reads");
+                        inner.can_read_cached.store(false, Ordering::Relaxed);
+                    }
+                    return None;
+                }
+            }
+            inner.index.lock().files.get(&key);
+        }
+        Some(found)
+    }
+
+    /// Whether [`Self::read_cached`] is worth trying.
+    pub(super) fn can_read_cached(&self) -> bool {
+        self.inner.can_read_cached.load(Ordering::Relaxed)
+    }
+
+    /// Has the kernel read `pages` of an unencoded frame into its page cache. Blocks on the disk.
+    pub(super) fn load_pages(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) {
+        for (key, part) in self.parts(segment, frame, pages).unwrap_or_default() {
+            if let Err(error) = disk_file::load(&self.inner.directory, &key, part) {
+                tracing::debug!(?key, %error, "cannot read ahead in a cache file");
+            }
+        }
+    }
+
+    /// Whether the last write was skipped because the disk is low on free space.
+    pub(super) fn is_full(&self) -> bool {
+        self.inner.full.load(Ordering::Relaxed)
+    }
+
+    /// Bytes that wait in memory to be written.
+    pub(super) fn pending_bytes(&self) -> u64 {
+        self.inner.pending_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether any page of these may be here; cheap, so that a miss costs no thread.
     pub fn may_have(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) -> bool {
         let index = self.inner.index.lock();
@@ -179,19 +252,24 @@ impl DiskTier {
         origin: PageIdentity,
         raw: Bytes,
     ) {
-        let bytes = raw.len() as u64;
-        if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > PENDING_BYTES_MAX
-        {
-            self.inner.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.inner.metrics.disk_writes_skipped.inc();
-            return;
-        }
         let key = RunKey {
             segment,
             frame,
             first,
             count,
         };
+        self.insert_chunks(key, origin, vec![raw]);
+    }
+
+    /// As [`Self::insert`], for pages that are given in pieces.
+    pub(super) fn insert_chunks(&self, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+        let bytes = length_of(&raw);
+        if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > PENDING_BYTES_MAX
+        {
+            self.inner.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.inner.metrics.disk_writes_skipped.inc();
+            return;
+        }
         self.send(Job::Write { key, origin, raw });
     }
 
@@ -295,7 +373,7 @@ impl Inner {
                 Job::Write { key, origin, raw } => {
                     self.write(&key, &origin, &raw);
                     self.pending_bytes
-                        .fetch_sub(raw.len() as u64, Ordering::Relaxed);
+                        .fetch_sub(length_of(&raw), Ordering::Relaxed);
                 }
                 Job::Forget(segment) => {
                     let runs = self
@@ -324,7 +402,7 @@ impl Inner {
         }
     }
 
-    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &Bytes) {
+    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &[Bytes]) {
         let covered = |run: RunKey| run.pages().end >= key.pages().end;
         if self
             .index

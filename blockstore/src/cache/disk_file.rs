@@ -16,16 +16,17 @@
 //! | 32 | … | pages with headers |
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use heliofs_proto::ids::SegmentId;
+use heliofs_proto::ids::{SegmentId, VolumeId};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
+use super::nowait;
 use crate::FrameNumber;
-use crate::segment::layout::PAGE_HEADER_BYTES;
+use crate::segment::layout::{PAGE_HEADER_BYTES, PAGE_STRIDE};
 use crate::segment::page::{Page, PageIdentity, page_bytes_at, take_page};
 
 /// The file's first bytes.
@@ -34,11 +35,11 @@ const HEADER_BYTES: usize = 32;
 
 /// Names a file of the tier: pages `[first, first + count)` of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
-pub(super) struct RunKey {
-    pub(super) segment: SegmentId,
-    pub(super) frame: FrameNumber,
-    pub(super) first: u32,
-    pub(super) count: u32,
+pub(crate) struct RunKey {
+    pub(crate) segment: SegmentId,
+    pub(crate) frame: FrameNumber,
+    pub(crate) first: u32,
+    pub(crate) count: u32,
 }
 
 impl RunKey {
@@ -80,7 +81,7 @@ pub(super) fn write(
     directory: &Path,
     key: &RunKey,
     origin: &PageIdentity,
-    raw: &[u8],
+    raw: &[Bytes],
 ) -> io::Result<u64> {
     let path = key.path(directory);
     let beside = path.with_extension("tmp");
@@ -106,8 +107,8 @@ pub(super) fn write(
             _ => Err(error),
         })
         .and_then(|mut file| {
-            file.write_all(&header)?;
-            file.write_all(raw)?;
+            let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
+            write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
             std::fs::rename(&beside, &path)
         });
     if let Err(error) = written {
@@ -119,7 +120,24 @@ pub(super) fn write(
         }
         return Err(error);
     }
-    Ok((HEADER_BYTES + raw.len()) as u64)
+    Ok(HEADER_BYTES as u64 + length_of(raw))
+}
+
+pub(super) fn length_of(chunks: &[Bytes]) -> u64 {
+    chunks.iter().map(|chunk| chunk.len() as u64).sum()
+}
+
+/// Writes with as few calls as possible, which lets the file system use large folios.
+fn write_all(file: &mut File, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+    while !slices.is_empty() {
+        match file.write_vectored(slices) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => IoSlice::advance_slices(&mut slices, written),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// What reading a file came to.
@@ -134,56 +152,91 @@ pub(super) enum Found {
 }
 
 /// Reads `pages`, which lie within the run, of volume `volume`.
-pub(super) fn read(
-    directory: &Path,
-    key: &RunKey,
-    volume: heliofs_proto::ids::VolumeId,
-    pages: Range<u32>,
-) -> Found {
-    let read = || -> io::Result<Found> {
-        let file = File::open(key.path(directory))?;
-        // The first page's header comes along: it says how long the pages are.
-        let mut front = [0; HEADER_BYTES + PAGE_HEADER_BYTES];
-        file.read_exact_at(&mut front, 0)?;
-        let (header, page_header) = front.split_at(HEADER_BYTES);
-        let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
-        let mut sum = crc32fast::Hasher::new();
-        sum.update(&header[..28]);
-        sum.update(&key.segment.0.to_le_bytes());
-        sum.update(&key.frame.0.to_le_bytes());
-        sum.update(&key.first.to_le_bytes());
-        if header[0..8] != MAGIC || sum.finalize() != word(28) || word(20) != volume.0 {
-            return Ok(Found::Corrupt("its header is invalid".to_owned()));
-        }
-        let origin = PageIdentity {
-            volume,
-            segment: SegmentId(u64::from(word(12)) << 32 | u64::from(word(8))),
-            frame: FrameNumber(word(16)),
-        };
-        let Some(page_bytes) = page_bytes_at(page_header) else {
-            return Ok(Found::Corrupt("no page follows its header".to_owned()));
-        };
-        let stride = PAGE_HEADER_BYTES + page_bytes;
-        let at = HEADER_BYTES as u64 + u64::from(pages.start - key.first) * stride as u64;
-        let want = (pages.end - pages.start) as usize * stride;
-        let left = file.metadata()?.len().saturating_sub(at).min(want as u64) as usize;
-        // Not zeroed: the allocator does that by giving the memory back, which costs a fault for each page.
-        let mut raw = Vec::with_capacity(left);
-        (&file).seek(SeekFrom::Start(at))?;
-        file.take(left as u64).read_to_end(&mut raw)?;
-        let mut raw = Bytes::from(raw);
-        let mut found = Vec::with_capacity((pages.end - pages.start) as usize);
-        for page in pages.clone() {
-            match take_page(&mut raw, &origin, page) {
-                Ok(page) => found.push(page),
-                Err(fault) => return Ok(Found::Corrupt(format!("page {page}: {fault}"))),
-            }
-        }
-        Ok(Found::Pages(found))
-    };
-    match read() {
+pub(super) fn read(directory: &Path, key: &RunKey, volume: VolumeId, pages: Range<u32>) -> Found {
+    let found = File::open(key.path(directory)).and_then(|file| {
+        verify(key, volume, pages, |at, length| {
+            // Not zeroed: the allocator does that by giving the memory back, which costs a fault for each page.
+            let mut raw = Vec::with_capacity(length);
+            (&file).seek(SeekFrom::Start(at))?;
+            (&file).take(length as u64).read_to_end(&mut raw)?;
+            Ok(raw)
+        })
+    });
+    match found {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Gone,
         Err(error) => Found::Corrupt(error.to_string()),
     }
+}
+
+/// As [`read`], but only from the kernel's caches. A file that is partly cached looks truncated.
+pub(super) fn read_cached(
+    directory: &Path,
+    key: &RunKey,
+    volume: VolumeId,
+    pages: Range<u32>,
+) -> io::Result<Found> {
+    let file = nowait::open(&key.path(directory))?;
+    verify(key, volume, pages, |at, length| {
+        nowait::read(&file, at, length)
+    })
+}
+
+/// Starts to bring `pages` of an unencoded frame into the page cache.
+pub(super) fn load(directory: &Path, key: &RunKey, pages: Range<u32>) -> io::Result<()> {
+    // Linux truncates each advice to the disk's read-ahead size, which is 128 KiB by default.
+    const STEP: usize = 128 << 10;
+    let file = File::open(key.path(directory))?;
+    let offset_of = |page: u32| (page - key.first) as usize * PAGE_STRIDE;
+    let bytes = offset_of(pages.start)..offset_of(pages.end) + HEADER_BYTES;
+    for at in bytes.step_by(STEP).chain([0]) {
+        let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
+        posix_fadvise(&file, at as _, STEP as _, advice)?;
+    }
+    Ok(())
+}
+
+/// Checks a file's header and `pages`. `read_at` returns up to so many bytes at an offset.
+fn verify(
+    key: &RunKey,
+    volume: VolumeId,
+    pages: Range<u32>,
+    read_at: impl Fn(u64, usize) -> io::Result<Vec<u8>>,
+) -> io::Result<Found> {
+    // The first page's header comes along: it says how long the pages are.
+    let front = read_at(0, HEADER_BYTES + PAGE_HEADER_BYTES)?;
+    let Some((header, page_header)) = front.split_at_checked(HEADER_BYTES) else {
+        return Ok(Found::Corrupt("its header is truncated".to_owned()));
+    };
+    let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
+    let mut sum = crc32fast::Hasher::new();
+    sum.update(&header[..28]);
+    sum.update(&key.segment.0.to_le_bytes());
+    sum.update(&key.frame.0.to_le_bytes());
+    sum.update(&key.first.to_le_bytes());
+    if header[0..8] != MAGIC || sum.finalize() != word(28) || word(20) != volume.0 {
+        return Ok(Found::Corrupt("its header is invalid".to_owned()));
+    }
+    let origin = PageIdentity {
+        volume,
+        segment: SegmentId(u64::from(word(12)) << 32 | u64::from(word(8))),
+        frame: FrameNumber(word(16)),
+    };
+    let Some(page_bytes) = page_bytes_at(page_header) else {
+        return Ok(Found::Corrupt("no page follows its header".to_owned()));
+    };
+    let stride = PAGE_HEADER_BYTES + page_bytes;
+    let at = HEADER_BYTES as u64 + u64::from(pages.start - key.first) * stride as u64;
+    let mut raw = read_at(at, pages.len() * stride)?;
+    // A small file's bytes must not keep a whole page of memory.
+    raw.shrink_to_fit();
+    let mut raw = Bytes::from(raw);
+    let mut found = Vec::with_capacity(pages.len());
+    for page in pages {
+        match take_page(&mut raw, &origin, page) {
+            Ok(page) => found.push(page),
+            Err(fault) => return Ok(Found::Corrupt(format!("page {page}: {fault}"))),
+        }
+    }
+    Ok(Found::Pages(found))
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 
 use super::disk::DiskTier;
+use super::disk_file::RunKey;
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
@@ -55,6 +56,51 @@ impl Disks {
         pages: Range<u32>,
     ) -> Vec<Option<Page>> {
         self.of(segment).read(segment, frame, pages)
+    }
+
+    /// As [`DiskTier::read_cached`].
+    pub(crate) fn read_cached(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+    ) -> Option<Vec<Page>> {
+        self.of(segment).read_cached(segment, frame, pages)
+    }
+
+    /// As [`DiskTier::can_read_cached`].
+    pub(crate) fn can_read_cached(&self, segment: SegmentId) -> bool {
+        self.of(segment).can_read_cached()
+    }
+
+    /// As [`DiskTier::load_pages`].
+    pub(crate) fn load_pages(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) {
+        self.of(segment).load_pages(segment, frame, pages);
+    }
+
+    /// Whether the index has all of these pages.
+    pub(crate) fn has_all(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+    ) -> bool {
+        self.of(segment).parts(segment, frame, pages).is_some()
+    }
+
+    /// As [`DiskTier::is_full`].
+    pub(crate) fn is_full(&self, segment: SegmentId) -> bool {
+        self.of(segment).is_full()
+    }
+
+    /// Bytes that wait in memory to be written.
+    pub(crate) fn pending_bytes(&self) -> u64 {
+        self.0.iter().map(DiskTier::pending_bytes).sum()
+    }
+
+    /// As [`DiskTier::insert_chunks`].
+    pub(crate) fn insert_chunks(&self, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+        self.of(key.segment).insert_chunks(key, origin, raw);
     }
 
     /// As [`DiskTier::may_have`].

@@ -19,6 +19,9 @@ const SHARDS_MAX: u64 = 16;
 pub struct MemoryTier {
     shards: Box<[Mutex<Shard>]>,
     gauge: IntGauge,
+    bytes_max: u64,
+    /// The part of `bytes_max` that others use.
+    lent: Mutex<u64>,
 }
 
 #[derive(Debug)]
@@ -44,6 +47,31 @@ impl MemoryTier {
         Self {
             shards: (0..shards).map(|_| shard()).collect(),
             gauge,
+            bytes_max,
+            lent: Mutex::new(0),
+        }
+    }
+
+    /// The budget, including what is lent.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Leaves `bytes()` of the budget to others until the next call, and evicts pages for that. The
+    /// amount is evaluated under a lock, so that an outdated one never wins.
+    pub(crate) fn lend(&self, bytes: impl FnOnce() -> u64) {
+        let mut lent = self.lent.lock();
+        let bytes = bytes();
+        if std::mem::replace(&mut *lent, bytes) == bytes {
+            return;
+        }
+        let share = self.bytes_max.saturating_sub(bytes) / self.shards.len() as u64;
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            let before = shard.pages.bytes();
+            shard.bytes_max = share;
+            shard.pages.resize(share);
+            self.trim(&mut shard, before);
         }
     }
 
@@ -74,6 +102,11 @@ impl MemoryTier {
         }
         let before = shard.pages.bytes();
         shard.pages.insert(key, page);
+        self.trim(shard, before);
+    }
+
+    /// Evicts what exceeds the budget of a shard that the gauge counts with `before` bytes.
+    fn trim(&self, shard: &mut Shard, before: u64) {
         while shard.pages.bytes() > shard.bytes_max
             && let Some(oldest) = shard.pages.first_out()
         {

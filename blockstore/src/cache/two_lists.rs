@@ -54,17 +54,28 @@ impl<K: Hash + Eq + Copy, V> TwoLists<K, V> {
             self.probation_bytes -= cost;
             self.protected_bytes += cost;
             self.protected.put(*key, value);
-            while self.protected_bytes > self.protected_bytes_max
-                && self.protected.len() > 1
-                && let Some((key, value)) = self.protected.pop_lru()
-            {
-                let cost = (self.cost)(&value);
-                self.protected_bytes -= cost;
-                self.probation_bytes += cost;
-                self.probation.put(key, value);
-            }
+            self.demote();
         }
         self.protected.get(key)
+    }
+
+    /// The holder keeps at most `bytes_max` from now on.
+    pub(crate) fn resize(&mut self, bytes_max: u64) {
+        self.protected_bytes_max = bytes_max / 4 * 3;
+        self.demote();
+    }
+
+    /// Moves protected entries back on probation while they take more than their share.
+    fn demote(&mut self) {
+        while self.protected_bytes > self.protected_bytes_max
+            && self.protected.len() > 1
+            && let Some((key, value)) = self.protected.pop_lru()
+        {
+            let cost = (self.cost)(&value);
+            self.protected_bytes -= cost;
+            self.probation_bytes += cost;
+            self.probation.put(key, value);
+        }
     }
 
     /// Adds an entry, or replaces its value where it is.

@@ -52,6 +52,26 @@ pub struct FailingStore {
     faults: AtomicU64,
     gets: AtomicU64,
     got_bytes: AtomicU64,
+    live_bytes: Arc<AtomicU64>,
+}
+
+/// A response body that is counted for as long as anybody keeps a part of it.
+struct Body {
+    bytes: Vec<u8>,
+    live_bytes: Arc<AtomicU64>,
+}
+
+impl AsRef<[u8]> for Body {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Body {
+    fn drop(&mut self) {
+        self.live_bytes
+            .fetch_sub(self.bytes.len() as u64, Ordering::SeqCst);
+    }
 }
 
 impl FailingStore {
@@ -68,6 +88,7 @@ impl FailingStore {
             faults: AtomicU64::new(0),
             gets: AtomicU64::new(0),
             got_bytes: AtomicU64::new(0),
+            live_bytes: Arc::default(),
         }
     }
 
@@ -107,6 +128,11 @@ impl FailingStore {
             self.gets.load(Ordering::SeqCst),
             self.got_bytes.load(Ordering::SeqCst),
         )
+    }
+
+    /// Bytes of response bodies that are still in memory.
+    pub fn live_bytes(&self) -> u64 {
+        self.live_bytes.load(Ordering::SeqCst)
     }
 
     fn chance(&self, rate: impl Fn(&Rates) -> f64) -> bool {
@@ -212,7 +238,13 @@ impl ObjectStore for FailingStore {
                 range.end = range.start + length as u64;
             }
         }
-        let body = futures::stream::once(async move { Ok(Bytes::from(body)) }).boxed();
+        self.live_bytes
+            .fetch_add(body.len() as u64, Ordering::SeqCst);
+        let body = Bytes::from_owner(Body {
+            bytes: body,
+            live_bytes: Arc::clone(&self.live_bytes),
+        });
+        let body = futures::stream::once(async move { Ok(body) }).boxed();
         Ok(GetResult {
             payload: GetResultPayload::Stream(body),
             meta,

@@ -325,7 +325,7 @@ impl Bucket {
     ) -> Result<(), StoreError> {
         let path = self.path(name);
         let length = payload.content_length() as u64;
-        let _turn = self.upload_turn("put", path.as_ref()).await?;
+        let _turn = self.upload_turn("put", path.as_ref(), length).await?;
         if let Some(limit) = &self.upload_limit {
             limit.admit(length).await;
         }
@@ -475,7 +475,7 @@ impl Bucket {
     /// Stores an object, replacing what lies there. Durable once it returns `Ok`.
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
         let path = self.path(name);
-        let _turn = self.upload_turn("put", path.as_ref()).await?;
+        let _turn = self.upload_turn("put", path.as_ref(), 0).await?;
         let payload = PutPayload::from_bytes(bytes);
         let length = payload.content_length() as u64;
         self.attempts("put", path.as_ref(), length, || {
@@ -700,7 +700,7 @@ impl Bucket {
     /// Deletes an object; one that does not exist is deleted already.
     pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
         let path = self.path(name);
-        let _turn = self.upload_turn("delete", path.as_ref()).await?;
+        let _turn = self.upload_turn("delete", path.as_ref(), 0).await?;
         let deleted = self
             .attempts("delete", path.as_ref(), 0, || async {
                 let way = self.way();
@@ -817,13 +817,14 @@ impl Bucket {
         &self,
         operation: &'static str,
         key: &str,
+        bytes: u64,
     ) -> Result<Turn<'_>, StoreError> {
         let permit = self.turn(operation, key, &self.uploads.turns).await?;
-        Ok(self.uploads.begin(permit))
+        Ok(self.uploads.begin(permit, bytes))
     }
 
     /// Waits as long as those before it get anywhere.
-    async fn turn<'a>(
+    pub(crate) async fn turn<'a>(
         &self,
         operation: &'static str,
         key: &str,

@@ -14,6 +14,12 @@ const FIRST: usize = 2;
 const QUICK: Duration = Duration::from_secs(3);
 const SLOW: Duration = Duration::from_secs(6);
 
+/// Only a request of at least this size shows how much bandwidth is to spare.
+const TELLING_BYTES: u64 = 1 << 20;
+
+/// Lanes that one such request opens at most.
+const OPENED_MAX: u128 = 7;
+
 /// Turns of requests.
 pub(super) struct Lanes {
     pub(super) turns: Semaphore,
@@ -26,6 +32,7 @@ pub(super) struct Turn<'a> {
     lanes: &'a Lanes,
     permit: Option<SemaphorePermit<'a>>,
     since: Instant,
+    bytes: u64,
 }
 
 impl Lanes {
@@ -39,12 +46,13 @@ impl Lanes {
         }
     }
 
-    /// A request begins whose turn it is.
-    pub(super) fn begin<'a>(&'a self, permit: SemaphorePermit<'a>) -> Turn<'a> {
+    /// A request of `bytes` begins whose turn it is.
+    pub(super) fn begin<'a>(&'a self, permit: SemaphorePermit<'a>, bytes: u64) -> Turn<'a> {
         Turn {
             lanes: self,
             permit: Some(permit),
             since: Instant::now(),
+            bytes,
         }
     }
 
@@ -66,10 +74,15 @@ impl Drop for Turn<'_> {
             if let Some(permit) = self.permit.take() {
                 permit.forget();
             }
-        } else if took < QUICK && self.lanes.turns.available_permits() == 0 && self.lanes.change(1)
-        {
-            // Others wait.
-            self.lanes.turns.add_permits(1);
+        } else if took < QUICK && self.lanes.turns.available_permits() == 0 {
+            // Others wait. Even if the link is full, n times the requests take only n times as long.
+            let spare = (QUICK.as_millis() / took.as_millis().max(1)).saturating_sub(1);
+            let wanted = match self.bytes >= TELLING_BYTES {
+                true => spare.clamp(1, OPENED_MAX),
+                false => 1,
+            };
+            let opened = (0..wanted).take_while(|_| self.lanes.change(1)).count();
+            self.lanes.turns.add_permits(opened);
         }
     }
 }
@@ -81,9 +94,21 @@ mod tests {
     async fn all_at_once(lanes: &Lanes, each: Duration) {
         let mut turns = Vec::new();
         while let Ok(permit) = lanes.turns.try_acquire() {
-            turns.push(lanes.begin(permit));
+            turns.push(lanes.begin(permit, 0));
         }
         tokio::time::sleep(each).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_upload_opens_as_many_lanes_as_its_speed_justifies() {
+        for (millis, open) in [(100, 9), (1000, 4), (2500, 3)] {
+            let lanes = Lanes::new(64);
+            let other = lanes.turns.try_acquire().unwrap();
+            let turn = lanes.begin(lanes.turns.try_acquire().unwrap(), 4 << 20);
+            tokio::time::sleep(Duration::from_millis(millis)).await;
+            drop((turn, other));
+            assert_eq!(lanes.turns.available_permits(), open);
+        }
     }
 
     #[tokio::test(start_paused = true)]

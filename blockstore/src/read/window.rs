@@ -1,9 +1,13 @@
-//! What is read ahead of one open file: a window that grows while reads are sequential, the next steps while they keep a stride,
-//! nothing while they are random. Pure.
+//! Decides what to read ahead of one open file, from the pattern of its reads. Pure.
+//!
+//! Reads that follow each other form a stream, and a handle may have several. After a seek, the
+//! lengths of the previous streams predict how much will be read there. Equal seeks form a stride.
 //!
 //! Offsets are the file's, not a frame's: the caller turns the answer into extents, and those into ranges to prefetch.
 
 use std::ops::Range;
+
+use super::stream::Stream;
 
 /// Bounds of a window.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,9 +27,20 @@ impl Default for ReadAheadOptions {
     }
 }
 
-/// How far from the expected offset a read still belongs to the stream: the kernel sends the reads of its own read-ahead in
-/// parallel, and they arrive in any order.
-const SLACK_BYTES: u64 = 1 << 20;
+/// Streams that a handle follows at once, for threads that share a descriptor or a memory map.
+const STREAMS_MAX: usize = 32;
+
+/// The most recent streams that a prediction is made from.
+const HISTORY: usize = 5;
+
+/// Shorter predictions are not acted on: the kernel's own requests are about as large.
+const PREDICTION_BYTES_MIN: u64 = 256 << 10;
+
+/// A stream has ended if a later one has read this much while it read nothing.
+const OVERTAKEN_BYTES: u64 = 4 << 20;
+
+/// Longer runs are left to the prediction, which splits them into parallel requests.
+const STEP_BYTES_MAX: u64 = 4 << 20;
 
 /// Steps of a stride fetched ahead at first, and at most.
 const STEPS_MIN: u64 = 2;
@@ -44,19 +59,28 @@ struct Stride {
     asked: u64,
 }
 
+/// A stream, with its age counted in reads of the handle.
+#[derive(Clone, Debug)]
+struct Tracked {
+    stream: Stream,
+    first_read: u64,
+    last_read: u64,
+    /// It only serves predictions. A read that happens to continue it begins another stream.
+    has_ended: bool,
+}
+
 /// One open file's window.
 #[derive(Clone, Debug)]
 pub struct ReadAhead {
     options: ReadAheadOptions,
-    /// The reads since the last jump, which follow each other.
-    run: Range<u64>,
+    /// The most recently read one is last.
+    streams: Vec<Tracked>,
     stride: Option<Stride>,
-    /// Where the next sequential read begins: the furthest end of the stream's reads. `None` before the first read.
-    expected: Option<u64>,
-    /// Current size; 0 while reads are random.
-    window: u64,
-    /// What lies below was asked for already.
-    asked: u64,
+    reads: u64,
+    /// The first window of a first read at offset 0.
+    head_start: u64,
+    /// The last offset whose extents were reported as unknown.
+    unknown_from: Option<u64>,
 }
 
 impl ReadAhead {
@@ -64,88 +88,140 @@ impl ReadAhead {
     pub fn new(options: ReadAheadOptions) -> Self {
         Self {
             options,
-            run: 0..0,
+            streams: Vec::new(),
             stride: None,
-            expected: None,
-            window: 0,
-            asked: 0,
+            reads: 0,
+            head_start: 0,
+            unknown_from: None,
         }
     }
 
     /// No window shall be larger than this from now on.
     pub fn limit(&mut self, bytes_max: u64) {
         self.options.bytes_max = bytes_max;
-        self.window = self.window.min(bytes_max);
     }
 
-    /// The reader asks for `[offset, offset + length)` of a file of `size` bytes; returns what should be fetched ahead now: at most
-    /// one range behind a sequential reader's, the next steps of a strided one's.
+    /// The reader asks for `[offset, offset + length)` of a file of `size` bytes. Returns the ranges
+    /// to prefetch now, most urgent first. Each is meant to be a request of its own.
     ///
-    /// A first read at offset 0 counts as sequential; elsewhere the second of two adjacent reads does. One read elsewhere ends
-    /// the stream; two at the same distance, of the same length, begin a stride.
+    /// A first read at offset 0 counts as sequential; elsewhere the second of two adjacent reads
+    /// does. Two seeks by the same distance, with runs of the same length, begin a stride.
     pub fn read(&mut self, offset: u64, length: u64, size: u64) -> Vec<Range<u64>> {
-        let end = offset.saturating_add(length).min(size);
-        let sequential = match self.expected {
-            None => offset == 0,
-            // While the window is closed only the exact continuation opens it: random reads in a small file come near each other.
-            Some(expected) if self.window == 0 => offset == expected,
-            Some(expected) => offset.abs_diff(expected) <= SLACK_BYTES,
+        let read = offset..offset.saturating_add(length).min(size).max(offset);
+        self.reads += 1;
+        let continues = |it: &Tracked| !it.has_ended && it.stream.is_continued_by(&read);
+        let Some(index) = self.streams.iter().rposition(continues) else {
+            return self.seek(read, size);
         };
-        if sequential {
-            self.run.end = self.run.end.max(end);
-            return self.sequential(end, size).into_iter().collect();
-        }
-        let steps = self.jump(offset, size);
-        self.run = offset..end.max(offset);
-        self.expected = Some(end);
-        self.window = 0;
-        self.asked = end;
-        steps
-    }
-
-    fn sequential(&mut self, end: u64, size: u64) -> Option<Range<u64>> {
-        if let Some(stride) = &self.stride
-            && stride.depth > 0
-        {
-            if self.run.end - self.run.start <= stride.length && stride.length <= SLACK_BYTES {
-                // The rest of a step, which was asked for; longer ones have a window of their own.
-                self.expected = Some(self.run.end);
-                return None;
+        let mut current = self.streams.remove(index);
+        current.last_read = self.reads;
+        let ahead = current.stream.advance(read, size, self.options);
+        self.streams
+            .retain(|other| !current.stream.absorb(&other.stream));
+        if current.stream.bytes() >= OVERTAKEN_BYTES {
+            for other in &mut self.streams {
+                other.has_ended |= other.last_read < current.first_read;
             }
-            self.stride = None;
         }
-        let opened = self.window == 0;
-        let advanced = self.expected.is_none_or(|expected| end > expected);
-        self.expected = Some(self.expected.map_or(end, |expected| expected.max(end)));
-        let front = self.expected.unwrap_or(end);
-        if opened {
-            self.window = self.options.bytes_min.min(self.options.bytes_max);
-            self.asked = front;
-        }
-        self.asked = self.asked.max(front);
-        if !advanced {
-            return None;
-        }
-        // Ask in halves of the window: few large requests instead of one per read.
-        let ahead = self.asked - front;
-        if !opened && ahead > self.window / 2 {
-            return None;
-        }
-        if !opened {
-            self.window = (self.window * 2).min(self.options.bytes_max);
-        }
-        let until = front.saturating_add(self.window).min(size);
-        let from = self.asked.min(until);
-        self.asked = self.asked.max(until);
-        (from < until).then_some(from..until)
+        self.streams.push(current);
+        ahead
     }
 
-    /// A read elsewhere: the next steps, if it keeps a stride.
-    fn jump(&mut self, offset: u64, size: u64) -> Vec<Range<u64>> {
-        let length = self.run.end - self.run.start;
+    /// The read at `offset` had to wait. `is_on_its_way` says whether read-ahead was fetching its
+    /// data, so that the window was too small. Data that was requested and is not on its way was
+    /// evicted, so the window was too large.
+    pub(crate) fn waited(&mut self, offset: u64, is_on_its_way: bool) {
+        let mut streams = self.streams.iter_mut().rev();
+        if let Some(current) = streams.find(|it| it.stream.span().contains(&offset)) {
+            current.stream.waited(offset, is_on_its_way, self.options);
+        }
+    }
+
+    /// The ranges from `offset` on that the last read returned were not prefetched. A later read
+    /// returns them again.
+    pub(crate) fn retract(&mut self, offset: u64) {
+        if let Some(current) = self.streams.last_mut() {
+            current.stream.retract(offset);
+        }
+    }
+
+    /// Records that the extents from `offset` on are unknown. Returns whether that is news.
+    pub(crate) fn note_unknown(&mut self, offset: u64) -> bool {
+        self.unknown_from.replace(offset) != Some(offset)
+    }
+
+    /// Whether nothing was read yet.
+    pub(crate) fn is_new(&self) -> bool {
+        self.reads == 0
+    }
+
+    /// Sets the first window, for a file that will probably be read from start to end.
+    pub(crate) fn set_head_start(&mut self, bytes: u64) {
+        self.head_start = bytes;
+    }
+
+    /// The bytes that the stream of the last read has covered.
+    pub(crate) fn current_span(&self) -> Range<u64> {
+        self.streams.last().map_or(0..0, |it| it.stream.span())
+    }
+
+    /// A read that continues no stream begins one.
+    fn seek(&mut self, read: Range<u64>, size: u64) -> Vec<Range<u64>> {
+        let (stream, ahead) = if self.streams.is_empty() && read.start == 0 {
+            let mut stream = Stream::from_start(self.head_start);
+            let ahead = stream.advance(read, size, self.options);
+            (stream, ahead)
+        } else if let Some((length, steps)) = self.next_steps(read.start, size) {
+            (Stream::step(read, length), steps)
+        } else {
+            let predicted = match self.streams.last() {
+                Some(last) if last.stream.may_end_at(read.start) => Some(0),
+                _ => self.predicted_length(),
+            };
+            let mut stream = Stream::after_seek(read.start, predicted);
+            let ahead = stream.advance(read, size, self.options);
+            (stream, ahead)
+        };
+        if self.streams.len() == STREAMS_MAX {
+            self.streams.remove(0);
+        }
+        self.streams.push(Tracked {
+            stream,
+            first_read: self.reads,
+            last_read: self.reads,
+            has_ended: false,
+        });
+        ahead
+    }
+
+    /// How long the next stream will be, or `None` without a history. The longest recent one is the
+    /// best guess, and twice the shortest bounds what a wrong guess wastes. One outlier at either
+    /// end is ignored.
+    fn predicted_length(&self) -> Option<u64> {
+        let recent = self.streams.iter().rev().take(HISTORY);
+        let mut lengths: Vec<u64> = recent.map(|it| it.stream.bytes()).collect();
+        lengths.sort_unstable();
+        let [.., second, longest] = lengths[..] else {
+            return None;
+        };
+        let long = match longest - second <= second / 4 {
+            true => longest,
+            false => second,
+        };
+        let short = lengths[usize::from(lengths.len() == HISTORY)];
+        match long.min(short.saturating_mul(2)) {
+            ..PREDICTION_BYTES_MIN => Some(0),
+            length => Some(length),
+        }
+    }
+
+    /// If a seek to `offset` keeps a stride: the length of its runs, and the steps to prefetch.
+    fn next_steps(&mut self, offset: u64, size: u64) -> Option<(u64, Vec<Range<u64>>)> {
+        let run = self.current_span();
+        let length = run.end - run.start;
         let step = i64::try_from(offset)
             .ok()
-            .zip(i64::try_from(self.run.start).ok())
+            .zip(i64::try_from(run.start).ok())
             .map(|(offset, start)| offset - start)
             .filter(|step| length > 0 && step.unsigned_abs() >= length);
         let again = |stride: &Stride| step == Some(stride.step) && length == stride.length;
@@ -156,9 +232,12 @@ impl ReadAhead {
                 depth: 0,
                 asked: 0,
             });
-            return Vec::new();
+            return None;
         };
         let most = (self.options.bytes_max / length).min(STEPS_MAX);
+        if most == 0 || length > STEP_BYTES_MAX {
+            return None;
+        }
         stride.depth = (stride.depth * 2).clamp(STEPS_MIN, STEPS_MAX).min(most);
         stride.asked = stride.asked.saturating_sub(1);
         let place = |ahead: u64| {
@@ -168,147 +247,9 @@ impl ReadAhead {
         let steps = (stride.asked + 1..=stride.depth).map_while(place).collect();
         stride.asked = stride.asked.max(stride.depth);
         self.stride = Some(stride);
-        steps
+        Some((length, steps))
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::prelude::*;
-
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    fn window() -> ReadAhead {
-        ReadAhead::new(ReadAheadOptions::default())
-    }
-
-    #[test]
-    fn a_sequential_reader_soon_has_the_largest_window_ahead() {
-        let mut window = window();
-        let mut asked = 0;
-        let size = 64 * MIB;
-        for offset in (0..size).step_by(128 << 10) {
-            for range in window.read(offset, 128 << 10, size) {
-                assert_eq!(
-                    range.start,
-                    asked.max(offset + (128 << 10)),
-                    "nothing twice, no gap"
-                );
-                asked = range.end;
-            }
-            if offset > 16 * MIB && asked < size {
-                let ahead = asked - offset;
-                assert!(
-                    ahead > 4 * MIB && ahead <= 9 * MIB,
-                    "{ahead} ahead at {offset}"
-                );
-            }
-        }
-        assert_eq!(asked, size);
-    }
-
-    #[test]
-    fn a_random_reader_gets_nothing_ahead() {
-        let mut window = window();
-        for offset in [
-            5 * MIB,
-            91 * MIB,
-            17 * MIB,
-            3 * MIB,
-            60 * MIB,
-            60 * MIB + 8192,
-        ] {
-            assert_eq!(window.read(offset, 4096, 100 * MIB), []);
-        }
-    }
-
-    #[test]
-    fn reads_of_one_stream_may_overtake_each_other() {
-        let mut window = window();
-        let mut asked = 0;
-        let step = 128 << 10;
-        for pair in 0..40 {
-            for offset in [(2 * pair + 1) * step, 2 * pair * step] {
-                if pair == 0 {
-                    continue;
-                }
-                for range in window.read(offset, step, 100 * MIB) {
-                    asked = range.end;
-                }
-            }
-            if pair == 0 {
-                window.read(0, 2 * step, 100 * MIB);
-            }
-        }
-        assert!(asked > 10 * MIB + 4 * MIB);
-    }
-
-    #[test]
-    fn a_jump_ends_the_stream_and_two_adjacent_reads_begin_one() {
-        let mut window = window();
-        assert_eq!(window.read(0, 4096, 100 * MIB).len(), 1);
-        assert_eq!(window.read(50 * MIB, 4096, 100 * MIB), []);
-        let ahead = window.read(50 * MIB + 4096, 4096, 100 * MIB);
-        let from = 50 * MIB + 8192;
-        assert_eq!(ahead.len(), 1);
-        assert_eq!(ahead[0], from..from + (128 << 10));
-    }
-
-    #[test]
-    fn a_strided_reader_gets_its_next_steps_and_nothing_twice() {
-        for (step, begin) in [(3 * MIB as i64, 0), (-2 * MIB as i64, 90 * MIB as i64)] {
-            let (mut window, mut asked, size) = (window(), Vec::new(), 92 * MIB);
-            let mut last = 0;
-            for n in 0..24 {
-                let at = (begin + n * step) as u64;
-                // A read of 192 KiB, as the kernel hands it over: in two.
-                for (offset, length) in [(at, 128 << 10), (at + (128 << 10), 64 << 10)] {
-                    let ahead = window.read(offset, length, size);
-                    if n >= 3 {
-                        assert!(asked.contains(&(at..at + (192 << 10))), "step {n}");
-                        assert!(ahead.iter().all(|range| !asked.contains(range)), "step {n}");
-                        last = ahead.len().max(last);
-                    }
-                    asked.extend(ahead);
-                }
-            }
-            assert!(last > 1 && asked.len() < 80, "{last}, {}", asked.len());
-            // Two unequal jumps end it.
-            assert_eq!(window.read(91 * MIB, 4096, size), []);
-            assert_eq!(window.read(50 * MIB, 4096, size), []);
-        }
-    }
-
-    #[test]
-    fn a_smaller_limit_holds_at_once() {
-        let mut window = window();
-        for offset in (0..32 * MIB).step_by(1 << 20) {
-            window.read(offset, MIB, 100 * MIB);
-        }
-        window.limit(MIB);
-        let ahead: u64 = (32..40)
-            .flat_map(|n| window.read(n * MIB, MIB, 100 * MIB))
-            .map(|range| range.end - range.start)
-            .sum();
-        assert!(ahead <= 8 * MIB, "{ahead}");
-    }
-
-    proptest! {
-        #[test]
-        fn what_is_asked_for_lies_behind_the_read_and_within_bounds(
-            reads in prop::collection::vec((0u64..20 * MIB, 0u64..2 * MIB, 0u64..20 * MIB), 1..60)
-        ) {
-            let mut window = window();
-            for (offset, length, size) in reads {
-                let ahead = window.read(offset, length, size);
-                for range in &ahead {
-                    prop_assert!(range.start < range.end && range.end <= size);
-                }
-                let bytes: u64 = ahead.iter().map(|range| range.end - range.start).sum();
-                prop_assert!(bytes <= ReadAheadOptions::default().bytes_max);
-            }
-        }
-    }
-}
+mod tests;

@@ -268,17 +268,27 @@ impl SegmentBuilder {
 }
 
 /// Cuts a list of pieces at other places than it came in.
-struct Pieces {
+pub(crate) struct Pieces {
     pieces: std::vec::IntoIter<Bytes>,
     rest: Bytes,
 }
 
 impl Pieces {
-    fn new(pieces: Vec<Bytes>) -> Self {
+    pub(crate) fn new(pieces: Vec<Bytes>) -> Self {
         Self {
             pieces: pieces.into_iter(),
             rest: Bytes::new(),
         }
+    }
+
+    /// The next `length` bytes, or all that are left.
+    pub(crate) fn split_to(&mut self, mut length: usize) -> Vec<Bytes> {
+        let mut taken = Vec::new();
+        while let Some(piece) = self.take(length) {
+            length -= piece.len();
+            taken.push(piece);
+        }
+        taken
     }
 
     /// 1..=max bytes; `None` when `max` is 0 or nothing is left.

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 
 use super::flights::{Flight, Flights, Landing, Run};
 use super::nearby::Nearby;
+use super::prefetch::Prefetcher;
 use super::scans::Scans;
 use super::second::Second;
 use super::stored::{Front, Missed, PageLength, Stored};
@@ -40,6 +41,25 @@ const HEAD_TURNS: usize = 64;
 
 /// Blocks decoded on the runtime's own threads; more take long enough for a thread of their own.
 const DECODE_INLINE_MAX: usize = 4;
+
+/// Pages that a reader takes from the page cache on its own thread. The kernel's largest request
+/// has 17, and takes well under a millisecond.
+const DIRECT_PAGES_MAX: usize = 32;
+
+/// Enough for as many readers that each work through a page.
+const READ_LATELY_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("the number is not 0");
+
+/// Groups rising page numbers into the runs that are fetched with one request each.
+pub(super) fn runs_of(pages: impl IntoIterator<Item = u32>) -> Vec<Range<u32>> {
+    let mut runs: Vec<Range<u32>> = Vec::new();
+    for page in pages {
+        match runs.last_mut() {
+            Some(run) if run.end == page && run.end - run.start < RUN_PAGES_MAX => run.end += 1,
+            _ => runs.push(page..page + 1),
+        }
+    }
+    runs
+}
 
 /// How a frame is encoded.
 #[derive(Clone, Debug)]
@@ -69,11 +89,14 @@ pub(super) struct Shared {
     pub(super) volume: VolumeId,
     pub(super) memory: Option<MemoryTier>,
     pub(super) disk: Option<Arc<Disks>>,
-    flights: Arc<Flights>,
+    pub(super) flights: Arc<Flights>,
+    pub(super) prefetcher: Arc<Prefetcher>,
     pub(super) scans: Scans,
     pub(super) tables: Mutex<LruCache<SegmentId, Arc<Vec<FrameEntry>>>>,
     /// Of frames with more than one stored page, in volumes with a codec.
     heads: Mutex<LruCache<(SegmentId, FrameNumber), Head>>,
+    /// Single pages that were read directly. A second read puts them into the memory tier.
+    read_lately: Mutex<LruCache<PageKey, ()>>,
     head_turns: [tokio::sync::Mutex<()>; HEAD_TURNS],
     pub(super) encoder: FrameEncoder,
     /// Frames may be encoded: the volume has a codec, had one, or has shown one.
@@ -103,6 +126,7 @@ impl Shared {
             memory,
             disk: disk.map(Arc::new),
             flights: Arc::default(),
+            prefetcher: Arc::new(Prefetcher::new(options)),
             scans: Scans::new(),
             tables: Mutex::new(LruCache::new(
                 NonZeroUsize::new(TABLES_MAX).expect("a constant above 0"),
@@ -110,6 +134,7 @@ impl Shared {
             heads: Mutex::new(LruCache::new(
                 NonZeroUsize::new(HEADS_MAX).expect("a constant above 0"),
             )),
+            read_lately: Mutex::new(LruCache::new(READ_LATELY_MAX)),
             head_turns: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
             mixed: AtomicBool::new(mixed || !encoder.is_plain()),
             encoder,
@@ -163,6 +188,11 @@ impl Shared {
             .metrics()
             .memory_hits
             .inc_by((wanted.len() - missing.len()) as u64);
+        if missing.len() == wanted.len()
+            && let Some(pages) = this.read_directly(segment, frame, wanted.clone())
+        {
+            return Ok(pages);
+        }
         for (page, flight) in Self::enlist(this, segment, frame, missing, reuse) {
             let run = flight.await.map_err(|_| this.broken_off(segment))?;
             let result = run
@@ -173,42 +203,42 @@ impl Shared {
         Ok(found.into_iter().flatten().collect())
     }
 
-    /// Begins to fetch what is neither in memory nor under way; the fetches are registered when it returns. The answer waits for
-    /// them, and says whether all went well.
-    pub(super) fn warm(
-        this: &Arc<Self>,
+    /// The disk tier, if reads of `segment` may take its pages from there without a task.
+    pub(super) fn disk_for_direct_reads(&self, segment: SegmentId) -> Option<&Arc<Disks>> {
+        let is_plain = !self.mixed.load(Ordering::Relaxed);
+        let disk = self.disk.as_ref();
+        disk.filter(|disk| is_plain && disk.can_read_cached(segment))
+    }
+
+    /// Reads pages of the disk tier on this thread, if the kernel has all of them cached. That is
+    /// quicker than waking another thread, and a second copy in the memory tier would gain little.
+    fn read_directly(
+        &self,
         segment: SegmentId,
         frame: FrameNumber,
-        wanted: Range<u32>,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send + use<> {
-        let absent = |page: &u32| {
-            let key = PageKey {
-                segment,
-                frame,
-                page: *page,
-            };
-            !this
-                .memory
-                .as_ref()
-                .is_some_and(|memory| memory.contains(&key))
-        };
-        let flights = Self::enlist(
-            this,
+        pages: Range<u32>,
+    ) -> Option<Vec<Bytes>> {
+        let first = PageKey {
             segment,
             frame,
-            wanted.filter(absent).collect(),
-            Reuse::Likely,
-        );
-        let this = Arc::clone(this);
-        async move {
-            for (page, flight) in flights {
-                let run = flight.await.map_err(|_| this.broken_off(segment))?;
-                if let Some(Err(error)) = run.page(page) {
-                    return Err(error);
-                }
-            }
-            Ok(())
+            page: pages.start,
+        };
+        if pages.len() > DIRECT_PAGES_MAX || self.flights.lock().contains_key(&first) {
+            return None;
         }
+        let disk = self.disk_for_direct_reads(segment)?;
+        let found = disk.read_cached(segment, frame, pages)?;
+        if !found.iter().all(|page| page.codec.is_plain()) {
+            return None;
+        }
+        self.bucket.metrics().disk_hits.inc_by(found.len() as u64);
+        // Small sequential reads would otherwise load and verify their page many times.
+        if let [only] = &found[..]
+            && self.read_lately.lock().put(first, ()).is_some()
+        {
+            self.remember(segment, frame, first.page, only.data.clone(), false);
+        }
+        Some(found.into_iter().map(|page| page.data).collect())
     }
 
     /// Finds or begins a fetch for each of the pages, which rise.
@@ -224,7 +254,7 @@ impl Shared {
         }
         let mut waits: Vec<(u32, Flight)> = Vec::with_capacity(missing.len());
         let mut table = this.flights.lock();
-        let mut absent: Vec<Range<u32>> = Vec::new();
+        let mut absent = Vec::new();
         for page in missing {
             let key = PageKey {
                 segment,
@@ -236,13 +266,10 @@ impl Shared {
                 waits.push((page, flight.clone()));
                 continue;
             }
-            match absent.last_mut() {
-                Some(run) if run.end == page && run.end - run.start < RUN_PAGES_MAX => run.end += 1,
-                _ => absent.push(page..page + 1),
-            }
+            absent.push(page);
         }
-        for run in absent {
-            let (landing, flight) =
+        for run in runs_of(absent) {
+            let (mut landing, flight) =
                 Landing::register(&this.flights, &mut table, segment, frame, run.clone());
             waits.extend(run.clone().map(|page| (page, flight.clone())));
             let task = Arc::clone(this);
@@ -266,7 +293,7 @@ impl Shared {
     }
 
     /// Fetches pages of data that are neither in memory nor under way.
-    async fn fetch(
+    pub(super) async fn fetch(
         self: &Arc<Self>,
         segment: SegmentId,
         frame: FrameNumber,

@@ -82,12 +82,15 @@ impl Landing {
         (landing, flight)
     }
 
-    /// Ends the fetch. Its pages must be in the memory tier already, or a reader between the two would fetch them again.
-    pub(super) fn land(mut self, run: Run) {
+    /// Hands the result to those who wait for it. Later readers get it too, until this is dropped.
+    /// By then its pages must be in a cache, or a reader between the two would fetch them again.
+    pub(super) fn land(&mut self, run: Run) -> Arc<Run> {
+        let run = Arc::new(run);
         if let Some(done) = self.done.take() {
             // Nobody may be waiting any more.
-            let _unread = done.send(Arc::new(run));
+            let _unread = done.send(Arc::clone(&run));
         }
+        run
     }
 }
 

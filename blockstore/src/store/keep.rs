@@ -2,17 +2,26 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::{RUN_PAGES_MAX, Shared};
 use crate::cache::PageKey;
+use crate::cache::disk_file::RunKey;
+use crate::cache::disks::Disks;
 use crate::cache::memory::MemoryTier;
-use crate::segment::layout::{
-    FRAME_ALIGN, PAGE_BYTES, PAGE_HEADER_BYTES, PAGE_STRIDE, frame_extent_bytes,
-};
+use crate::segment::build::Pieces;
+use crate::segment::layout::{FRAME_ALIGN, PAGE_BYTES, PAGE_HEADER_BYTES, frame_extent_bytes};
+use crate::segment::object::FrameEntry;
 use crate::segment::page::{Codec, Page, PageIdentity, peek, take_page, take_pages};
 use crate::{EncodedSegment, FrameNumber};
+
+/// The disk tier's queue may take a quarter of the memory budget, but at least a few segments.
+const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
+
+/// Larger frames that were written go to the disk tier only, if there is one. Reading them from
+/// there costs less than copying all of them in case they are read.
+const WRITTEN_IN_MEMORY_BYTES_MAX: u32 = 1 << 20;
 
 impl Shared {
     /// The frames behind the one that was asked for came along; small files that were written together are read together.
@@ -214,14 +223,43 @@ impl Shared {
             true => Bytes::copy_from_slice(&bytes[..raw as usize]),
             false => bytes.slice(..raw as usize),
         };
-        disk.insert(
+        let key = RunKey {
             segment,
             frame,
-            pages.start,
-            pages.end - pages.start,
-            origin,
-            raw,
-        );
+            first: pages.start,
+            count: pages.end - pages.start,
+        };
+        self.queue_for_disk(disk, key, origin, vec![raw]);
+    }
+
+    /// Hands a run to the disk tier's writer, unless its queue has used up its share of the memory.
+    fn queue_for_disk(&self, disk: &Disks, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+        let share = |memory: &MemoryTier| (memory.bytes_max() / 4).max(DISK_QUEUE_BYTES_MIN);
+        let bytes: u64 = raw.iter().map(|chunk| chunk.len() as u64).sum();
+        if disk.pending_bytes() + bytes > self.memory.as_ref().map_or(u64::MAX, share) {
+            self.bucket.metrics().disk_writes_skipped.inc();
+            return;
+        }
+        disk.insert_chunks(key, origin, raw);
+        self.share_memory();
+    }
+
+    /// Shrinks the memory tier by what read-ahead and the disk tier's queue take now.
+    pub(super) fn share_memory(&self) {
+        let Some(memory) = &self.memory else { return };
+        memory.lend(|| {
+            let queued = self.disk.as_ref().map_or(0, |disk| disk.pending_bytes());
+            // Whatever the options allow them, the memory tier keeps a twelfth.
+            let all = memory.bytes_max();
+            self.prefetcher.bytes().min(all / 3 * 2) + queued.min(all / 4)
+        });
+    }
+
+    /// Whether there is a disk tier with free space for `segment`.
+    pub(super) fn caches_on_disk(&self, segment: SegmentId) -> bool {
+        self.disk
+            .as_ref()
+            .is_some_and(|disk| !disk.is_full(segment))
     }
 
     /// Whether there is any cache to fill.
@@ -231,49 +269,60 @@ impl Shared {
 
     /// Puts the pages of a segment that has just been stored into the caches.
     pub(super) fn cache_segment(&self, segment: &EncodedSegment) {
-        for (frame, pieces) in segment.plain.iter().filter(|_| self.memory.is_some()) {
-            let mut data = BytesMut::new();
-            let full = |page: u32, data: &mut BytesMut, all: bool| match data.len() {
-                0 => None,
-                length if length >= PAGE_BYTES => Some((page, data.split_to(PAGE_BYTES))),
-                length if all => Some((page, data.split_to(length))),
-                _ => None,
-            };
-            let mut page = 0;
-            for (n, piece) in pieces.iter().enumerate() {
-                data.extend_from_slice(piece);
-                while let Some((at, whole)) = full(page, &mut data, n + 1 == pieces.len()) {
-                    self.remember(segment.id, *frame, at, whole.freeze(), true);
-                    page += 1;
-                }
-            }
-        }
-        let object = segment.to_bytes();
+        let mut object = Pieces::new(segment.chunks.clone());
+        let mut at = 0;
         for entry in &segment.frames {
-            let origin = entry.identity(self.volume);
-            let from = entry.frame.start();
-            let to = from + entry.extent_bytes();
-            let raw = object.slice(from as usize..to as usize);
-            let pages = entry.pages();
-            for page in (0..pages).filter(|_| entry.codec.is_plain()) {
-                let at = page as usize * PAGE_STRIDE;
-                let data = raw.slice(at + PAGE_HEADER_BYTES..raw.len().min(at + PAGE_STRIDE));
-                self.remember(segment.id, entry.frame, page, data, true);
+            object.split_to((entry.frame.start() - at) as usize);
+            at = entry.frame.start() + entry.extent_bytes();
+            let raw = object.split_to(entry.extent_bytes() as usize);
+            if entry.codec.is_plain() {
+                self.remember_written(segment.id, entry, &raw, PAGE_HEADER_BYTES);
             }
             let Some(disk) = &self.disk else { continue };
             let stride = PAGE_HEADER_BYTES + entry.codec.page_bytes();
-            for first in (0..pages).step_by(RUN_PAGES_MAX as usize) {
-                let end = pages.min(first + RUN_PAGES_MAX);
-                let part = first as usize * stride..raw.len().min(end as usize * stride);
-                disk.insert(
-                    segment.id,
-                    entry.frame,
+            let mut raw = Pieces::new(raw);
+            for first in (0..entry.pages()).step_by(RUN_PAGES_MAX as usize) {
+                let key = RunKey {
+                    segment: segment.id,
+                    frame: entry.frame,
                     first,
-                    end - first,
-                    origin,
-                    raw.slice(part),
-                );
+                    count: RUN_PAGES_MAX.min(entry.pages() - first),
+                };
+                let run = raw.split_to(key.count as usize * stride);
+                self.queue_for_disk(disk, key, entry.identity(self.volume), run);
             }
+        }
+        for (frame, data) in &segment.plain {
+            if let Ok(at) = segment
+                .frames
+                .binary_search_by_key(frame, |entry| entry.frame)
+            {
+                self.remember_written(segment.id, &segment.frames[at], data, 0);
+            }
+        }
+    }
+
+    /// Copies a frame into the memory tier. In `data`, `header_bytes` precede each page.
+    fn remember_written(
+        &self,
+        segment: SegmentId,
+        entry: &FrameEntry,
+        data: &[Bytes],
+        header_bytes: usize,
+    ) {
+        let Some(memory) = &self.memory else { return };
+        if self.caches_on_disk(segment) && entry.decoded_bytes > WRITTEN_IN_MEMORY_BYTES_MAX {
+            return;
+        }
+        let mut data = Pieces::new(data.to_vec());
+        for page in 0..entry.decoded_bytes.div_ceil(PAGE_BYTES as u32) {
+            data.split_to(header_bytes);
+            let key = PageKey {
+                segment,
+                frame: entry.frame,
+                page,
+            };
+            memory.insert(key, data.split_to(PAGE_BYTES).concat().into());
         }
     }
 

@@ -167,6 +167,7 @@ impl Second {
                 Ok(object)
             })
             .await?;
+        self.trim_pulled();
         let part = part.of(whole);
         // A cached page must not keep the object that it came with.
         Ok(match part.len() < whole.len() / 2 {
@@ -186,6 +187,19 @@ impl Second {
     /// Bytes that came from the bucket.
     pub(super) fn read_bytes(&self) -> u64 {
         self.read_bytes.load(Ordering::Relaxed)
+    }
+
+    /// A mount may have written objects that are much larger than the volume's block size.
+    fn trim_pulled(&self) {
+        let length = |cell: &OnceCell<Bytes>| cell.get().map_or(0, |object| object.len() as u64);
+        let mut pulled = self.pulled.lock();
+        let mut bytes: u64 = pulled.iter().map(|(_, cell)| length(cell)).sum();
+        // Objects are a little longer than their data, so the usual ones stay below twice the limit.
+        while bytes > 2 * PULLED_BYTES
+            && let Some((_, oldest)) = pulled.pop_lru()
+        {
+            bytes = bytes.saturating_sub(length(&oldest));
+        }
     }
 
     /// What was pulled turned out to be bad: the next read asks again.

@@ -10,6 +10,7 @@ use heliofs_proto::ids::SegmentId;
 use super::fetch::Shared;
 use super::nearby::{Origin, Part};
 use super::second::CopyNews;
+use crate::cache::PageKey;
 use crate::cache::disks::Disks;
 use crate::segment::codec::FrameHead;
 use crate::segment::layout::{FINE_PAGE_BYTES, PAGE_BYTES, PAGE_HEADER_BYTES, TRAILER_BYTES};
@@ -212,8 +213,16 @@ impl Shared {
         let mut faults: Vec<Option<PageFault>> = vec![None; wanted.len()];
         let mut frame_bytes = None;
         let own = frame.byte_range(wanted.clone(), page_bytes);
+        let front = PageKey {
+            segment,
+            frame,
+            page: 0,
+        };
         let reach = match (wanted.start, &self.memory) {
-            (0, Some(_)) => self.scans.reach(segment, own.clone()),
+            // Read-ahead has reserved memory for its own pages only.
+            (0, Some(_)) if !self.prefetcher.begins_run(&front) => {
+                self.scans.reach(segment, own.clone())
+            }
             // What would come along could not be kept, or is fetched by the readers of this frame.
             _ => own.clone(),
         };

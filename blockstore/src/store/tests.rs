@@ -1,5 +1,6 @@
 //! The store over memory, a directory, and a store that fails: reads are never wrong, puts end stored or in error.
 
+mod ahead;
 mod cache;
 mod chaos;
 mod codec;
