@@ -512,9 +512,9 @@ impl Filesystem for Adapter {
         // Only direct I/O has a lock owner.
         let kind = lock_owner.map_or(Kind::PageRead, |_| Kind::Query);
         let scope = Scope::of(kind).inode(ino);
-        self.answer_in(scope, asked, reply::data(reply), move |fs| async move {
+        self.answer_in(scope, asked, reply::pieces(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
-            fs.read(&file, offset, u64::from(size)).await
+            fs.kernel_side().read(&file, offset, u64::from(size)).await
         });
     }
 

@@ -229,6 +229,12 @@ impl Answer for Bytes {
     }
 }
 
+impl Answer for Vec<Bytes> {
+    fn describe(&self, line: &mut String) -> fmt::Result {
+        write!(line, "OK ({})", self.iter().map(Bytes::len).sum::<usize>())
+    }
+}
+
 impl Answer for DirPage {
     fn describe(&self, line: &mut String) -> fmt::Result {
         write!(line, "OK ({})", self.entries.len())

@@ -1,5 +1,6 @@
 //! Answers to the kernel: attributes in its form, and lifetimes checked under the gate.
 
+use std::io::IoSlice;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -191,6 +192,16 @@ pub(super) fn empty(reply: fuser::ReplyEmpty) -> impl Reply<()> {
 pub(super) fn data(reply: fuser::ReplyData) -> impl Reply<Bytes> {
     move |_, data| match data {
         Ok(data) => reply.data(&data),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+pub(super) fn pieces(reply: fuser::ReplyData) -> impl Reply<Vec<Bytes>> {
+    move |_, pieces: FsResult<Vec<Bytes>>| match pieces {
+        Ok(pieces) => {
+            let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
+            reply.data_vectored(&slices);
+        }
         Err(error) => reply.error(errno(error)),
     }
 }

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 
+use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::kernel::file::{OpenHow, Opened};
@@ -103,6 +105,16 @@ impl KernelSide<'_> {
             .kernel
             .create_unnamed(parent, modes, exclusive, caller)
             .await
+    }
+
+    /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
+    pub async fn read(self, file: &FileHandle, offset: u64, length: u64) -> FsResult<Vec<Bytes>> {
+        let pieces = self.0.data.read_vectored(file, offset, length).await?;
+        self.0
+            .kernel
+            .names
+            .touch_atime(file.inode.ino, &file.atime_done);
+        Ok(pieces)
     }
 
     /// Keeps the data of an unnamed file that is about to be linked.

@@ -398,7 +398,19 @@ impl Pieces {
         }
         if !rest.is_empty() {
             let start = end - rest.len() as u64;
-            self.map.insert(start, Content::Open(rest.to_vec()));
+            // A writer that has filled one piece will probably fill the next. Growing it step by
+            // step would copy most of its bytes again.
+            let follows_full = self
+                .map
+                .range(..start)
+                .next_back()
+                .is_some_and(|(at, before)| {
+                    at + before.len() == start && before.len() >= piece_bytes_max as u64
+                });
+            let capacity = if follows_full { piece_bytes_max } else { 0 };
+            let mut bytes = Vec::with_capacity(capacity.max(rest.len()));
+            bytes.extend_from_slice(rest);
+            self.map.insert(start, Content::Open(bytes));
         }
         filled.max(rest.len())
     }

@@ -69,7 +69,7 @@ fn plan(state: &InodeState, offset: u64, length: u64) -> Result<Plan, u64> {
 }
 
 impl Source {
-    fn frame(&self) -> Option<FrameRange> {
+    pub(super) fn frame(&self) -> Option<FrameRange> {
         match self {
             Self::Frame(frame) => Some(*frame),
             Self::Hole | Self::Inline(_) => None,
@@ -84,6 +84,18 @@ impl Data {
         offset: u64,
         length: u64,
     ) -> FsResult<Bytes> {
+        let pieces = self.read_vectored(file, offset, length).await?;
+        // Even a single piece is copied: it may be part of a large response, and callers may keep it.
+        Ok(pieces.concat().into())
+    }
+
+    /// Reads without joining the pieces, which would copy them.
+    pub(crate) async fn read_vectored(
+        self: &Arc<Self>,
+        file: &FileHandle,
+        offset: u64,
+        length: u64,
+    ) -> FsResult<Vec<Bytes>> {
         let mut refreshed = false;
         loop {
             let (session, store) = (self.cx.session(), self.store());
@@ -97,7 +109,10 @@ impl Data {
                 Ok::<_, StoreError>((offset, self.load(lent).await?))
             });
             let gathered = match try_join_all(loaded).await {
-                Ok(buffered) => self.gather(&plan.range, &plan.parts, &buffered).await,
+                Ok(buffered) => {
+                    let gathering = self.gather(&plan.range, &plan.parts, &buffered);
+                    self.noting_waits(file, &plan.parts, gathering).await
+                }
                 // It was staged, and is committed by now.
                 Err(error) if error.kind() == Kind::NotFound => continue,
                 Err(error) => Err(error),
@@ -117,10 +132,10 @@ impl Data {
                     *file.read_failure.lock() = Some(error.clone());
                     return Err(error.into());
                 }
-                Ok(bytes) => {
-                    self.cx.metrics.read_bytes.inc_by(bytes.len() as u64);
-
-                    return Ok(bytes);
+                Ok(pieces) => {
+                    let bytes = plan.range.end - plan.range.start;
+                    self.cx.metrics.read_bytes.inc_by(bytes);
+                    return Ok(pieces);
                 }
             }
         }
@@ -168,63 +183,42 @@ impl Data {
         range: &Range<u64>,
         parts: &[Part],
         buffered: &[(u64, Bytes)],
-    ) -> Result<Bytes, StoreError> {
+    ) -> Result<Vec<Bytes>, StoreError> {
         let length = range.end - range.start;
-        // One piece is the answer as it is.
-        match (parts, buffered) {
-            ([], [(_, bytes)]) if bytes.len() as u64 == length => return Ok(bytes.clone()),
-            ([part], []) if part.length == length => match &part.source {
-                Source::Inline(bytes) => return Ok(bytes.clone()),
-                Source::Frame(frame) => return self.store().read(*frame).await,
-                Source::Hole => {}
-            },
-            _ => {}
+        if let ([], [(_, bytes)]) = (parts, buffered)
+            && bytes.len() as u64 == length
+        {
+            return Ok(vec![bytes.clone()]);
         }
-        let frames = parts
-            .iter()
-            .filter_map(|part| Some((part.offset, part.source.frame()?)));
-        let fetched = try_join_all(frames.map(|(offset, frame)| async move {
-            Ok::<_, StoreError>((offset, self.store().read(frame).await?))
+        let store = self.store();
+        let stored = try_join_all(parts.iter().map(|part| async {
+            match &part.source {
+                Source::Hole => Ok(Vec::new()),
+                Source::Inline(bytes) => Ok(vec![bytes.clone()]),
+                Source::Frame(frame) => store.read_vectored(*frame).await,
+            }
         }))
         .await?;
+        // Parts do not overlap, so they leave no gap if their lengths add up.
+        let stored_bytes: usize = stored.iter().flatten().map(Bytes::len).sum();
+        if buffered.is_empty() && stored_bytes as u64 == length {
+            return Ok(stored.into_iter().flatten().collect());
+        }
         let mut target = BytesMut::zeroed(length as usize);
         let mut place = |offset: u64, bytes: &[u8]| {
             let from = (offset - range.start) as usize;
             target[from..from + bytes.len()].copy_from_slice(bytes);
         };
-        for part in parts {
-            if let Source::Inline(bytes) = &part.source {
-                place(part.offset, bytes);
+        for (part, pieces) in parts.iter().zip(&stored) {
+            let mut offset = part.offset;
+            for piece in pieces {
+                place(offset, piece);
+                offset += piece.len() as u64;
             }
         }
-        for (offset, bytes) in fetched.iter().chain(buffered) {
+        for (offset, bytes) in buffered {
             place(*offset, bytes);
         }
-        Ok(target.freeze())
-    }
-
-    /// Fetches ahead of a sequential or strided reader, as far as the extents are known.
-    fn read_ahead(&self, file: &FileHandle, range: &Range<u64>, size: u64) {
-        let length = range.end - range.start;
-        let most = self.cx.options.read_ahead_bytes_max;
-        let ahead = {
-            let mut window = file.read_ahead.lock();
-            window.limit(self.store().read_ahead_bytes().min(most));
-            window.read(range.start, length, size)
-        };
-        if ahead.is_empty() {
-            return;
-        }
-        let mut frames = Vec::new();
-        if let Some(content) = &file.inode.lock().content {
-            for ahead in ahead {
-                let end = ahead.end.min(content.size).max(ahead.start);
-                let parts = content.extents.plan(ahead.start..end).unwrap_or_default();
-                frames.extend(parts.iter().filter_map(|part| part.source.frame()));
-            }
-        }
-        if !frames.is_empty() {
-            self.store().prefetch(frames);
-        }
+        Ok(vec![target.freeze()])
     }
 }

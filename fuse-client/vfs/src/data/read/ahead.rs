@@ -1,0 +1,61 @@
+//! Connects a handle's read-ahead window to the file's extents and to the segment store.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+
+use futures::future::poll_immediate;
+
+use crate::buffer::extents::Part;
+use crate::data::Data;
+use crate::data::handle::FileHandle;
+
+impl Data {
+    /// Prefetches ahead of a read of `range`, in a file of `size` bytes.
+    pub(super) fn read_ahead(self: &Arc<Self>, file: &FileHandle, range: &Range<u64>, size: u64) {
+        let locate = |ahead: Range<u64>| {
+            let state = file.inode.lock();
+            let Some(content) = &state.content else {
+                return Ok(Vec::new());
+            };
+            let committed = ahead.start.min(content.size)..ahead.end.min(content.size);
+            let parts = content.extents.plan(committed)?;
+            Ok(parts.iter().filter_map(|it| it.source.frame()).collect())
+        };
+        let unknown_from = self.store().read_ahead(
+            &mut file.read_ahead.lock(),
+            (range.clone(), size),
+            self.cx.options.read_ahead_bytes_max,
+            locate,
+        );
+        let Some(from) = unknown_from else { return };
+        // If the reader had to ask for them itself, the window would run empty first.
+        let (data, inode) = (Arc::clone(self), Arc::clone(&file.inode));
+        self.cx.runtime.spawn(async move {
+            if let Err(error) = data.fetch_extents(&inode, from).await {
+                tracing::debug!(ino = inode.ino, %error, "cannot fetch extents for read-ahead");
+            }
+        });
+    }
+
+    /// Runs the `read` of `parts`, and tells the window if it cannot finish at once.
+    pub(super) async fn noting_waits<T>(
+        &self,
+        file: &FileHandle,
+        parts: &[Part],
+        read: impl Future<Output = T>,
+    ) -> T {
+        let mut read = pin!(read);
+        if let Some(done) = poll_immediate(&mut read).await {
+            return done;
+        }
+        let mut frames = parts
+            .iter()
+            .filter_map(|it| Some((it.offset, it.source.frame()?)));
+        if let Some((offset, frame)) = frames.next() {
+            self.store()
+                .note_wait(&mut file.read_ahead.lock(), offset, &frame);
+        }
+        read.await
+    }
+}
