@@ -3,7 +3,9 @@
 mod keeper;
 mod served;
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +62,11 @@ pub(crate) struct Options {
     /// Maximum size of the cache, as a size or as the percentage to which the disk may fill.
     #[arg(long, value_parser = parse_quota, default_value = "95%", value_name = "SIZE")]
     disk_quota: Quota,
+    /// Give a volume this share of a full cache, relative to the others, whose weight is 1. Repeat
+    /// the flag for several volumes [default: the least recently used data of any volume is
+    /// evicted].
+    #[arg(long, value_parser = parse_weight, value_name = "VOLUME=WEIGHT")]
+    cache_weight: Vec<(String, NonZeroU32)>,
     /// Do not accept writes, even if the proxy group has writeback. Writes accepted earlier are
     /// still uploaded.
     #[arg(long)]
@@ -79,6 +86,33 @@ pub(crate) struct Options {
 fn parse_delay(text: &str) -> Result<Duration, String> {
     let delay = Some(units::parse_duration(text)?).filter(|delay| *delay <= DELAY_MAX);
     delay.ok_or_else(|| "at most 1m, since mirrors and dumps wait for uploads".to_owned())
+}
+
+fn parse_weight(text: &str) -> Result<(String, NonZeroU32), String> {
+    let parsed = text
+        .split_once('=')
+        .and_then(|(volume, weight)| Some((volume.to_owned(), weight.parse().ok()?)));
+    parsed
+        .ok_or_else(|| "expected a volume's name and a positive integer, as in models=3".to_owned())
+}
+
+/// Checks that each weight names one of the `served` volumes, and no volume has two.
+fn cache_weights(
+    given: &[(String, NonZeroU32)],
+    served: &[String],
+) -> Outcome<HashMap<String, NonZeroU32>> {
+    let mut weights = HashMap::new();
+    for (volume, weight) in given {
+        let wrong = |why: &str| Failure::usage(format!("--cache-weight {volume}={weight}: {why}"));
+        if !served.contains(volume) {
+            return Err(wrong("this proxy does not serve that volume")
+                .hint(format!("it serves {}", served.join(", "))));
+        }
+        if weights.insert(volume.clone(), *weight).is_some() {
+            return Err(wrong("the volume already has a weight"));
+        }
+    }
+    Ok(weights)
 }
 
 fn parse_quota(text: &str) -> Result<Quota, String> {
@@ -111,13 +145,15 @@ async fn serve(options: Options, json: bool) -> Outcome {
         served.push(Arc::new(Served::open(&options, url, &registry).await?));
     }
     let served = Arc::new(AllServed(served));
+    let names: Vec<String> = served.volumes().iter().map(|it| it.name.clone()).collect();
+    let weights = cache_weights(&options.cache_weight, &names)?;
     let folder = options.disk_folder.clone().unwrap_or_else(default_folder);
     let server = open(&folder, options.disk_quota, &served, registry)?;
+    server.set_cache_weights(weights);
     let listener = TcpListener::bind(options.bind_addr)
         .await
         .while_(format_args!("listen at {}", options.bind_addr))?;
     let address = listener.local_addr().while_("get the listening address")?;
-    let names: Vec<String> = served.volumes().iter().map(|it| it.name.clone()).collect();
     if json {
         output::line(json!({
             "address": address.to_string(),
@@ -248,6 +284,29 @@ fn default_folder() -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cache_weight_is_positive_and_names_a_served_volume_once() {
+        for wrong in ["models", "models=0", "models=-1", "models=1.5"] {
+            assert!(parse_weight(wrong).is_err(), "{wrong}");
+        }
+        let served = ["models".to_owned(), "logs".to_owned()];
+        let weights = |given: &[&str]| {
+            let given: Vec<_> = given.iter().map(|it| parse_weight(it).unwrap()).collect();
+            cache_weights(&given, &served).map_err(|failure| failure.message().to_owned())
+        };
+        assert_eq!(weights(&["models=3"]).unwrap()["models"].get(), 3);
+        assert!(
+            weights(&["music=3"])
+                .unwrap_err()
+                .contains("does not serve")
+        );
+        assert!(
+            weights(&["logs=3", "logs=2"])
+                .unwrap_err()
+                .contains("already")
+        );
+    }
 
     #[test]
     fn a_quota_is_a_size_or_a_part_of_the_disk() {

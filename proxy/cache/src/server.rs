@@ -1,7 +1,7 @@
 //! A member of a proxy group: serves objects of volumes as they lie in their buckets, from its disk if they are there.
 //!
 //! - `answer`: requests; `gate`: who may make them
-//! - `reading`: the bytes of an answer; `buffers`: memory for them; `cache`: ranges on disk; `flight`: ranges on their way; `volume`: where they come from
+//! - `reading`: the bytes of an answer; `buffers`: memory for them; `cache`: ranges on disk; `shares`: their eviction order; `flight`: ranges on their way; `volume`: where they come from
 //! - `writeback`: segments that it takes instead of the bucket; `spool`: those on disk; `uploader`: their way into the bucket
 
 mod answer;
@@ -11,14 +11,16 @@ mod flight;
 mod gate;
 mod metrics;
 mod reading;
+mod shares;
 mod spool;
 mod uploader;
 mod volume;
 mod writeback;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io;
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -60,6 +62,8 @@ pub struct Server {
     /// By each of their names; a volume and its mirror share one.
     volumes: ArcSwap<HashMap<String, Vec<Arc<Volume>>>>,
     cache: Cache,
+    /// See [`Server::set_cache_weights`].
+    weights: Mutex<HashMap<String, NonZeroU32>>,
     spool: Spool,
     /// By the numbers of buckets.
     uploads: Mutex<HashMap<u128, Uploads>>,
@@ -104,6 +108,7 @@ impl Server {
         Ok(Arc::new(Self {
             volumes: ArcSwap::default(),
             cache: Cache::open(directory, quota, metrics.clone())?,
+            weights: Mutex::default(),
             spool: Spool::open(directory)?,
             uploads: Mutex::default(),
             draining: CancellationToken::new(),
@@ -119,6 +124,28 @@ impl Server {
     /// From now on it serves these volumes.
     pub fn set_volumes(&self, volumes: impl IntoIterator<Item = Arc<Volume>>) {
         self.volumes.store(Arc::new(by_name(volumes)));
+        self.apply_weights();
+    }
+
+    /// Divides a full cache between the volumes in proportion to their weights, by volume name. A
+    /// volume that is not named has the weight 1. Without any weights, the least recently used data
+    /// of any volume is evicted first.
+    pub fn set_cache_weights(&self, weights: HashMap<String, NonZeroU32>) {
+        *self.weights.lock() = weights;
+        self.apply_weights();
+    }
+
+    /// The cache knows volumes by their buckets, which change with a promotion.
+    fn apply_weights(&self) {
+        let weights = self.weights.lock();
+        let mut by_bucket = BTreeMap::new();
+        if !weights.is_empty() {
+            for volume in self.volumes.load().values().flatten() {
+                let weight = weights.get(&volume.name).map_or(1, |weight| weight.get());
+                by_bucket.insert(volume.bucket_number(), weight);
+            }
+        }
+        self.cache.set_weights(&by_bucket);
     }
 
     /// Serves `new` in place of `old`, and leaves the other volumes as they are.
@@ -132,6 +159,7 @@ impl Server {
             }
             next
         });
+        self.apply_weights();
     }
 
     /// Sets what `/ready` reports. Until then the server is always ready.

@@ -3,6 +3,7 @@
 //!
 //! `<folder>/<uuid of the bucket>/<2 hex>/<segment>-<range>-<bytes of the object>`, in 16, 4 and 12 hex digits.
 
+use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -10,13 +11,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use blockstore::cache::two_lists::TwoLists;
 use heliofs_proto::ids::SegmentId;
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::metrics::Metrics;
+use super::shares::Shares;
 use crate::ranges::length_of;
 
 /// Most that a cache may take of its disk.
@@ -67,7 +68,7 @@ pub(super) struct Cache {
     bytes_max: u64,
     /// Part of the disk that stays free.
     free_ratio: f64,
-    index: Mutex<TwoLists<Key, Entry>>,
+    index: Mutex<Shares<Entry>>,
     full: AtomicBool,
     /// Bytes of the quota that dirty segments take.
     lent: AtomicU64,
@@ -146,7 +147,7 @@ impl Cache {
             directory: directory.to_owned(),
             bytes_max,
             free_ratio,
-            index: Mutex::new(TwoLists::new(bytes_max, |entry| entry.file_bytes)),
+            index: Mutex::new(Shares::new(bytes_max, |entry| entry.file_bytes)),
             full: AtomicBool::new(false),
             lent: AtomicU64::new(0),
             metrics,
@@ -191,9 +192,14 @@ impl Cache {
         found.sort_unstable_by_key(|(modified, key, _)| (*modified, *key));
         let mut index = self.index.lock();
         for (_, key, entry) in found {
-            index.insert(key, entry);
+            index.of(&key).insert(key, entry);
         }
         Ok(())
+    }
+
+    /// See [`Shares::set_weights`].
+    pub(super) fn set_weights(&self, weights: &BTreeMap<u128, u32>) {
+        self.index.lock().set_weights(weights);
     }
 
     /// Ranges and bytes that are here.
@@ -202,16 +208,16 @@ impl Cache {
     }
 
     pub(super) fn contains(&self, key: &Key) -> bool {
-        self.index.lock().contains(key)
+        self.index.lock().of(key).contains(key)
     }
 
     /// The file of a range, and the length of its object. Blocks on the disk.
     pub(super) fn find(&self, key: &Key) -> Option<(File, u64)> {
         let entry = {
             let mut index = self.index.lock();
-            let entry = *index.peek(key)?;
+            let entry = *index.of(key).peek(key)?;
             if entry.since.elapsed() > ONE_USE {
-                index.get(key);
+                index.of(key).get(key);
             }
             entry
         };
@@ -273,7 +279,7 @@ impl Cache {
             object_bytes,
             since: Instant::now(),
         };
-        self.index.lock().insert(*key, entry);
+        self.index.lock().of(key).insert(*key, entry);
         Ok(())
     }
 
@@ -320,7 +326,7 @@ impl Cache {
     }
 
     fn remove(&self, key: &Key) {
-        let Some(entry) = self.index.lock().remove(key) else {
+        let Some(entry) = self.index.lock().of(key).remove(key) else {
             return;
         };
         let path = key.path(&self.directory, entry.object_bytes);
@@ -388,6 +394,31 @@ mod tests {
         assert!(!torn.exists());
         cache.forget(key(1, 0).bucket, SegmentId(1));
         assert_eq!((read(key(1, 0)), cache.bytes()), (None, 0));
+    }
+
+    #[test]
+    fn busy_volumes_share_the_cache_by_weight_and_an_idle_one_reserves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = open(directory.path(), Quota::Bytes(400)).unwrap();
+        let of = |bucket, segment| Key {
+            bucket,
+            ..key(segment, 0)
+        };
+        let fill = |bucket, segments: std::ops::Range<u64>| {
+            segments.for_each(|segment| cache.keep(of(bucket, segment), 10, &[0; 10]));
+        };
+        let count = |bucket| (0..200).filter(|n| cache.contains(&of(bucket, *n))).count();
+        // The volume of bucket 9 is no longer served.
+        fill(9, 0..10);
+        fill(2, 0..10);
+        cache.set_weights(&BTreeMap::from([(1, 3), (2, 1)]));
+        assert_eq!([9, 2].map(count), [10, 10]);
+        fill(2, 10..50);
+        assert_eq!([9, 1, 2].map(count), [0, 0, 40]);
+        fill(1, 0..100);
+        fill(2, 50..200);
+        assert_eq!([1, 2].map(count), [30, 10]);
+        assert!(cache.contains(&of(1, 99)) && cache.contains(&of(2, 199)));
     }
 
     #[test]
