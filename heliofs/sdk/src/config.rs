@@ -22,6 +22,13 @@ pub const IO_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Data that a program believes to be stored should not wait longer than this in memory.
 pub const FLUSH_AGE_MAX: Duration = Duration::from_secs(60);
 
+/// The allowed values of [`Config::max_uploads`] and [`Config::max_downloads`]. Each connection
+/// takes a file descriptor.
+pub const CONNECTIONS: RangeInclusive<usize> = 1..=1024;
+
+/// The allowed values of [`Config::segment_size`], which are those of a volume's block size.
+pub const SEGMENT_BYTES: RangeInclusive<u64> = 64 << 10..=64 << 20;
+
 /// How [`Volume::open`](crate::Volume::open) reaches a volume, and how the client behaves.
 ///
 /// The defaults are those of `heliofs mount`, except that there is no disk cache until you name a
@@ -66,8 +73,22 @@ pub struct Config {
     pub cache_size: u64,
     /// The fraction of a cache disk that stays free, from 0.0 to 1.0. The default is 0.1.
     pub free_space_ratio: f64,
-    /// Bytes of memory for unflushed writes, and as many for cached reads. The default is 300 MiB.
+    /// Bytes of memory for unflushed writes, and as many for read-ahead and cached reads together.
+    /// The default is 300 MiB.
     pub buffer_size: u64,
+    /// The largest read-ahead window of one reader in bytes; 0 disables read-ahead. All readers
+    /// together use at most two thirds of `buffer_size`. The default is 128 MiB.
+    pub max_readahead: u64,
+    /// The number of concurrent uploads to the bucket, from 1 to 1024. The default is 64.
+    pub max_uploads: usize,
+    /// The number of concurrent downloads from the bucket, from 1 to 1024. The default is 128.
+    pub max_downloads: usize,
+    /// The size in bytes of the objects that this client writes, from 64 KiB to 64 MiB and at most
+    /// `buffer_size`. The default is the volume's block size.
+    pub segment_size: Option<u64>,
+    /// Caches all data that is written. By default, sequential writes beyond the first 32 MiB of a
+    /// file bypass the caches.
+    pub cache_large_writes: bool,
     /// How long requests to the bucket are retried before an operation fails. At least 1 second;
     /// the default is 30 seconds.
     pub io_timeout: Duration,
@@ -118,6 +139,11 @@ impl Default for Config {
             cache_size: 20 << 30,
             free_space_ratio: 0.1,
             buffer_size: 300 << 20,
+            max_readahead: 128 << 20,
+            max_uploads: 64,
+            max_downloads: 128,
+            segment_size: None,
+            cache_large_writes: false,
             io_timeout: Duration::from_secs(30),
             flush_age: Duration::from_secs(1),
             close_timeout: Duration::from_secs(60),
@@ -171,6 +197,14 @@ impl Config {
             Duration::ZERO..=DURATION_MAX,
         )?;
         within("free_space_ratio", self.free_space_ratio, 0.0..=1.0)?;
+        within("max_uploads", self.max_uploads, CONNECTIONS)?;
+        within("max_downloads", self.max_downloads, CONNECTIONS)?;
+        if let Some(bytes) = self.segment_size {
+            within("segment_size", bytes, SEGMENT_BYTES)?;
+            if bytes > self.buffer_size {
+                return Err(invalid("segment_size", "it is larger than buffer_size"));
+            }
+        }
         within("umask", self.umask, 0..=0o777)?;
         for (field, given) in [
             ("bucket", &self.bucket),
@@ -308,6 +342,12 @@ mod tests {
         check("io_timeout", |it| it.io_timeout = Duration::MAX);
         check("flush_age", |it| it.flush_age = Duration::from_secs(61));
         check("free_space_ratio", |it| it.free_space_ratio = f64::NAN);
+        check("max_uploads", |it| it.max_uploads = 0);
+        check("max_downloads", |it| it.max_downloads = usize::MAX);
+        check("segment_size", |it| it.segment_size = Some(4096));
+        check("segment_size", |it| {
+            (it.segment_size, it.buffer_size) = (Some(16 << 20), 8 << 20)
+        });
         check("umask", |it| it.umask = 0o1000);
         check("bucket", |it| it.bucket.access_key = Some("half".into()));
         check("proxies", |it| {

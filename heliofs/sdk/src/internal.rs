@@ -20,5 +20,5 @@ pub use self::key::KeySource;
 pub use self::target::{
     BUILD, Connected, Target, cluster_options, host_name, locate, meta_store_at, token_for_each,
 };
-pub use crate::config::{FLUSH_AGE_MAX, IO_TIMEOUT_MIN};
+pub use crate::config::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES};
 pub use crate::error::While;

@@ -113,6 +113,12 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let mut access = options.access.clone();
     let mut serving = Serving::with_options(options.options);
     serving.take_options(&mut access)?;
+    if serving.segment_size.is_some() {
+        return Err(Failure::usage(
+            "-o segment-size: a gateway always writes the volume's block size",
+        )
+        .hint("leave the option out"));
+    }
     serving.buckets = options.buckets.or_saved(&options.url)?;
     serving.read_only |= options.read_only;
     let regions = regions::locate(&access, &options.url, None).await?;

@@ -8,7 +8,9 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fuse_client::AtimePolicy;
 use heliofs_proxy::MemberName;
-use heliofs_sdk::internal::{Deferral, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, Setup};
+use heliofs_sdk::internal::{
+    CONNECTIONS, Deferral, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES, Setup,
+};
 use heliofs_sdk::{Config, Proxies};
 
 use crate::directories::home;
@@ -58,6 +60,24 @@ pub(crate) struct Serving {
     /// Memory for buffering reads from and writes to the bucket.
     #[arg(long, value_parser = units::parse_large_size, default_value = "300M", value_name = "SIZE")]
     pub(crate) buffer_size: u64,
+    /// Largest read-ahead window of one reader. All readers together use at most two thirds of
+    /// --buffer-size. 0 disables read-ahead.
+    #[arg(long, value_parser = units::parse_large_size, default_value = "128M", value_name = "SIZE")]
+    pub(crate) max_readahead: u64,
+    /// Maximum number of concurrent uploads to the bucket.
+    #[arg(long, value_parser = parse_connections, default_value = "64", value_name = "N")]
+    pub(crate) max_uploads: usize,
+    /// Maximum number of concurrent downloads from the bucket.
+    #[arg(long, value_parser = parse_connections, default_value = "128", value_name = "N")]
+    pub(crate) max_downloads: usize,
+    /// Size of the objects that this mount writes, from 64K to 64M [default: the volume's block
+    /// size].
+    #[arg(long, value_parser = parse_segment_size, value_name = "SIZE")]
+    pub(crate) segment_size: Option<u64>,
+    /// Cache all data that is written. By default, sequential writes beyond the first 32 MiB of a
+    /// file bypass the cache.
+    #[arg(long)]
+    pub(crate) cache_large_writes: bool,
     /// How long requests to the bucket are retried before a read, fsync or close fails with EIO.
     /// Unflushed data is kept and retried. At least 1s.
     #[arg(long, value_parser = parse_io_timeout, default_value = "30s", value_name = "TIME")]
@@ -186,6 +206,11 @@ impl Serving {
             cache_dir: Vec::new(),
             cache_size: config.cache_size,
             buffer_size: config.buffer_size,
+            max_readahead: config.max_readahead,
+            max_uploads: config.max_uploads,
+            max_downloads: config.max_downloads,
+            segment_size: config.segment_size,
+            cache_large_writes: config.cache_large_writes,
             io_timeout: config.io_timeout,
             close_sync: false,
             dir_sync: false,
@@ -252,6 +277,17 @@ impl Serving {
                 "buffer-size" => {
                     self.buffer_size = units::parse_large_size(needed()?).map_err(wrong)?
                 }
+                "max-readahead" => {
+                    self.max_readahead = units::parse_large_size(needed()?).map_err(wrong)?
+                }
+                "max-uploads" => self.max_uploads = parse_connections(needed()?).map_err(wrong)?,
+                "max-downloads" => {
+                    self.max_downloads = parse_connections(needed()?).map_err(wrong)?
+                }
+                "segment-size" => {
+                    self.segment_size = Some(parse_segment_size(needed()?).map_err(wrong)?)
+                }
+                "cache-large-writes" => self.cache_large_writes = true,
                 "io-timeout" => self.io_timeout = parse_io_timeout(needed()?).map_err(wrong)?,
                 "close-sync" => self.close_sync = true,
                 // As mount(8) calls it.
@@ -310,10 +346,17 @@ impl Serving {
                 _ => {
                     return Err(wrong("unknown option".to_owned()).hint(
                         "known: ro, rw, nosuid, nodev, noexec, nosymfollow, sync, noatime, relatime, strictatime, allow_other, cache-dir=, cache-size=, buffer-size=, \
+                         max-readahead=, max-uploads=, max-downloads=, segment-size=, cache-large-writes, \
                          io-timeout=, close-sync, dirsync, flush-age=, writeback, upload-delay=, threads=, no-bgjob, upload-limit=, download-limit=, sync-interval=, wait-for-cluster=, follow-promotion, proxy-group=, no-proxy-group, mirror-read=, free-space-ratio=, metrics=, passphrase-file=, encrypt-key=, token-file=, tls-ca=",
                     ));
                 }
             }
+        }
+        if self.segment_size.is_some_and(|it| it > self.buffer_size) {
+            return Err(
+                Failure::usage("the segment size is larger than the buffer size")
+                    .hint("raise --buffer-size, or lower --segment-size"),
+            );
         }
         Ok(())
     }
@@ -338,6 +381,8 @@ impl Serving {
             "--buffer-size",
             Some(format!("{}B", self.buffer_size).into()),
         );
+        let segment_size = self.segment_size.map(|bytes| format!("{bytes}B").into());
+        flag("--segment-size", segment_size);
         let io_timeout = format!("{}ms", self.io_timeout.as_millis());
         flag("--io-timeout", Some(io_timeout.into()));
         let flush_age = format!("{}ms", self.flush_age.as_millis());
@@ -360,6 +405,9 @@ impl Serving {
         let mirror_read = mirror_read.expect("no variant is skipped");
         arguments.extend(["--mirror-read".into(), mirror_read.get_name().into()]);
         for (name, value) in [
+            ("--max-readahead", format!("{}B", self.max_readahead)),
+            ("--max-uploads", self.max_uploads.to_string()),
+            ("--max-downloads", self.max_downloads.to_string()),
             ("--upload-limit", format!("{}B", self.upload_limit)),
             ("--download-limit", format!("{}B", self.download_limit)),
             (
@@ -386,6 +434,7 @@ impl Serving {
         let compact_interval = format!("{}ms", self.compact_interval.as_millis());
         arguments.extend(["--compact-interval".into(), compact_interval.into()]);
         let set = [
+            ("--cache-large-writes", self.cache_large_writes),
             ("--no-bgjob", self.no_bgjob),
             ("--no-proxy-group", self.no_proxy_group),
             ("--follow-promotion", self.follow_promotion),
@@ -414,6 +463,11 @@ impl Serving {
         config.cache_size = self.cache_size;
         config.free_space_ratio = self.free_space_ratio;
         config.buffer_size = self.buffer_size;
+        config.max_readahead = self.max_readahead;
+        config.max_uploads = self.max_uploads;
+        config.max_downloads = self.max_downloads;
+        config.segment_size = self.segment_size;
+        config.cache_large_writes = self.cache_large_writes;
         config.io_timeout = self.io_timeout;
         config.flush_age = self.flush_age;
         config.atime = self.atime.into();
@@ -456,6 +510,17 @@ impl Serving {
             false => home("XDG_CACHE_HOME", ".cache").join("heliofs/blocks"),
         }]
     }
+}
+
+fn parse_connections(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|n| CONNECTIONS.contains(n));
+    let (least, most) = CONNECTIONS.into_inner();
+    count.ok_or_else(|| format!("expected a number from {least} to {most}"))
+}
+
+fn parse_segment_size(text: &str) -> Result<u64, String> {
+    let bytes = Some(units::parse_large_size(text)?).filter(|it| SEGMENT_BYTES.contains(it));
+    bytes.ok_or_else(|| "expected a size from 64K to 64M".to_owned())
 }
 
 fn parse_io_timeout(text: &str) -> Result<Duration, String> {
@@ -588,6 +653,28 @@ mod tests {
     }
 
     #[test]
+    fn transfer_options_reach_the_client_of_a_background_mount() {
+        #[derive(clap::Parser)]
+        struct Alone {
+            #[command(flatten)]
+            serving: Serving,
+        }
+        let mut taken = serving(
+            "max-readahead=0,max-uploads=3,max-downloads=5,segment-size=16M,cache-large-writes",
+        );
+        taken.take_options(&mut Access::default()).unwrap();
+        let arguments = ["heliofs".into()].into_iter().chain(taken.to_arguments());
+        let parsed = <Alone as clap::Parser>::parse_from(arguments).serving;
+        let config = parsed.setup().config;
+        assert_eq!((config.max_uploads, config.max_downloads), (3, 5));
+        assert_eq!(
+            (config.max_readahead, config.segment_size),
+            (0, Some(16 << 20))
+        );
+        assert!(config.cache_large_writes);
+    }
+
+    #[test]
     fn a_windows_line_end_is_no_part_of_the_last_option() {
         let mut access = Access::default();
         let mut taken = serving("token-file=/t,ro\r");
@@ -631,6 +718,11 @@ mod tests {
             "cache-size=much",
             "io-timeout=10ms",
             "threads=x",
+            "max-readahead=64",
+            "max-uploads=0",
+            "max-downloads=2000",
+            "segment-size=1K",
+            "segment-size=16M,buffer-size=8M",
             "proxy-group=a",
             "colour=red",
         ] {

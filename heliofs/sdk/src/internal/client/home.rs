@@ -94,6 +94,9 @@ impl Opened {
                 (store, Some(news))
             }
         };
+        if config.cache_large_writes {
+            store.cache_large_writes();
+        }
         let probe = home
             .probes_bucket
             .then(|| health::open_probe(storage, prefix));
