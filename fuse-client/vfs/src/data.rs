@@ -26,8 +26,9 @@ use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 use crate::staging::Staging;
 
-/// Full segments built and uploaded at once; more wait with their bytes where they are.
-const UPLOADS_MAX: usize = 16;
+/// Segments that are encoded or loaded from staging take memory beside the write buffer. So many
+/// may be uploaded at once, or as many as a quarter of the buffer's size has room for.
+const COPIED_UPLOADS: u64 = 16;
 
 /// Files in [`Data::dropped`], which each open looks through. They are needed until the leader has heard that they are closed.
 const DROPPED_MAX: usize = 4096;
@@ -73,6 +74,10 @@ impl Data {
         if let Some(staging) = &staging {
             outbox.cx.session().act_as(staging.mount());
         }
+        let spare_bytes = outbox.cx.coherence.budget.bytes_max() / 4;
+        let copies = (spare_bytes / outbox.cx.options.segment_bytes.max(1)).max(COPIED_UPLOADS);
+        let is_staged = staging.as_ref().is_some_and(|staging| staging.is_active());
+        let uploads = store.uploads_at_once(is_staged, copies as usize);
         Arc::new(Self {
             cx: outbox.cx.clone(),
             outbox: outbox.clone(),
@@ -80,7 +85,7 @@ impl Data {
             segment_ids: SegmentIds::default(),
             abandoned,
             packer: Packer::default(),
-            upload_turns: tokio::sync::Semaphore::new(UPLOADS_MAX),
+            upload_turns: tokio::sync::Semaphore::new(uploads),
             backlog: Backlog::default(),
             appends: Appends::default(),
             is_encrypted: outbox.cx.session().storage().encryption.is_some(),

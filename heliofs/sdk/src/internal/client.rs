@@ -244,7 +244,8 @@ fn fs_options(
         read_only,
         follow_promotion,
         atime: config.atime,
-        segment_bytes: storage.segment_bytes,
+        segment_bytes: config.segment_size.unwrap_or(storage.segment_bytes),
+        read_ahead_bytes_max: config.max_readahead,
         delete_segments: config.background_jobs && !welcome.read_only,
         // At a mirror nothing is to be compacted, until it is promoted.
         compaction: (config.background_jobs && !read_only).then(|| CompactionOptions {
@@ -275,7 +276,11 @@ impl Config {
             attempt_timeout: StoreOptions::default()
                 .attempt_timeout
                 .min(self.io_timeout / 3),
+            uploads_max: self.max_uploads,
+            downloads_max: self.max_downloads,
             memory_cache_bytes: self.buffer_size,
+            // The rest is for the pages that are used again, and for the disk cache's queue.
+            prefetch_bytes_max: self.buffer_size / 3 * 2,
             disk_cache: self.disk_cache().split_first().map(|(first, others)| {
                 let own = |directory: &PathBuf| directory.join(&storage.uuid);
                 DiskCacheOptions {

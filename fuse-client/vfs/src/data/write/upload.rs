@@ -129,7 +129,13 @@ impl Data {
         let mut record = segment.record();
         record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
         let (store, bytes) = (self.store(), (record.data_bytes, record.length));
-        let stored = self.measured(bytes, store.put_or_hand_over(segment)).await;
+        let put = match &frames[..] {
+            [bulk] if bulk.length >= self.cx.options.segment_bytes => {
+                store.put_for_file(segment, bulk.offset)
+            }
+            _ => store.put_for_file(segment, 0),
+        };
+        let stored = self.measured(bytes, put).await;
         record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.
             tracing::debug!(segment = id.0, %error, "upload failed");
