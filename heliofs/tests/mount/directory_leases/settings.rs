@@ -214,7 +214,9 @@ fn operations_are_deferred_with_all_settings_together_and_through_a_promotion() 
             s3.keys(command)
         })
         .success();
-    assert_deferred(&source, VOLUME, &source.mount(VOLUME).join("fenced"));
+    let whole = source.mount(VOLUME);
+    assert_deferred(&source, VOLUME, &whole.join("fenced"));
+    whole.unmount();
 
     let scope = [VOLUME, "--directory", "/home"];
     let tenant = token(&source, "tenant", &scope);
@@ -245,9 +247,14 @@ fn operations_are_deferred_with_all_settings_together_and_through_a_promotion() 
     let created = std::thread::scope(|scope| {
         let creating = scope.spawn(|| {
             let wanted = (0..).take_while(|_| !is_promoted.load(Ordering::Relaxed));
-            wanted
-                .map(|n: u32| File::create(busy.join(n.to_string())).unwrap())
-                .count()
+            // The session of a directory token ends with the promotion, so the outcome of a create
+            // that is in flight then is unknown.
+            let is_acknowledged = |name: &String| match File::create(busy.join(name)) {
+                Err(error) if error.raw_os_error() == Some(nix::libc::EIO) => false,
+                created => created.map(|_| true).unwrap(),
+            };
+            let all = wanted.map(|n: u32| n.to_string());
+            all.filter(is_acknowledged).collect::<Vec<_>>()
         });
         let promoted = mirror.run(&["mirror", "promote", &mirror.volume_url(VOLUME)]);
         is_promoted.store(true, Ordering::Relaxed);
@@ -255,9 +262,8 @@ fn operations_are_deferred_with_all_settings_together_and_through_a_promotion() 
         creating.join().unwrap()
     });
     sync_directory(&busy);
-    assert_eq!(
-        names(&mirror.mount(VOLUME).join("home/busy")).len(),
-        created
-    );
+    let found = names(&mirror.mount(VOLUME).join("home/busy"));
+    let is_found = |name| found.binary_search(name).is_ok();
+    assert!(!created.is_empty() && created.iter().all(is_found));
     assert_deferred(&mirror, VOLUME, &mount.join("after"));
 }
