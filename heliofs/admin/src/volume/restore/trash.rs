@@ -83,7 +83,17 @@ pub(super) async fn read(session: &Session) -> Result<Vec<Removal>> {
             continue;
         }
         let (mut removals, mut notes) = (Vec::new(), Vec::new());
-        for entry in entries(session, hour.ino).await? {
+        for mut entry in entries(session, hour.ino).await? {
+            // A listing omits the attributes of a directory until the end of its delegation is
+            // logged, and only they tell whether it was removed with its contents.
+            if entry.kind() == FileKind::Directory && entry.attr.is_none() {
+                entry.attr = match session.get_attr(Ino(entry.ino)).await {
+                    Ok((attr, _)) => Some(attr),
+                    // The trash has been emptied meanwhile.
+                    Err(ClientError::Verdict(FsError::Stale)) => continue,
+                    Err(error) => return Err(error.into()),
+                };
+            }
             if let Some(removal) = kept(&hour, &entry) {
                 removals.push(removal);
             } else if entry.kind() == FileKind::Symlink && entry.name.starts_with(NAMES) {
