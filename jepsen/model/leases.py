@@ -11,7 +11,7 @@ from state import Rules
 
 
 class Writes(NamedTuple):
-    count: int  # The number of versions that the writer makes.
+    versions: int  # How many the writer makes.
 
 
 class Site(NamedTuple):
@@ -97,12 +97,12 @@ class Leases:
         may_change = not (site.is_awaited and site.is_trusted and self.rules.leader_outwaits_leases)
         is_clear = may_change and not (site.is_recalled and site.is_trusted)
         if may_change and site.has_name and not site.is_delegated:
-            if site.version < self.writes.count:
+            if site.version < self.writes.versions:
                 yield Turn("a write commits", self.recall(site._replace(version=site.version + 1)))
             delegated = site._replace(is_delegated=True)
             yield Turn("the writer is granted the file", self.recall(delegated) if self.rules.hold_recalls else delegated)
             yield Turn("the file loses its name", self.recall(site._replace(has_name=False)))
-        if site.is_delegated and is_clear and site.version < self.writes.count:
+        if site.is_delegated and is_clear and site.version < self.writes.versions:
             yield Turn("the holder acknowledges a close", site._replace(version=site.version + 1, visible=site.version + 1))
         if site.is_delegated and may_change:
             yield Turn("the holder commits and yields", self.recall(site._replace(is_delegated=False)))
