@@ -20,6 +20,7 @@ mod local;
 pub mod nearby;
 pub mod options;
 mod prefetch;
+mod responses;
 mod scans;
 mod second;
 mod stored;

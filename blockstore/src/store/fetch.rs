@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use super::flights::{Flight, Flights, Landing, Run};
 use super::nearby::Nearby;
 use super::prefetch::Prefetcher;
+use super::responses::Responses;
 use super::scans::Scans;
 use super::second::Second;
 use super::stored::{Front, Missed, PageLength, Stored};
@@ -45,6 +46,9 @@ const DECODE_INLINE_MAX: usize = 4;
 /// Pages that a reader takes from the page cache on its own thread. The kernel's largest request
 /// has 17, and takes well under a millisecond.
 const DIRECT_PAGES_MAX: usize = 32;
+
+/// Downloads of this many pages are not copied into the memory tier if there is a disk tier.
+const LARGE_RUN_PAGES: usize = 8;
 
 /// Enough for as many readers that each work through a page.
 const READ_LATELY_MAX: NonZeroUsize = NonZeroUsize::new(256).expect("the number is not 0");
@@ -91,6 +95,7 @@ pub(super) struct Shared {
     pub(super) disk: Option<Arc<Disks>>,
     pub(super) flights: Arc<Flights>,
     pub(super) prefetcher: Arc<Prefetcher>,
+    pub(super) responses: Responses,
     pub(super) scans: Scans,
     pub(super) tables: Mutex<LruCache<SegmentId, Arc<Vec<FrameEntry>>>>,
     /// Of frames with more than one stored page, in volumes with a codec.
@@ -127,6 +132,7 @@ impl Shared {
             disk: disk.map(Arc::new),
             flights: Arc::default(),
             prefetcher: Arc::new(Prefetcher::new(options)),
+            responses: Responses::new(options.memory_cache_bytes),
             scans: Scans::new(),
             tables: Mutex::new(LruCache::new(
                 NonZeroUsize::new(TABLES_MAX).expect("a constant above 0"),
@@ -275,7 +281,7 @@ impl Shared {
             let task = Arc::clone(this);
             // A task of its own: a reader that goes away leaves the others their pages.
             this.runtime.spawn(async move {
-                let fetched = task.fetch(segment, frame, run, reuse).await;
+                let fetched = task.fetch_within_budget(segment, frame, run, reuse).await;
                 landing.land(fetched);
             });
         }
@@ -290,6 +296,42 @@ impl Shared {
             attempts: 0,
             detail: "the fetch was cancelled because the mount is shutting down".to_owned(),
         }
+    }
+
+    /// Fetches pages for a reader, once there is memory for the response.
+    async fn fetch_within_budget(
+        self: &Arc<Self>,
+        segment: SegmentId,
+        frame: FrameNumber,
+        wanted: Range<u32>,
+        reuse: Reuse,
+    ) -> Run {
+        // Cached data must stay readable while downloads wait for a bucket that is down.
+        let is_cached = |disk: &Arc<Disks>| disk.may_have(segment, frame, wanted.clone());
+        if self.disk.as_ref().is_some_and(is_cached) {
+            return self.fetch(segment, frame, wanted, reuse).await;
+        }
+        let key = self.bucket.key(&segment.object_name());
+        let bytes = (wanted.len() * PAGE_BYTES) as u64;
+        let share = match self.responses.take(&self.bucket, &key, bytes).await {
+            Ok(share) => share,
+            Err(error) => return Run::failed(&wanted, error),
+        };
+        self.share_memory();
+        // As with read-ahead, a second read finds a large run on disk, and then keeps it in memory.
+        let is_left_to_disk = wanted.len() >= LARGE_RUN_PAGES && self.caches_on_disk(segment);
+        let run = match is_left_to_disk {
+            true => self.fetch(segment, frame, wanted.clone(), Reuse::Unlikely),
+            false => self.fetch(segment, frame, wanted.clone(), reuse),
+        };
+        let run = run.await;
+        // The next read in order may begin in the last page.
+        if let (true, Reuse::Likely, Some(Ok(last))) = (is_left_to_disk, reuse, run.pages.last()) {
+            self.remember(segment, frame, wanted.end - 1, last.clone(), true);
+        }
+        drop(share);
+        self.share_memory();
+        run
     }
 
     /// Fetches pages of data that are neither in memory nor under way.

@@ -22,6 +22,13 @@ pub(super) struct Run {
 }
 
 impl Run {
+    pub(super) fn failed(pages: &Range<u32>, error: StoreError) -> Self {
+        Self {
+            first: pages.start,
+            pages: vec![Err(error); pages.len()],
+        }
+    }
+
     pub(super) fn page(&self, page: u32) -> Option<Result<Bytes, StoreError>> {
         self.pages
             .get(page.checked_sub(self.first)? as usize)

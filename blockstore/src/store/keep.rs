@@ -244,14 +244,15 @@ impl Shared {
         self.share_memory();
     }
 
-    /// Shrinks the memory tier by what read-ahead and the disk tier's queue take now.
+    /// Shrinks the memory tier by what downloads, read-ahead and the disk tier's queue take now.
     pub(super) fn share_memory(&self) {
         let Some(memory) = &self.memory else { return };
         memory.lend(|| {
             let queued = self.disk.as_ref().map_or(0, |disk| disk.pending_bytes());
             // Whatever the options allow them, the memory tier keeps a twelfth.
             let all = memory.bytes_max();
-            self.prefetcher.bytes().min(all / 3 * 2) + queued.min(all / 4)
+            let fetched = self.prefetcher.bytes() + self.responses.bytes();
+            (fetched + queued).min(all - all / 12)
         });
     }
 

@@ -26,7 +26,7 @@ pub struct StoreOptions {
     /// Whether segments that this store has put go into the caches: their writer often reads them back.
     pub cache_uploads: bool,
     /// Bytes of read-ahead that may be in flight or unread; what exceeds it is not fetched ahead.
-    /// The memory tier shrinks by as much as is in use, up to two thirds of its size.
+    /// The memory tier shrinks by as much as is in use, down to a twelfth of its size.
     pub prefetch_bytes_max: u64,
     /// Bytes per second to the bucket; 0: no limit.
     pub upload_bytes_per_second: u64,

@@ -144,13 +144,19 @@ impl Prefetcher {
         }
     }
 
-    /// Reserves memory and link capacity for `pages`, which are part of `at`.
-    fn reserve(self: &Arc<Self>, at: &FrameRange, pages: Range<u32>) -> Option<Reservation> {
+    /// Reserves memory and link capacity for `pages`, which are part of `at`. Reads that wait come
+    /// first, and have `demanded` bytes of the budget.
+    fn reserve(
+        self: &Arc<Self>,
+        at: &FrameRange,
+        pages: Range<u32>,
+        demanded: u64,
+    ) -> Option<Reservation> {
         let (first, bytes) = (key_of(at, pages.start), (pages.len() * PAGE_BYTES) as u64);
         let mut state = self.state.lock();
         // A run that is just being released may still have some of the pages.
         let is_taken = state.overlapping(at, pages.clone()).next().is_some();
-        if is_taken || state.bytes + bytes > self.bytes_max {
+        if is_taken || state.bytes + demanded + bytes > self.bytes_max {
             return None;
         }
         let alongside = Some(state.allowance.begin(bytes)?);
@@ -319,7 +325,10 @@ impl Shared {
         let absent = |page: &u32| !table.contains_key(&key_of(at, *page));
         for pages in super::fetch::runs_of(missing.into_iter().filter(absent)) {
             let bytes = (pages.len() * PAGE_BYTES) as u64;
-            let Some(reservation) = self.prefetcher.reserve(at, pages.clone()) else {
+            let Some(reservation) =
+                self.prefetcher
+                    .reserve(at, pages.clone(), self.responses.bytes())
+            else {
                 metrics.prefetch_skipped_bytes.inc_by(bytes);
                 is_admitted = false;
                 continue;
@@ -361,10 +370,7 @@ impl Shared {
                 self.fetch(segment, frame, pages.clone(), Reuse::Unlikely)
                     .await
             }
-            Err(error) => Run {
-                first: pages.start,
-                pages: vec![Err(error); pages.len()],
-            },
+            Err(error) => Run::failed(&pages, error),
         };
         let error = run.pages.iter().find_map(|page| page.clone().err());
         reservation.arrived((error.is_none() && !is_local).then(|| begun.elapsed()));

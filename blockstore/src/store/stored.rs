@@ -226,6 +226,9 @@ impl Shared {
             // What would come along could not be kept, or is fetched by the readers of this frame.
             _ => own.clone(),
         };
+        // Neighbouring files come along only if there is memory for them.
+        let along = self.responses.try_take(reach.end - own.end);
+        let reach = if along.is_some() { reach } else { own.clone() };
         // Bad bytes of the own bucket, if there is another one to get good ones from.
         let mut bad_copy = false;
         for attempt in 0..self.attempts() {

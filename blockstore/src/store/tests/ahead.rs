@@ -186,6 +186,23 @@ async fn sixty_four_readers_stay_within_the_memory_budget() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_responses_to_many_large_reads_stay_within_the_memory_budget() {
+    let (file, memory) = (File::new(128 * MIB, 4 * MIB).await, 48 * MIB);
+    let (store, peak) = (file.store(LINKS[1], memory), AtomicU64::new(0));
+    let (file, store, peak) = (&file, &store, &peak);
+    let reader = |n: u64| async move {
+        let at = file.locate(n * MIB..(n + 1) * MIB)[0];
+        let read = store.read(at).await.unwrap();
+        assert!(read == file.data[at.offset as usize..][..MIB as usize]);
+        let cached = store.metrics().memory_bytes.get() as u64;
+        peak.fetch_max(cached + file.rig.failing.live_bytes(), Ordering::Relaxed);
+    };
+    join_all((0..128).map(reader)).await;
+    let peak = peak.load(Ordering::Relaxed);
+    assert!((memory / 2..=memory).contains(&peak), "{peak}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn read_ahead_that_nobody_reads_frees_its_budget_and_stays_cached() {
     let file = File::new(16 * MIB, 4 * MIB).await;
     let store = file.store(LINKS[1], 18 * MIB);

@@ -278,7 +278,8 @@ impl Config {
                 .min(self.io_timeout / 3),
             uploads_max: self.max_uploads,
             downloads_max: self.max_downloads,
-            memory_cache_bytes: self.buffer_size,
+            // The last quarter is for receive buffers, and for what the allocator has yet to release.
+            memory_cache_bytes: self.buffer_size / 4 * 3,
             // The rest is for the pages that are used again, and for the disk cache's queue.
             prefetch_bytes_max: self.buffer_size / 3 * 2,
             disk_cache: self.disk_cache().split_first().map(|(first, others)| {
