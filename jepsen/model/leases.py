@@ -25,6 +25,7 @@ class Site(NamedTuple):
     is_recalled: bool = False
     is_registered: bool = False
     is_awaited: bool = False  # A new leader has not heard from A.
+    former: int | None = None  # The version that a deposed leader, which A still talks to, would respond with.
     # The two directions of A's stream. A number is a response with that version and a lease.
     to_mount: tuple[int | str, ...] = ()
     to_leader: tuple[str, ...] = ()
@@ -69,6 +70,9 @@ class Leases:
         if site.cached is not None and site.is_trusted and not site.is_open:
             broken = "the open misses a change" if site.cached < site.visible else ""
             yield Turn("A opens the file under its lease", site._replace(is_open=True), broken)
+        if site.former is not None and (site.is_trusted or not self.rules.quorum_after_lease):
+            broken = "the read misses a change" if site.former < site.visible else ""
+            yield Turn("the deposed leader responds to A without a quorum", site._replace(former=None), broken)
         if site.is_open:
             to_leader = tuple(message for message in site.to_leader if message != "open")
             yield Turn("A closes the file", site._replace(is_open=False, is_registered=False, to_leader=to_leader))
@@ -126,6 +130,8 @@ class Leases:
         else:
             resumed = site._replace(is_connected=True, is_trusted=False, is_awaited=False, is_registered=site.is_open)
             cached = None if self.rules.return_drops else site.cached
-            yield Turn("A resumes", resumed._replace(is_leased=False, is_recalled=False, cached=cached))
+            yield Turn("A resumes", resumed._replace(is_leased=False, is_recalled=False, cached=cached, former=None))
         forgetful = lost._replace(is_leased=False, is_recalled=False, is_registered=False, is_awaited=True)
-        yield Turn("a new leader begins", forgetful)
+        # A read of a delegated file waits for the holder, and then needs a quorum.
+        former = site.version if site.is_connected and not site.is_delegated else site.former
+        yield Turn("a new leader begins", forgetful._replace(former=former))

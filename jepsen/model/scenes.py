@@ -169,6 +169,7 @@ VARIANTS = {
     "lease-beside-hold": Variant("leases", "misses a change", Rules(hold_recalls=False)),
     "lease-under-hold": Variant("leases", "misses a change", Rules(reads_wait=False)),
     "lease-forgotten": Variant("leases", "misses a change", Rules(leader_outwaits_leases=False)),
+    "read-without-quorum": Variant("leases", "misses a change", Rules(quorum_after_lease=False)),
     "lease-stays": Variant("leases", "misses a change", Rules(return_drops=False)),
     "early-pong": Variant("leases", "misses a change", Rules(pong_follows_recall=False)),
     "unreported-open": Variant("leases", "is gone", Rules(return_reports_opens=False)),

@@ -57,6 +57,7 @@ class Rules:
     witness_waits: bool = True  # Until then, nobody is shown the change either.
     hold_recalls: bool = True  # The grant of a delegation recalls leases like a change.
     leader_outwaits_leases: bool = True  # A new leader changes nothing while a lease of its predecessor may be in use.
+    quorum_after_lease: bool = True  # A read needs a quorum round unless the mount sent it within its session lease.
     pong_follows_recall: bool = True  # A pong does not overtake a recall.
     return_reports_opens: bool = True  # A mount reports an open file before it returns the lease.
     expired_lease_is_open: bool = True  # A file whose lease has not been returned counts as open.

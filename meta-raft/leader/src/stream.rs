@@ -179,6 +179,7 @@ impl SessionStream {
             let wishes = Wishes {
                 accepts_unflushed: accepting.contains(&request.id),
                 wants_read_lease: leasing.contains(&request.id),
+                within_lease: frame.within_lease,
             };
             backlog.push_back((request, wishes));
         }

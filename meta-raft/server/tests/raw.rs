@@ -244,6 +244,8 @@ pub struct Raw {
     unanswered: BTreeMap<u64, u64>,
     arrived: HashMap<u64, v1::Response>,
     pub invalidations: Vec<v1::Invalidation>,
+    /// What its requests say about the session's lease.
+    pub within_lease: bool,
     pongs: Vec<u64>,
     recalls: Vec<v1::WriteLease>,
     ended: bool,
@@ -267,6 +269,7 @@ impl Raw {
             unanswered: Default::default(),
             arrived: HashMap::new(),
             invalidations: Vec::new(),
+            within_lease: false,
             pongs: Vec::new(),
             recalls: Vec::new(),
             ended: false,
@@ -313,6 +316,7 @@ impl Raw {
     pub async fn send_request(&mut self, request: v1::Request) {
         let frame = v1::ClientFrame {
             requests: vec![request],
+            within_lease: self.within_lease,
             ..Default::default()
         };
         self.sender.send(frame).await.unwrap();

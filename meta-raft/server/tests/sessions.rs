@@ -612,6 +612,38 @@ async fn hostile_requests_are_refused_one_by_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_reads_that_a_valid_lease_covers_skip_the_quorum_round() {
+    let cluster = Cluster::start().await;
+    let rounds = || {
+        let text = cluster.shown().text().unwrap();
+        let count = "heliofs_meta_read_index_seconds_count ";
+        let line = text.lines().find_map(|line| line.strip_prefix(count));
+        line.unwrap().parse::<u64>().unwrap()
+    };
+    let attr = Body::GetAttr(v1::GetAttr { ino: 1 });
+    let xattrs = Body::ListXattr(v1::ListXattr { ino: 1 });
+    for (confirms_names, within_lease, read, skips) in [
+        (true, true, &attr, true),
+        (true, false, &attr, false),
+        (false, true, &attr, false),
+        (true, true, &xattrs, false),
+    ] {
+        let hello = |hello: &mut v1::Hello| hello.confirms_names = confirms_names;
+        let mut raw = cluster.attach_as(hello).await;
+        raw.within_lease = within_lease;
+        let before = rounds();
+        for _ in 0..100 {
+            assert_eq!(raw.read(read.clone()).await.error(), FsError::None);
+        }
+        // The node runs a few rounds of its own.
+        let run = rounds() - before;
+        assert_eq!(run < 100, skips, "{run} for {read:?}, {within_lease}");
+        raw.bye().await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_ping_is_answered_and_a_bye_ends_the_session() {
     let cluster = Cluster::start().await;
     let mut raw = cluster.attach().await;

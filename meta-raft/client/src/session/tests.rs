@@ -569,6 +569,33 @@ async fn a_lease_is_over_when_the_machine_has_slept() {
     assert_eq!(events.recv().await, Some(Event::LeaseLost));
 }
 
+#[tokio::test]
+async fn a_frame_says_whether_the_lease_was_valid_when_it_was_filled() {
+    let mut fake = fake().await;
+    let session = attach(&[&fake], options()).await;
+    let mut line = fake.line().await;
+    assert!(!line.frame().await.unwrap().within_lease);
+    while !line.frame().await.unwrap().within_lease {}
+    // Without pongs the lease ends.
+    while session.lease_valid() {
+        line.frames.message().await.unwrap().unwrap();
+    }
+    let read = session.get_attr(Ino(1));
+    let sent = async {
+        loop {
+            let frame = line.frames.message().await.unwrap().unwrap();
+            let is_read = |it: &v1::Request| matches!(it.body, Some(Body::GetAttr(_)));
+            if frame.requests.iter().any(is_read) {
+                return frame;
+            }
+        }
+    };
+    tokio::select! {
+        frame = sent => assert!(!frame.within_lease),
+        read = read => panic!("{read:?}"),
+    }
+}
+
 /// A new leader takes a hello for the word that nothing is cached any more.
 #[tokio::test]
 async fn a_broken_stream_ends_the_lease_before_the_next_hello() {

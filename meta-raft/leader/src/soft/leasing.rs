@@ -38,6 +38,12 @@ fn recaller<'a>(
 }
 
 impl Soft {
+    /// Whether the next leader would wait for the session's lease. That of a mirror does not.
+    pub(crate) fn honors_lease(&self, session: u64) -> bool {
+        let known = self.sessions.get(&session);
+        !self.mirror && known.is_some_and(|it| it.name_lifetime.is_some())
+    }
+
     /// Leases `ino` with a response that was read at `position`, unless that may be outdated.
     pub(super) fn grant_read_lease(
         &mut self,

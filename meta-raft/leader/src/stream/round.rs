@@ -51,6 +51,15 @@ impl Round {
         });
     }
 
+    /// Whether the client's own lease proves that this leader is current enough for all of it. A
+    /// later leader shows no change before that lease is over, just as for cached responses.
+    fn is_within_lease(&self) -> bool {
+        let is_covered = |read: &Read| read.wishes.within_lease && may_be_leased(&read.body);
+        // A read that has waited for a delegation may depend on its revocation.
+        let only_reads = self.ping == 0 && self.confirmed.is_empty() && self.attempt == 0;
+        only_reads && self.reads.iter().all(is_covered)
+    }
+
     /// Gives each waiting read a round of its own. One may wait for a whole bucket outage, and
     /// must not delay the others that happened to share its frame.
     pub(super) fn split(
@@ -84,6 +93,7 @@ pub(super) struct Read {
 pub(super) struct Wishes {
     pub accepts_unflushed: bool,
     pub wants_read_lease: bool,
+    pub within_lease: bool,
 }
 
 impl SessionStream {
@@ -129,6 +139,7 @@ impl SessionStream {
             // Until then somebody may trust what an earlier leader told it, or have its leases.
             volume.caches_known().await;
         }
+        let needs_quorum = !round.is_within_lease() || !volume.soft().honors_lease(session);
         let mut reads = std::mem::take(&mut round.reads);
         let wanted = round
             .wanted
@@ -137,7 +148,7 @@ impl SessionStream {
             wanted.add(ALL_HOLDS);
         }
         // A command that was committed confirms the leader, too.
-        if !self.grant(&mut reads).await? {
+        if !self.grant(&mut reads).await? && needs_quorum {
             leader.node.linearizable().await?;
         }
         let (mut waits, mut delayed) = (Vec::new(), Vec::new());
