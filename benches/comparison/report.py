@@ -142,7 +142,7 @@ def provenance(results: Results) -> str:
     bucket = f"{it.get_ms:g} {it.put_ms:g} {it.mb_per_second:g}"
     lines = [
         f"- Machine: {machine()}.",
-        f'- Settings: `TRASH_DAYS={it.trash_days} BUCKET="{bucket}"`.',
+        f'- Settings: `TRASH_DAYS={it.trash_days} BUCKET="{bucket}" NODES={it.nodes}`.',
     ]
     for system in present(results, NAMES):
         for is_saved in (False, True):

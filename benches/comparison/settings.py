@@ -18,6 +18,7 @@ Groups: large, dataset, tree, names and far run by default. memory and scale run
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
+NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
 SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, and the limits null, bucket, local.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
@@ -43,6 +44,7 @@ SYSTEMS = {
     "local": ("tree", "names", "far"),
 }
 BUILDS = ("heliofs", "other")
+NODES_MAX = 5
 
 PROGRAM_VARIABLES = {
     "heliofs": "HELIOFS",
@@ -64,6 +66,7 @@ class Conditions:
     mb_per_second: float
     scale_mib: int
     scale_files: int
+    nodes: int
 
 
 @dataclass(frozen=True)
@@ -109,6 +112,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             *bucket_timing(given.get("BUCKET", "25 50 90")),
             number("SCALE_MIB", 256, 1),
             number("SCALE_FILES", 4000, 1),
+            number("NODES", 3, 1),
         ),
         programs={
             system: program(variable, given[variable])
@@ -121,6 +125,8 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
         cache=path("HELIOFS_CACHE") or user_cache / "heliofs",
         target=REPOSITORY / given.get("CARGO_TARGET_DIR", "target"),
     )
+    if settings.conditions.nodes > NODES_MAX:
+        raise Failure(f"NODES must be at most {NODES_MAX}")
     if "other" in settings.systems and "other" not in settings.programs:
         raise Failure("the system other needs OTHER=PROGRAM")
     if not any(map(settings.systems_for, settings.groups)):

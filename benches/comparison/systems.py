@@ -12,13 +12,13 @@ from typing import TypeVar
 
 from .content import MIB, verify, verify_piece
 from .processes import Servers, cpu_seconds, run
-from .settings import Conditions
+from .settings import NODES_MAX, Conditions
 
 T = TypeVar("T")
 
 # Each trial has its own network namespace, so these ports are always free.
 BUCKET_PORT = 24000
-NODE_PORTS = {1: 24001, 2: 24002, 3: 24003}
+NODE_PORTS = {node: 24010 + node for node in range(1, NODES_MAX + 1)}
 META_PORT = 24004
 RELAY_PORT = 24005
 
@@ -131,11 +131,12 @@ class Heliofs(Distributed):
             self.url = f"helio://127.0.0.1:{RELAY_PORT}"
             self.start_node(1, META_PORT, "--init", "--advertise", f"127.0.0.1:{RELAY_PORT}")
         else:
-            self.url = "helio://" + ",".join(f"127.0.0.1:{port}" for port in NODE_PORTS.values())
-            for node, port in NODE_PORTS.items():
-                self.start_node(node, port, *(["--init"] if node == 1 else []))
-            self.add_node(2)
-            self.add_node(3)
+            nodes = range(1, self.conditions.nodes + 1)
+            self.url = "helio://" + ",".join(f"127.0.0.1:{NODE_PORTS[node]}" for node in nodes)
+            for node in nodes:
+                self.start_node(node, NODE_PORTS[node], *(["--init"] if node == 1 else []))
+            for node in nodes[1:]:
+                self.add_node(node)
         self.servers.retry(lambda: run(self.program, "format", self.url, "vol", *flags))
 
     def start_node(self, node: int, port: int, *flags: str) -> None:
