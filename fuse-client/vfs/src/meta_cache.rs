@@ -9,9 +9,10 @@
 //!
 //! Delegated directories are pinned here: see the module `pinned`.
 
+mod bare;
 pub(crate) mod pinned;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -82,6 +83,8 @@ struct Dir {
     /// The cookie to prefetch after; `None`: everything was prefetched, or one is under way.
     prefetch_after: Option<u64>,
     prefetch_begun: bool,
+    /// The values of [`Dentry::bare_page`] whose attributes nobody has asked for yet.
+    bare_pages: HashSet<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +94,8 @@ struct Dentry {
     at: Position,
     /// False: changed at `at`, not known how.
     valid: bool,
+    /// If it was listed without attributes, the first cookie of its page, and otherwise 0.
+    bare_page: u64,
 }
 
 struct Shard {
@@ -271,7 +276,12 @@ impl MetaCache {
     /// counts more than an invalidation.
     fn put_dentry(&self, dir: &mut Dir, name: &Bytes, ino: Option<u64>, at: Position) {
         let (valid, ino) = (ino.is_some(), ino.unwrap_or(0));
-        let dentry = Dentry { ino, at, valid };
+        let dentry = Dentry {
+            ino,
+            at,
+            valid,
+            bare_page: 0,
+        };
         match dir.entries.get_mut(name) {
             Some(known) if known.at < at || known.at == at && valid => *known = dentry,
             Some(_) => {}

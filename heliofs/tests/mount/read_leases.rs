@@ -143,7 +143,7 @@ fn a_mirror_grants_leases_and_recalls_them_when_it_replays_a_change() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_long_listing_fetches_its_attributes_in_pages() {
-    const ENTRIES: usize = 700;
+    const ENTRIES: usize = 1000;
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
     cluster.format_file("vol", &[]);
     let writer = cluster.mount("vol");
@@ -151,18 +151,43 @@ fn a_long_listing_fetches_its_attributes_in_pages() {
     for file in 0..ENTRIES {
         File::create(writer.join(format!("d/{file}"))).unwrap();
     }
-    writer.unmount();
 
     let monitor = Monitor::on_free_port();
     let reader = Mount::of(&cluster, "vol", &monitor.flags());
+    // A directory that has changed under a read lease gets no other for a while.
+    assert_eq!(names(&reader.join("d")).len(), ENTRIES);
+    File::create(writer.join("d/new")).unwrap();
     // Like `find`, which reads all names before it looks at one.
     let listed = names(&reader.join("d"));
-    assert_eq!(listed.len(), ENTRIES);
+    assert_eq!(listed.len(), ENTRIES + 1);
     for name in listed {
         assert!(fs::metadata(reader.join("d").join(name)).unwrap().is_file());
     }
     let misses = monitor.value("heliofs_fuse_cache_misses_total").unwrap();
     assert!(misses < 100.0, "{misses} round trips");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_tree_that_another_mount_has_just_written_is_listed_ahead() {
+    const DIRECTORIES: usize = 40;
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let (writer, monitor) = (cluster.mount("vol"), Monitor::on_free_port());
+    let reader = Mount::of(&cluster, "vol", &monitor.flags());
+    for directory in 0..DIRECTORIES {
+        fs::create_dir_all(writer.join(format!("tree/{directory}"))).unwrap();
+        File::create(writer.join(format!("tree/{directory}/file"))).unwrap();
+    }
+
+    let directories: Vec<_> = fs::read_dir(reader.join("tree")).unwrap().collect();
+    let hits = || monitor.value("heliofs_fuse_cache_hits_total").unwrap();
+    let before = hits();
+    for directory in directories {
+        assert_eq!(names(&directory.unwrap().path()).len(), 1);
+    }
+    let ahead = hits() - before;
+    assert!(ahead > DIRECTORIES as f64 / 2.0, "{ahead} listed ahead");
 }
 
 #[test]

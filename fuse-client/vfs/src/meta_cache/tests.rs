@@ -212,3 +212,22 @@ fn a_pinned_directory_follows_deferred_operations_and_ignores_replies() {
     cache.listed(now, 2, listing);
     assert!(matches!(cache.lookup(2, b"new"), Found::Unknown { .. }));
 }
+
+#[test]
+fn the_attributes_of_each_page_of_bare_names_are_asked_for_once() {
+    let (cache, now) = cache();
+    let entry = |cookie: u64| v1::DirEntry {
+        name: name(&cookie.to_string()),
+        ino: cookie,
+        cookie,
+        ..Default::default()
+    };
+    let entries: Vec<_> = (10..1100).map(entry).collect();
+    for entry in &entries {
+        cache.put_name(now, 1, &entry.name, entry.ino, at(1));
+    }
+    cache.listed_bare(1, &entries);
+    let asked = ["600", "522", "521", "10", "1099", "unknown"];
+    let pages = asked.map(|name| cache.take_bare_page(1, name.as_bytes()));
+    assert_eq!(pages, [Some(521), None, Some(9), None, Some(1033), None]);
+}

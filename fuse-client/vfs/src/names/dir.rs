@@ -25,7 +25,7 @@ use crate::types::Entry;
 pub use crate::dir_handle::DirHandle;
 
 /// Entries of the first page of a listing, and of the largest: a small directory should not wait for a large page.
-pub(super) const PAGE_MIN: u32 = 128;
+pub(super) const PAGE_MIN: u32 = 256;
 const PAGE_MAX: u32 = 2048;
 
 /// Attempts to get a page that nothing has changed since it was read.
@@ -204,6 +204,9 @@ impl Names {
                 (page, at)
             }
         };
+        if !plus {
+            cache.listed_bare(handle.ino, &page.entries);
+        }
         if may_reuse {
             self.list_ahead(&page, is_walking);
         }
@@ -251,7 +254,7 @@ impl Names {
         Some((page, at))
     }
 
-    async fn ask_for_page(
+    pub(super) async fn ask_for_page(
         &self,
         ino: Ino,
         (after, entries): (u64, u32),

@@ -115,12 +115,10 @@ impl Names {
         Ok(Looked::Found(self.cx.entry(attr, at, generation)))
     }
 
-    /// The kernel asks for attributes only with the start of a listing. If a program goes on to
-    /// look at the other names, as `ls -l` does, this fetches a page of them at a time. Returns
-    /// whether it has.
+    /// Fetches a page of attributes if `name` was listed without them. Returns whether it has.
     async fn fetch_listed_attrs(&self, parent: u64, name: &[u8]) -> bool {
         let (generation, session) = (self.cx.generation(), self.cx.session());
-        let Some(after) = session.take_unseen(Ino(parent), name, PREFETCH_ENTRIES) else {
+        let Some(after) = self.cx.coherence.cache.take_bare_page(parent, name) else {
             return false;
         };
         let page = session.list_and_lease(Ino(parent), after, PREFETCH_ENTRIES, true);

@@ -24,6 +24,10 @@ const WAITING_MAX: usize = 4096;
 /// After such a pause a walk is over, and its directories may have been delegated to a writer.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// After this many correct predictions, listing ahead also recalls the delegations of the entries,
+/// as the program's own listing is about to. Shorter walks leave writers alone.
+const FOLLOWED_TO_RECALL: u32 = 3;
+
 /// Predicts which directories are listed next: depth first, in the order of the listings. Pure.
 pub(super) struct Walk {
     /// The next one is last.
@@ -31,6 +35,8 @@ pub(super) struct Walk {
     /// With the end of each one's request. Those that the program skips make room in the end.
     ahead: LruCache<u64, CancellationToken>,
     last: Option<Instant>,
+    /// Directories that were entered as predicted since the last pause.
+    followed: u32,
 }
 
 impl Default for Walk {
@@ -40,6 +46,7 @@ impl Default for Walk {
             waiting: Vec::new(),
             ahead: LruCache::new(remembered),
             last: None,
+            followed: 0,
         }
     }
 }
@@ -52,14 +59,17 @@ impl Walk {
         if last.is_some_and(|last| now > last + PAUSE_MAX) {
             self.waiting.clear();
             self.ahead.clear();
+            self.followed = 0;
         }
-        self.ahead.pop(&ino).or_else(|| {
+        let predicted = self.ahead.pop(&ino).or_else(|| {
             let at = self.waiting.iter().rposition(|it| *it == ino)?;
             self.waiting.remove(at);
             let done = CancellationToken::new();
             done.cancel();
             Some(done)
-        })
+        });
+        self.followed = self.followed.saturating_add(predicted.is_some().into());
+        predicted
     }
 
     /// The program has been given these subdirectories.
@@ -95,32 +105,44 @@ impl Names {
 
     /// Notes the subdirectories in a page that a program is given, and lists ahead if it walks.
     pub(super) fn list_ahead(self: &Arc<Self>, page: &v1::DirPage, is_walking: bool) {
-        // Listing a delegated directory would recall it.
-        let is_free = |attr: &v1::Attr| attr.kind() == FileKind::Directory && !attr.held;
+        // An entry has attributes only if no other mount has its delegation, whatever `held` says.
+        let session = self.cx.session();
+        let is_free = |attr: &v1::Attr| {
+            attr.kind() == FileKind::Directory && !session.holds_directory(Ino(attr.ino))
+        };
         let attrs = page.entries.iter().filter_map(|entry| entry.attr);
+        let directories: Vec<u64> = attrs.filter(is_free).map(|attr| attr.ino).collect();
         let mut walk = self.walk.lock();
-        walk.found(attrs.filter(is_free).map(|attr| attr.ino));
+        walk.found(directories.into_iter());
         if !is_walking {
             return;
         }
+        let recalls = walk.followed >= FOLLOWED_TO_RECALL;
         for (ino, done) in walk.next() {
             let (names, done) = (self.clone(), done.drop_guard());
             self.cx.spawn_until_stop(async move {
-                names.lease_listing(ino).await;
+                names.lease_listing(ino, recalls).await;
                 drop(done);
             });
         }
     }
 
-    async fn lease_listing(&self, ino: u64) {
+    async fn lease_listing(&self, ino: u64, recalls: bool) {
         let (generation, session) = (self.cx.generation(), self.cx.session());
         if session.list_leased(Ino(ino), 0, 1).is_some() {
             return;
         }
-        match session.list_and_lease(Ino(ino), 0, PAGE_MIN, true).await {
+        let listed = match recalls {
+            true => self.ask_for_page(Ino(ino), (0, PAGE_MIN), true).await,
+            false => {
+                let listed = session.list_and_lease(Ino(ino), 0, PAGE_MIN, true);
+                listed.await.map_err(Into::into)
+            }
+        };
+        match listed {
             Ok((page, at)) => self.cx.keep_page(generation, ino, &page, at),
             // The program meets the same error if it lists the directory.
-            Err(error) => tracing::debug!(ino, %error, "cannot list a directory ahead"),
+            Err(error) => tracing::debug!(ino, ?error, "cannot list a directory ahead"),
         }
     }
 }

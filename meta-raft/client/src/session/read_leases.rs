@@ -168,10 +168,6 @@ impl ReadLeases {
         Some((directory.page(after, entries_max)?, at))
     }
 
-    pub(super) fn take_unseen(&mut self, parent: u64, name: &[u8], entries: usize) -> Option<u64> {
-        self.directory(parent)?.0.take_unseen(name, entries)
-    }
-
     pub(super) fn is_missing(&mut self, parent: u64, name: &[u8]) -> bool {
         self.directory(parent).is_some_and(|(it, _)| it.lacks(name))
     }

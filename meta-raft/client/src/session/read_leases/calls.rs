@@ -76,15 +76,6 @@ impl Session {
         state.read_leases.page(ino.0, after, entries_max as usize)
     }
 
-    /// If `name` was listed under the read lease of `parent` but without attributes, returns the
-    /// cookie after which a page of `entries` has it. It does so once for each page.
-    pub fn take_unseen(&self, parent: Ino, name: &[u8], entries: u32) -> Option<u64> {
-        let mut state = self.under_lease()?;
-        state
-            .read_leases
-            .take_unseen(parent.0, name, entries as usize)
-    }
-
     /// Like [`Session::read_dir`], and asks for the directory's read lease.
     pub async fn list_and_lease(
         &self,

@@ -22,8 +22,6 @@ struct Entry {
     ino: u64,
     kind: i32,
     cookie: u64,
-    /// It was listed without attributes, and nobody has asked for them since.
-    is_unseen: bool,
 }
 
 #[derive(Default)]
@@ -69,7 +67,6 @@ impl Directory {
                 ino: entry.ino,
                 kind: entry.kind,
                 cookie: entry.cookie,
-                is_unseen: !ask.plus,
             });
         }
         self.is_complete |= page.end;
@@ -90,21 +87,6 @@ impl Directory {
             dir: None,
             terms: None,
         })
-    }
-
-    /// If `name` was listed without attributes, returns the cookie before the page of `entries`
-    /// that has it. That page counts as seen from now on.
-    pub(super) fn take_unseen(&mut self, name: &[u8], entries: usize) -> Option<u64> {
-        let at = *self.names.get(name)?;
-        if !self.entries[at].is_unseen {
-            return None;
-        }
-        // Aligned, so that programs which go in another order fetch nothing twice.
-        let (before, page) = self.entries.split_at_mut(at - at % entries.max(1));
-        for entry in page.iter_mut().take(entries) {
-            entry.is_unseen = false;
-        }
-        Some(before.last().map_or(0, |entry| entry.cookie))
     }
 
     pub(super) fn add_missing(&mut self, name: &[u8]) {

@@ -78,14 +78,6 @@ fn the_end_of_a_listing_does_not_complete_a_start_that_was_recalled() {
 }
 
 #[test]
-fn the_attributes_of_each_page_of_bare_names_are_asked_for_once() {
-    let mut leases = ReadLeases::default();
-    list(&mut leases, 0, &[3, 4, 5, 6, 7], true);
-    let pages = [b"6", b"5", b"4", b"7", b"8"].map(|it| leases.take_unseen(DIRECTORY, it, 2));
-    assert_eq!(pages, [Some(4), None, Some(0), Some(6), None]);
-}
-
-#[test]
 fn a_lease_goes_back_only_when_the_kernel_no_longer_denies_its_names() {
     let (mut leases, now) = (ReadLeases::default(), Instant::now());
     list(&mut leases, 0, &[3], true);
