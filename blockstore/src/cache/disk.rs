@@ -52,6 +52,8 @@ struct Inner {
     stopping: AtomicBool,
     /// Nothing could be written for lack of free space, the last time that it was tried.
     full: AtomicBool,
+    /// Whether the last write failed.
+    failing: AtomicBool,
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
     metrics: Arc<Metrics>,
@@ -109,6 +111,7 @@ impl DiskTier {
             pending_bytes: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             full: AtomicBool::new(false),
+            failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
             metrics,
             _lock: lock,
@@ -223,9 +226,9 @@ impl DiskTier {
         }
     }
 
-    /// Whether the last write was skipped because the disk is low on free space.
-    pub(super) fn is_full(&self) -> bool {
-        self.inner.full.load(Ordering::Relaxed)
+    /// Whether the last write was neither skipped for lack of free space nor failed.
+    pub(super) fn takes_writes(&self) -> bool {
+        !self.inner.full.load(Ordering::Relaxed) && !self.inner.failing.load(Ordering::Relaxed)
     }
 
     /// Bytes that wait in memory to be written.
@@ -423,7 +426,9 @@ impl Inner {
             }
         }
         self.show_full(false);
-        match disk_file::write(&self.directory, key, origin, raw) {
+        let written = disk_file::write(&self.directory, key, origin, raw);
+        self.failing.store(written.is_err(), Ordering::Relaxed);
+        match written {
             Ok(length) => {
                 let replaced = self.index.lock().add(*key, length);
                 if let Some(replaced) = replaced {

@@ -88,9 +88,9 @@ impl Disks {
         self.of(segment).parts(segment, frame, pages).is_some()
     }
 
-    /// As [`DiskTier::is_full`].
-    pub(crate) fn is_full(&self, segment: SegmentId) -> bool {
-        self.of(segment).is_full()
+    /// As [`DiskTier::takes_writes`].
+    pub(crate) fn takes_writes(&self, segment: SegmentId) -> bool {
+        self.of(segment).takes_writes()
     }
 
     /// Bytes that wait in memory to be written.

@@ -830,17 +830,7 @@ impl Bucket {
         key: &str,
         turns: &'a Semaphore,
     ) -> Result<SemaphorePermit<'a>, StoreError> {
-        self.await_turn(operation, key, turns.acquire()).await
-    }
-
-    /// Like [`Self::turn`], for any number of permits.
-    pub(crate) async fn await_turn<'a>(
-        &self,
-        operation: &'static str,
-        key: &str,
-        turn: impl Future<Output = Result<SemaphorePermit<'a>, tokio::sync::AcquireError>>,
-    ) -> Result<SemaphorePermit<'a>, StoreError> {
-        let mut turn = std::pin::pin!(turn);
+        let mut turn = std::pin::pin!(turns.acquire());
         let moved = || self.taken_bytes() + self.metrics.get_bytes.get();
         let mut before = moved();
         loop {

@@ -95,7 +95,7 @@ pub(super) struct Shared {
     pub(super) disk: Option<Arc<Disks>>,
     pub(super) flights: Arc<Flights>,
     pub(super) prefetcher: Arc<Prefetcher>,
-    pub(super) responses: Responses,
+    pub(super) responses: Arc<Responses>,
     pub(super) scans: Scans,
     pub(super) tables: Mutex<LruCache<SegmentId, Arc<Vec<FrameEntry>>>>,
     /// Of frames with more than one stored page, in volumes with a codec.
@@ -306,17 +306,13 @@ impl Shared {
         wanted: Range<u32>,
         reuse: Reuse,
     ) -> Run {
-        // Cached data must stay readable while downloads wait for a bucket that is down.
+        // Cached data does not wait for downloads.
         let is_cached = |disk: &Arc<Disks>| disk.may_have(segment, frame, wanted.clone());
         if self.disk.as_ref().is_some_and(is_cached) {
             return self.fetch(segment, frame, wanted, reuse).await;
         }
-        let key = self.bucket.key(&segment.object_name());
         let bytes = (wanted.len() * PAGE_BYTES) as u64;
-        let share = match self.responses.take(&self.bucket, &key, bytes).await {
-            Ok(share) => share,
-            Err(error) => return Run::failed(&wanted, error),
-        };
+        let share = self.responses.take(bytes).await;
         self.share_memory();
         // As with read-ahead, a second read finds a large run on disk, and then keeps it in memory.
         let is_left_to_disk = wanted.len() >= LARGE_RUN_PAGES && self.caches_on_disk(segment);
@@ -324,13 +320,12 @@ impl Shared {
             true => self.fetch(segment, frame, wanted.clone(), Reuse::Unlikely),
             false => self.fetch(segment, frame, wanted.clone(), reuse),
         };
-        let run = run.await;
+        let mut run = run.await;
         // The next read in order may begin in the last page.
         if let (true, Reuse::Likely, Some(Ok(last))) = (is_left_to_disk, reuse, run.pages.last()) {
             self.remember(segment, frame, wanted.end - 1, last.clone(), true);
         }
-        drop(share);
-        self.share_memory();
+        run.share = share;
         run
     }
 
@@ -362,6 +357,7 @@ impl Shared {
         Run {
             first: wanted.start,
             pages,
+            share: None,
         }
     }
 

@@ -11,6 +11,7 @@ use heliofs_proto::ids::SegmentId;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
+use super::responses::Share;
 use crate::cache::PageKey;
 use crate::{FrameNumber, StoreError};
 
@@ -19,6 +20,8 @@ use crate::{FrameNumber, StoreError};
 pub(super) struct Run {
     pub(super) first: u32,
     pub(super) pages: Vec<Result<Bytes, StoreError>>,
+    /// The memory of the response stays taken until every reader has its pages.
+    pub(super) share: Option<Share>,
 }
 
 impl Run {
@@ -26,6 +29,7 @@ impl Run {
         Self {
             first: pages.start,
             pages: vec![Err(error); pages.len()],
+            share: None,
         }
     }
 

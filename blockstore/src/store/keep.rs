@@ -256,11 +256,11 @@ impl Shared {
         });
     }
 
-    /// Whether there is a disk tier with free space for `segment`.
+    /// Whether there is a working disk tier with free space for `segment`.
     pub(super) fn caches_on_disk(&self, segment: SegmentId) -> bool {
         self.disk
             .as_ref()
-            .is_some_and(|disk| !disk.is_full(segment))
+            .is_some_and(|disk| disk.takes_writes(segment))
     }
 
     /// Whether there is any cache to fill.

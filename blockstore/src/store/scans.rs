@@ -25,7 +25,7 @@ const SEGMENTS_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("the number is
 const FACTOR: u64 = 4;
 
 /// Longest fetch, bytes: a segment of the usual size.
-const FETCH_BYTES_MAX: u64 = 4 << 20;
+pub(super) const FETCH_BYTES_MAX: u64 = 4 << 20;
 
 /// Fetches here and there from one segment before one takes the rest of it: at least, and when the caches do not hold that.
 const PATIENCE: u32 = 4;

@@ -218,15 +218,16 @@ impl Shared {
             frame,
             page: 0,
         };
+        // Neighbouring files come along only if there is memory for them.
+        let has_room = self.responses.has_room(super::scans::FETCH_BYTES_MAX);
         let reach = match (wanted.start, &self.memory) {
             // Read-ahead has reserved memory for its own pages only.
-            (0, Some(_)) if !self.prefetcher.begins_run(&front) => {
+            (0, Some(_)) if has_room && !self.prefetcher.begins_run(&front) => {
                 self.scans.reach(segment, own.clone())
             }
             // What would come along could not be kept, or is fetched by the readers of this frame.
             _ => own.clone(),
         };
-        // Neighbouring files come along only if there is memory for them.
         let along = self.responses.try_take(reach.end - own.end);
         let reach = if along.is_some() { reach } else { own.clone() };
         // Bad bytes of the own bucket, if there is another one to get good ones from.
