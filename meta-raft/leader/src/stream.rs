@@ -374,6 +374,7 @@ impl SessionStream {
         // Sizes count that somebody holds back, wherever they are.
         let recalled = self.volume.soft().recall_all(self.session, ALL_HOLDS);
         all_returned(recalled, &self.outbox).await?;
+        self.volume.caches_known().await;
         self.leader.node.linearizable().await?;
         let counted = summary::walk(self.leader.records(), self.volume.id, ino).await;
         self.respond(id, reads::response(counted)?);

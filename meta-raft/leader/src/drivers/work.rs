@@ -74,6 +74,8 @@ async fn step(leader: &Leader, volume: &VolumeSessions) -> Result<Step, Corrupti
 }
 
 async fn propose(leader: &Leader, volume: &VolumeSessions, op: Op) -> Step {
+    // An earlier leader may still serve reads to sessions whose lease has not run out.
+    volume.caches_known().await;
     match leader.node.propose(volume.id, op).await {
         Ok(reply) if reply.error() == FsError::None => Step::More,
         Ok(reply) => {

@@ -20,6 +20,7 @@ impl SessionStream {
         id: u64,
         ask: v1::Reclaim,
     ) -> Result<Done, Failed> {
+        self.volume.caches_known().await;
         self.leader.node.linearizable().await?;
         let records = self.leader.records();
         let response = match records.snapshot_view(|view| self.check_reclaim(view, ask)) {

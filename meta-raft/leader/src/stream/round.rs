@@ -135,7 +135,7 @@ impl SessionStream {
     pub(super) async fn round(self: Arc<Self>, mut round: Round) -> Result<Done, Failed> {
         let (leader, volume, outbox) = (&self.leader, &self.volume, &self.outbox);
         let session = self.session;
-        if round.reads.iter().any(|read| may_be_leased(&read.body)) {
+        if !round.reads.is_empty() {
             // Until then somebody may trust what an earlier leader told it, or have its leases.
             volume.caches_known().await;
         }

@@ -28,6 +28,8 @@ pub(super) async fn run(ctx: Context) {
                 Vec::new()
             });
             for (parent, name) in hours {
+                // An earlier leader may still serve reads to sessions whose lease has not run out.
+                volume.caches_known().await;
                 let began = Instant::now();
                 let shown = String::from_utf8_lossy(&name).into_owned();
                 let op = Op::RemoveTree(v1::RemoveTree {
