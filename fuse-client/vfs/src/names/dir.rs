@@ -254,7 +254,7 @@ impl Names {
         Some((page, at))
     }
 
-    pub(super) async fn ask_for_page(
+    async fn ask_for_page(
         &self,
         ino: Ino,
         (after, entries): (u64, u32),
@@ -281,7 +281,7 @@ impl Names {
 
     /// A page has no attributes of files that another mount holds back data of: asking for one makes it come forth. Those of files that
     /// are gone by then stay missing.
-    async fn ask_writers<'p>(&self, page: &'p mut v1::DirPage) -> FsResult<()> {
+    pub(super) async fn ask_writers<'p>(&self, page: &'p mut v1::DirPage) -> FsResult<()> {
         let session = &self.cx.session();
         let ask = |entry: &'p mut v1::DirEntry| async move {
             entry.attr = match session.get_attr(Ino(entry.ino)).await {

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
 use lru::LruCache;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::Names;
 use super::dir::PAGE_MIN;
+use crate::errno::FsResult;
 
 /// Directories that are listed ahead and have not been entered yet.
 const AHEAD_MAX: usize = 64;
@@ -35,7 +36,7 @@ pub(super) struct Walk {
     /// With the end of each one's request. Those that the program skips make room in the end.
     ahead: LruCache<u64, CancellationToken>,
     last: Option<Instant>,
-    /// Directories that were entered as predicted since the last pause.
+    /// Directories that were entered as predicted, in a row.
     followed: u32,
 }
 
@@ -59,7 +60,6 @@ impl Walk {
         if last.is_some_and(|last| now > last + PAUSE_MAX) {
             self.waiting.clear();
             self.ahead.clear();
-            self.followed = 0;
         }
         let predicted = self.ahead.pop(&ino).or_else(|| {
             let at = self.waiting.iter().rposition(|it| *it == ino)?;
@@ -68,7 +68,10 @@ impl Walk {
             done.cancel();
             Some(done)
         });
-        self.followed = self.followed.saturating_add(predicted.is_some().into());
+        self.followed = match predicted {
+            Some(_) => self.followed.saturating_add(1),
+            None => 0,
+        };
         predicted
     }
 
@@ -121,29 +124,28 @@ impl Names {
         for (ino, done) in walk.next() {
             let (names, done) = (self.clone(), done.drop_guard());
             self.cx.spawn_until_stop(async move {
-                names.lease_listing(ino, recalls).await;
-                drop(done);
+                // The program meets the same error if it lists the directory.
+                if let Err(error) = names.lease_listing(ino, recalls, done).await {
+                    tracing::debug!(ino, ?error, "cannot list a directory ahead");
+                }
             });
         }
     }
 
-    async fn lease_listing(&self, ino: u64, recalls: bool) {
+    async fn lease_listing(&self, ino: u64, recalls: bool, done: DropGuard) -> FsResult<()> {
         let (generation, session) = (self.cx.generation(), self.cx.session());
         if session.list_leased(Ino(ino), 0, 1).is_some() {
-            return;
+            return Ok(());
         }
-        let listed = match recalls {
-            true => self.ask_for_page(Ino(ino), (0, PAGE_MIN), true).await,
-            false => {
-                let listed = session.list_and_lease(Ino(ino), 0, PAGE_MIN, true);
-                listed.await.map_err(Into::into)
-            }
-        };
-        match listed {
-            Ok((page, at)) => self.cx.keep_page(generation, ino, &page, at),
-            // The program meets the same error if it lists the directory.
-            Err(error) => tracing::debug!(ino, ?error, "cannot list a directory ahead"),
+        let (mut page, at) = session.list_and_lease(Ino(ino), 0, PAGE_MIN, true).await?;
+        self.cx.keep_page(generation, ino, &page, at);
+        // A program that only needs the names must not wait for a slow writer.
+        drop(done);
+        if recalls && page.entries.iter().any(|entry| entry.attr.is_none()) {
+            self.ask_writers(&mut page).await?;
+            self.cx.keep_page(generation, ino, &page, at);
         }
+        Ok(())
     }
 }
 
