@@ -73,6 +73,8 @@ pub(crate) enum Scene {
     LeasedReads,
     /// A mount opens a file under its read lease and may be cut off. Another mount removes the file.
     LeasedOpen,
+    /// A mount that has written a file is cut off, and reads it again after another mount has replaced the content.
+    CutOffWriter,
     /// A mount dies with read leases of what another mount then writes.
     DeadReader,
     /// A mount has a file open when the leader dies. Another mount removes the file.
@@ -153,6 +155,7 @@ impl Scene {
             Self::OpenAndSilent => open_and_silent(&a, &b).await,
             Self::LeasedReads => leases::leased_reads(&cluster, &a, &b).await,
             Self::LeasedOpen => leases::leased_open(&cluster, &a, &b).await,
+            Self::CutOffWriter => leases::cut_off_writer(&a, &b).await,
             Self::DeadReader => leases::dead_reader(&a, &b).await,
             Self::OpenAcrossElection => reports::open_across_election(&cluster, &a, &b).await,
             Self::LockAcrossElection => reports::lock_across_election(&cluster, &a, &b).await,

@@ -63,7 +63,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("early-yield", None, ""),
         ("early-hold", Some("held-again"), "histories"),
         ("late-waits", Some("crossed"), "liveness"),
-        ("trust-stays", Some("repeated-create"), "histories"),
+        ("trust-stays", Some("cut-off-writer"), "histories"),
         ("quiet-change", None, ""),
         ("hasty-writer", Some("leased-reads"), "histories"),
         ("unreported-open", Some("leased-open"), "open files"),
@@ -112,6 +112,11 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
 fn holds(scene: &str, long: u32) {
     let (is_valid, said) = simulate(&["--scene", scene, "--seeds", &seeds(long)]);
     assert!(is_valid, "{said}");
+}
+
+#[test]
+fn a_writer_that_is_cut_off_does_not_read_its_own_outdated_file() {
+    holds("cut-off-writer", 200);
 }
 
 #[test]

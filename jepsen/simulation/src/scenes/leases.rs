@@ -133,6 +133,23 @@ pub(super) async fn dead_reader(a: &Mount, b: &Mount) -> FsResult<()> {
     saved.map(drop)
 }
 
+pub(super) async fn cut_off_writer(a: &Mount, b: &Mount) -> FsResult<()> {
+    let place = a.directory("own").await?;
+    save(a, place, "file", b"old").await?;
+    a.fs.flush_all().await;
+    content(a, place, "file").await?;
+    a.link.set(false, false);
+    save(b, place, "file", b"new").await?;
+    let back = async {
+        pause(100..300).await;
+        a.link.set(true, true);
+    };
+    if tokio::join!(content(a, place, "file"), back).0? != b"new" {
+        broken("histories", "a mount without a lease misses a change");
+    }
+    Ok(())
+}
+
 pub(super) async fn leased_open(cluster: &Arc<Cluster>, a: &Mount, b: &Mount) -> FsResult<()> {
     let place = lease(a, b).await?;
     let (session, open) = (a.fs.session(), a.open(place, "file", false).await?);
