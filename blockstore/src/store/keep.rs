@@ -244,15 +244,18 @@ impl Shared {
         self.share_memory();
     }
 
+    pub(super) fn queued_for_disk(&self) -> u64 {
+        self.disk.as_ref().map_or(0, |disk| disk.pending_bytes())
+    }
+
     /// Shrinks the memory tier by what downloads, read-ahead and the disk tier's queue take now.
     pub(super) fn share_memory(&self) {
         let Some(memory) = &self.memory else { return };
         memory.lend(|| {
-            let queued = self.disk.as_ref().map_or(0, |disk| disk.pending_bytes());
             // Whatever the options allow them, the memory tier keeps a twelfth.
             let all = memory.bytes_max();
             let fetched = self.prefetcher.bytes() + self.responses.bytes();
-            (fetched + queued).min(all - all / 12)
+            (fetched + self.queued_for_disk()).min(all - all / 12)
         });
     }
 

@@ -144,8 +144,8 @@ impl Prefetcher {
         }
     }
 
-    /// Reserves memory and link capacity for `pages`, which are part of `at`. Reads that wait come
-    /// first, and have `demanded` bytes of the budget.
+    /// Reserves memory and link capacity for `pages`, which are part of `at`. Reads that wait and
+    /// the disk tier's queue come first, and have `demanded` bytes of the budget.
     fn reserve(
         self: &Arc<Self>,
         at: &FrameRange,
@@ -325,10 +325,8 @@ impl Shared {
         let absent = |page: &u32| !table.contains_key(&key_of(at, *page));
         for pages in super::fetch::runs_of(missing.into_iter().filter(absent)) {
             let bytes = (pages.len() * PAGE_BYTES) as u64;
-            let Some(reservation) =
-                self.prefetcher
-                    .reserve(at, pages.clone(), self.responses.bytes())
-            else {
+            let demanded = self.responses.bytes() + self.queued_for_disk();
+            let Some(reservation) = self.prefetcher.reserve(at, pages.clone(), demanded) else {
                 metrics.prefetch_skipped_bytes.inc_by(bytes);
                 is_admitted = false;
                 continue;
