@@ -257,8 +257,6 @@ fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig>
         }
     };
     Ok(v1::StorageConfig {
-        read_only_credentials: None,
-        write_withheld: false,
         storage: dumped.kind.clone(),
         bucket: options.bucket.clone().unwrap_or(dumped.bucket.clone()),
         access_key,
@@ -268,5 +266,6 @@ fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig>
         segment_bytes: dumped.segment_bytes,
         compress: dumped.compress.clone(),
         encryption,
+        ..v1::StorageConfig::default()
     })
 }
