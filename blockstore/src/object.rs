@@ -4,26 +4,30 @@
 //! - [`s3`]: bucket URLs, and what only S3 has (create a bucket)
 //! - [`bucket`]: [`Bucket`], the operations on one volume's objects
 //! - [`marker`]: the object that says whose prefix this is
-//! - `outside_keys`: keys that nobody gave
+//! - `aws_credentials`: profiles and roles; `http`: client settings; `trust`: certificate authorities
+//! - `storage_class`: the storage class of segments
 //! - [`register`]: [`Register`], an object that is changed by conditional puts only
 //! - [`plain`]: [`PlainBucket`], objects under their own keys, whoever wrote them; [`listing`]: their names in order
 //! - `link`: how much the way to it holds; `flow`: what passes on it; `lanes`: how many requests
 //! - [`fault`]: what an error of `object_store` means; [`attempts`]: when it is tried again; [`rate`]: limits
 
 mod attempts;
+mod aws_credentials;
 pub mod backend;
 pub mod bucket;
 pub mod fault;
 mod flow;
+mod http;
 mod lanes;
 mod link;
 mod listing;
 pub mod marker;
-mod outside_keys;
 pub mod plain;
 mod rate;
 pub mod register;
 pub mod s3;
+mod storage_class;
+mod trust;
 
 pub use backend::create_bucket;
 pub use bucket::{Bucket, Reach};
@@ -31,3 +35,4 @@ pub use listing::From;
 pub use plain::{PlainBucket, PlainObject};
 pub use rate::RateLimit;
 pub use register::{Register, Written};
+pub use trust::trust_ca;

@@ -32,6 +32,10 @@ pub(crate) struct Cli {
     /// Log in more detail. Repeat it for even more. RUST_LOG overrides it.
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
+    /// File with CA certificates (PEM) to trust for buckets, in addition to the system's and those
+    /// in AWS_CA_BUNDLE.
+    #[arg(long, global = true, value_name = "FILE", env = "HELIOFS_BUCKET_CA")]
+    pub(crate) bucket_ca: Option<PathBuf>,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -137,13 +141,20 @@ pub(crate) fn run(cli: Cli) -> Outcome {
     let Cli {
         json,
         verbose,
+        bucket_ca,
         command,
     } = cli;
+    // The guard inherits the variable but not the working directory, and it needs no bucket.
+    if let Some(file) = &bucket_ca
+        && !matches!(command, Command::MountGuard { .. })
+    {
+        heliofs_sdk::trust_bucket_ca(file)?;
+    }
     match command {
         // These set up logging and threads by themselves.
         Command::Up(options) => return commands::up::run(&options, json, verbose),
         Command::Meta(options) => return commands::meta::run(options, json, verbose),
-        Command::Mount(options) => return commands::mount::run(options, json, verbose),
+        Command::Mount(options) => return commands::mount::run(options, bucket_ca, json, verbose),
         Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
         Command::Gateway(options) => return commands::gateway::run(options, json, verbose),
         Command::MountGuard {

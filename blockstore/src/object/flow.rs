@@ -19,6 +19,8 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 
+use super::trust::{Trust, untrusted};
+
 /// Bytes of an upload that are handed to the connection at once. Shorter ones are not counted.
 const PIECE: usize = 64 << 10;
 
@@ -172,16 +174,19 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
 }
 
 /// Makes a bucket's HTTP client.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Connector {
     pub(super) connect_timeout: Duration,
     /// Connections that are kept for the next upload, at most.
     pub(super) uploads_max: usize,
+    pub(super) trust: Trust,
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let uploads = reqwest::Client::builder()
+        let uploads = self
+            .trust
+            .for_reqwest()
             .http1_only()
             .connect_timeout(self.connect_timeout)
             .pool_idle_timeout(Duration::from_secs(60))
@@ -233,6 +238,16 @@ fn failed(error: reqwest::Error) -> HttpError {
 #[async_trait]
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let sent = self.send(request).await;
+        sent.map_err(|error| match untrusted(&error) {
+            Some(advice) => HttpError::new(error.kind(), std::io::Error::other(advice)),
+            None => error,
+        })
+    }
+}
+
+impl Client {
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let Ok(flow) = FLOW.try_with(Flow::clone) else {
             return self.others.execute(request).await;
         };

@@ -9,20 +9,18 @@ use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
 use aws_sdk_s3::types::{
     BucketLocationConstraint, BucketVersioningStatus, CreateBucketConfiguration,
 };
+use aws_smithy_http_client::proxy::ProxyConfig;
 use heliofs_proto::v1::StorageConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum, S3ConditionalPut};
-use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
+use super::aws_credentials;
 use super::fault::{as_error, innermost, refusal};
-use super::flow::Connector;
-use super::outside_keys::OutsideKeys;
+use super::http::{self, CONNECT_TIMEOUT};
+use super::trust::{Trust, untrusted};
 use crate::{StoreError, StoreOptions};
 
 /// S3's default region, and the one that most compatible servers expect in signatures.
 const REGION_DEFAULT: &str = "us-east-1";
-
-/// Long enough for a slow TLS handshake, short enough that a dead address leaves time for retries.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whoever creates a volume does not wait longer to learn what the bucket keeps.
 const ASKED_WITHIN: Duration = Duration::from_secs(3);
@@ -223,36 +221,12 @@ pub fn open(
     options: &StoreOptions,
 ) -> Result<(AmazonS3, S3Place), StoreError> {
     let place = S3Place::parse(&config.bucket, &config.region)?;
-    let client = ClientOptions::new()
-        .with_allow_http(true)
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        // Bucket's own retry loop sees whether anything moves, and sets the time-out.
-        .with_timeout_disabled()
-        .with_pool_idle_timeout(Duration::from_secs(60))
-        .with_pool_max_idle_per_host(options.uploads_max + options.downloads_max);
+    let http = http::settings(&config.bucket, !place.plain_http(), options)?;
     let invalid = |error| StoreError::Invalid(format!("bucket `{}`: {error}", config.bucket));
-    let connector = || Connector {
-        connect_timeout: CONNECT_TIMEOUT,
-        uploads_max: options.uploads_max,
-    };
-    // Ours is the only retry loop: counted, and bounded by one deadline.
-    let retry = || RetryConfig {
-        backoff: BackoffConfig::default(),
-        max_retries: 0,
-        retry_timeout: options.deadline,
-    };
-    let mut builder = AmazonS3Builder::new();
+    let mut builder = with_encryption(AmazonS3Builder::new(), config)?;
     builder = match config.access_key.is_empty() {
         true => {
-            let keys = OutsideKeys::find(&config.bucket)?;
-            let asked = keys
-                .builder(&place)
-                .with_client_options(client.clone())
-                .with_http_connector(connector())
-                .with_retry(retry())
-                .build()
-                .map_err(invalid)?;
-            builder.with_credentials(keys.over(asked.credentials()))
+            builder.with_credentials(aws_credentials::find(&config.bucket, &place.region, &http)?)
         }
         false => builder
             .with_access_key_id(&config.access_key)
@@ -277,12 +251,69 @@ pub fn open(
         .with_disable_bulk_delete(true)
         // TLS protects the body already; over plain HTTP the signature's SHA-256 does.
         .with_unsigned_payload(!place.plain_http())
-        .with_client_options(client)
-        .with_http_connector(connector())
-        .with_retry(retry())
+        .with_client_options(http.client)
+        .with_http_connector(http.connector)
+        .with_retry(http.retry)
         .build()
         .map_err(invalid)?;
     Ok((store, place))
+}
+
+/// Requests server-side encryption for every new object. Control objects are included, because a
+/// bucket policy may reject any put without it.
+fn with_encryption(
+    builder: AmazonS3Builder,
+    config: &StorageConfig,
+) -> Result<AmazonS3Builder, StoreError> {
+    match (config.sse.as_str(), config.sse_kms_key.as_str()) {
+        ("", "") => Ok(builder),
+        (method @ ("AES256" | "aws:kms"), "") => {
+            // `object_store` does not export the type of this setting.
+            let setting = "aws_server_side_encryption".parse();
+            Ok(builder.with_config(setting.expect("object_store has this setting"), method))
+        }
+        ("aws:kms", key) => Ok(builder.with_sse_kms_encryption(key)),
+        ("" | "AES256", _) => Err(StoreError::Invalid(
+            "a KMS key requires the server-side encryption aws:kms".to_owned(),
+        )),
+        (other, _) => Err(StoreError::Invalid(format!(
+            "unknown server-side encryption `{other}`; use AES256 or aws:kms"
+        ))),
+    }
+}
+
+/// What to do if a server rejected a put because of its encryption or its storage class.
+pub(super) fn rejected_setting(code: &str, message: &str) -> Option<&'static str> {
+    let text = format!("{code} {message}").to_ascii_lowercase();
+    let text = text.replace([' ', '-'], "");
+    let is_permanent = code.starts_with("Invalid")
+        || matches!(
+            code,
+            "NotImplemented" | "KMS.DisabledException" | "KMS.NotFoundException"
+        );
+    if !is_permanent {
+        None
+    } else if text.contains("storageclass") {
+        Some("check that the object store offers the volume's storage class")
+    } else if text.contains("encryption") || text.contains("kms") {
+        Some("check the volume's server-side encryption and its KMS key")
+    } else {
+        None
+    }
+}
+
+/// Whether a server rejected a put because it has no conditional puts. Not all of them respond with
+/// status 501: Alibaba OSS responds with 400.
+pub(super) fn rejects_conditions(code: &str, message: &str) -> bool {
+    let message = message.to_ascii_lowercase();
+    let names_condition = message.contains("if-none-match") || message.contains("if-match");
+    match code {
+        "NotImplemented" => true,
+        "InvalidArgument" | "InvalidRequest" | "NotSupported" | "UnsupportedHeader" => {
+            names_condition
+        }
+        _ => false,
+    }
 }
 
 /// Amazon's own client, with the keys that `store` has now.
@@ -293,8 +324,10 @@ pub(super) async fn sdk(
 ) -> Result<aws_sdk_s3::Client, StoreError> {
     let keys = store.credentials().get_credential().await;
     let keys = keys.map_err(|error| as_error("open", &place.bucket, error))?;
+    let trust = Trust::for_bucket(&place.bucket, !place.plain_http())?;
     let mut sdk = aws_sdk_s3::Config::builder()
         .behavior_version_latest()
+        .http_client(trust.for_aws_sdk(ProxyConfig::from_env()))
         .region(Region::new(place.region.clone()))
         .credentials_provider(Credentials::new(
             &keys.key_id,
@@ -411,7 +444,7 @@ where
         }
         (_, Some(code), _) => refusal(code, error.message().unwrap_or_default()),
         (_, None, Some(status)) => refusal("", &format!("the server responded with {status}")),
-        (_, None, None) => innermost(error),
+        (_, None, None) => untrusted(error).unwrap_or_else(|| innermost(error)),
     };
     match status {
         Some(300..=499) => StoreError::Denied {

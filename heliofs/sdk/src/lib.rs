@@ -47,9 +47,10 @@
 //!
 //! # Environment
 //!
-//! The library reads no `HELIOFS_*` variables and no files other than those that you name. If
-//! neither the volume nor [`Config::bucket`] has credentials for an S3 bucket, the S3 client looks
-//! for the `AWS_*` variables or the machine's role, as on a mount.
+//! The library reads no `HELIOFS_*` variables. If neither the volume nor [`Config::bucket`] has
+//! credentials for an S3 bucket, the S3 client looks for the `AWS_*` variables, an AWS profile or
+//! the machine's role, as on a mount. It verifies a bucket's certificate with the system's CA
+//! store, `AWS_CA_BUNDLE` and the files given to [`trust_bucket_ca`].
 
 mod config;
 mod dir;
@@ -75,3 +76,15 @@ pub use crate::file::{File, OpenOptions};
 pub use crate::internal::buckets::BucketOverride;
 pub use crate::metadata::{FileType, Metadata};
 pub use crate::volume::Volume;
+
+/// Trusts the CA certificates in a PEM file for buckets, in addition to the system's.
+///
+/// Like the system's CA store, this applies to the whole process, including `heliofs-admin`. Call
+/// it before you open a volume. The file is read once.
+///
+/// # Errors
+///
+/// Fails if the file cannot be read or holds no valid certificate.
+pub fn trust_bucket_ca(file: impl AsRef<std::path::Path>) -> Result<()> {
+    Ok(blockstore::object::trust_ca(file.as_ref())?)
+}

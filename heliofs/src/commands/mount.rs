@@ -59,7 +59,12 @@ impl Options {
     }
 }
 
-pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
+pub(crate) fn run(
+    mut options: Options,
+    bucket_ca: Option<PathBuf>,
+    json: bool,
+    verbose: u8,
+) -> Outcome {
     options.take_options()?;
     let (url, second) = (options.first.clone(), options.second.clone());
     let (name, mount_point) = match options.third.clone() {
@@ -85,6 +90,9 @@ pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
         let arguments: Vec<OsString> =
             child_arguments(&options, typed.unwrap_or(url), &mount_point, verbose);
         let mut environment = options.serving.buckets.to_environment();
+        if let Some(file) = bucket_ca {
+            environment.push(("HELIOFS_BUCKET_CA", absolute(file)?.into()));
+        }
         let token = options.access.token.clone();
         environment.extend(token.map(|token| ("HELIOFS_BACKGROUND_TOKEN", token.into())));
         let (pid, ready) = background::spawn(&arguments, environment)?;

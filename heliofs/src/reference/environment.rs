@@ -87,23 +87,33 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                  rejects them because the cluster would keep them after they expire.",
             ),
             (
+                "AWS_PROFILE AWS_CONFIG_FILE AWS_SHARED_CREDENTIALS_FILE",
+                "The profile that provides credentials, and the files that define it \
+                 [default: `~/.aws/config` and `~/.aws/credentials`].",
+            ),
+            (
                 "AWS_WEB_IDENTITY_TOKEN_FILE AWS_ROLE_ARN AWS_ROLE_SESSION_NAME \
                  AWS_ENDPOINT_URL_STS",
                 "A role to assume with a web identity, if there are no other credentials.",
             ),
             (
                 "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI AWS_CONTAINER_CREDENTIALS_FULL_URI \
-                 AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+                 AWS_CONTAINER_AUTHORIZATION_TOKEN AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
                 "The container's role, which is tried next.",
             ),
             (
-                "AWS_METADATA_ENDPOINT AWS_IMDSV1_FALLBACK",
-                "The address of the instance metadata service, which is tried last, and whether \
+                "AWS_METADATA_ENDPOINT AWS_EC2_METADATA_SERVICE_ENDPOINT AWS_IMDSV1_FALLBACK",
+                "The address of the instance metadata service, which is tried next, and whether \
                  IMDSv1 is allowed. Without an address the service is used on EC2 only.",
             ),
             (
                 "AWS_EC2_METADATA_DISABLED",
                 "If `true`, the instance metadata service is never used.",
+            ),
+            (
+                "AWS_CA_BUNDLE",
+                "A file with CA certificates (PEM) to trust for buckets and for the sources of \
+                 credentials, in addition to the system's.",
             ),
             (
                 "AWS_REGION AWS_DEFAULT_REGION",
@@ -176,7 +186,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Names in the source that look like variables, but that the command does not read.
-const NOT_READ: [&str; 7] = [
+const NOT_READ: [&str; 8] = [
     // The compiler reads these.
     "BUILT_FROM_COMMIT",
     "CARGO_PKG_VERSION",
@@ -188,6 +198,8 @@ const NOT_READ: [&str; 7] = [
     "HELIOFS_PLANTED",
     // This is the name of a file.
     "CURRENT_STATE",
+    // This is a storage class.
+    "DEEP_ARCHIVE",
 ];
 
 /// The variables that stand in for options: each with its option and the commands that have it.

@@ -144,7 +144,7 @@ pub(crate) fn start(role: Role, verbose: u8, file: Option<&Path>) -> Outcome {
     // Libraries only when something is odd; openraft reports each refused connection as a warning or error, and fuser each program
     // that was killed while it waited for an answer. The SDK logs in debug form what it also returns.
     let default = format!(
-        "warn,heliofs={own},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},heliofs_vfs={ours},heliofs_cache={ours},heliofs_gateway={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off"
+        "warn,heliofs={own},meta_server={ours},meta_leader={ours},meta_client={ours},meta_transport={ours},blockstore={ours},fuse_client={ours},mirror_sync={ours},heliofs_proxy={ours},heliofs_vfs={ours},heliofs_cache={ours},heliofs_gateway={ours},openraft=off,fuser::reply=off,s3s=off,aws_smithy_http_client=off,aws_config=off,aws_runtime=off"
     );
     let filter = match std::env::var("RUST_LOG") {
         Ok(wanted) if !wanted.is_empty() => {

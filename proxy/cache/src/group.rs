@@ -100,6 +100,9 @@ impl Credentials {
         } else if let Some(ca) = &self.ca {
             let trusted = Certificate::from_pem_bundle(ca).map_err(GroupError::Client)?;
             client = client.tls_certs_only(trusted);
+        } else {
+            // Members are reached in plaintext, and a minimal container has no CA store to load.
+            client = client.tls_certs_only([]);
         }
         client.build().map_err(GroupError::Client)
     }

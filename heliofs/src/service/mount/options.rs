@@ -179,6 +179,9 @@ pub(crate) struct Serving {
     /// Serve /metrics and /ready on this address.
     #[arg(long, value_name = "ADDR")]
     pub(crate) metrics: Option<SocketAddr>,
+    /// The file of `-o bucket-ca`. The flag belongs to all commands.
+    #[arg(skip)]
+    bucket_ca_option: Option<PathBuf>,
 }
 
 /// Options that mount(8), systemd and fstab use among themselves, or that mean nothing to a volume. mount(8) hands most of them to its
@@ -239,6 +242,7 @@ impl Serving {
             buckets: BucketAccess::default(),
             passphrase: PassphraseSource::default(),
             metrics: None,
+            bucket_ca_option: None,
         }
     }
 
@@ -340,6 +344,10 @@ impl Serving {
                 "encrypt-key" => self.passphrase.encrypt_key = Some(needed()?.into()),
                 "token-file" => access.token_file = Some(needed()?.into()),
                 "tls-ca" => access.tls_ca = Some(needed()?.into()),
+                "bucket-ca" => {
+                    heliofs_sdk::trust_bucket_ca(needed()?)?;
+                    self.bucket_ca_option = Some(needed()?.into());
+                }
                 name if IGNORED.contains(&name)
                     || name.starts_with("x-")
                     || name.starts_with("X-") => {}
@@ -347,7 +355,7 @@ impl Serving {
                     return Err(wrong("unknown option".to_owned()).hint(
                         "known: ro, rw, nosuid, nodev, noexec, nosymfollow, sync, noatime, relatime, strictatime, allow_other, cache-dir=, cache-size=, buffer-size=, \
                          max-readahead=, max-uploads=, max-downloads=, segment-size=, cache-large-writes, \
-                         io-timeout=, close-sync, dirsync, flush-age=, writeback, upload-delay=, threads=, no-bgjob, upload-limit=, download-limit=, sync-interval=, wait-for-cluster=, follow-promotion, proxy-group=, no-proxy-group, mirror-read=, free-space-ratio=, metrics=, passphrase-file=, encrypt-key=, token-file=, tls-ca=",
+                         io-timeout=, close-sync, dirsync, flush-age=, writeback, upload-delay=, threads=, no-bgjob, upload-limit=, download-limit=, sync-interval=, wait-for-cluster=, follow-promotion, proxy-group=, no-proxy-group, mirror-read=, free-space-ratio=, metrics=, passphrase-file=, encrypt-key=, token-file=, tls-ca=, bucket-ca=",
                     ));
                 }
             }
@@ -373,6 +381,8 @@ impl Serving {
         for path in &self.cache_dir {
             flag("--cache-dir", Some(absolute(path).into()));
         }
+        let bucket_ca = self.bucket_ca_option.as_ref();
+        flag("--bucket-ca", bucket_ca.map(|path| absolute(path).into()));
         for member in &self.proxy_group {
             flag("--proxy-group", Some(member.to_string().into()));
         }
