@@ -26,9 +26,9 @@ pub(crate) struct Access {
         hide_env = true
     )]
     pub(crate) token: Option<String>,
-    /// File with the access token, readable by its owner only. For several clusters it may hold one
-    /// token per line. Otherwise HELIOFS_TOKEN, ~/.config/heliofs/token and /etc/heliofs/token are
-    /// tried in this order.
+    /// File with the access token, with mode 0600, 0400 or 0440. For several clusters it may hold
+    /// one token per line. Otherwise HELIOFS_TOKEN, ~/.config/heliofs/token and /etc/heliofs/token
+    /// are tried in this order.
     #[arg(long, value_name = "FILE", env = "HELIOFS_TOKEN_FILE")]
     pub(crate) token_file: Option<PathBuf>,
     /// File with the CA certificates (PEM) of all named clusters. Connections then use TLS only and

@@ -21,12 +21,12 @@ const KEY_VARIABLE: &str = "HELIOFS_KEY_PASSPHRASE";
 /// How the passphrase or the key is given.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct PassphraseSource {
-    /// File with the passphrase of an encrypted volume, readable by its owner only. Otherwise
+    /// File with the passphrase of an encrypted volume, with mode 0600, 0400 or 0440. Otherwise
     /// HELIOFS_PASSPHRASE is used.
     #[arg(long, value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
     /// File with the RSA key (PEM) or age key (X25519) that wraps the volume's key, instead of a
-    /// passphrase. It holds the private key or age identity and must be readable by its owner only.
+    /// passphrase. It holds the private key or age identity and must have mode 0600, 0400 or 0440.
     /// If an RSA key has its own passphrase, set HELIOFS_KEY_PASSPHRASE. To format a volume, the
     /// public key or age recipient is enough.
     #[arg(
@@ -141,7 +141,7 @@ fn read_private_within(path: &Path, what: &str, limit: u64) -> Outcome<Zeroizing
     let metadata = std::fs::metadata(path).while_(doing())?;
     let mode = metadata.permissions().mode();
     // The mode of a device says nothing about its content, and nobody should chmod /dev/zero.
-    if mode & 0o077 != 0 && !metadata.file_type().is_char_device() {
+    if meta_transport::secret_file::is_exposed(mode) && !metadata.file_type().is_char_device() {
         let message = format!("{} can be read by others", path.display());
         return Err(Failure::exposed(message, path));
     }

@@ -3,6 +3,7 @@
 //! - [`tls`]: [`Tls`], certificates and keys from files, read again when they change
 //! - [`dial`]: [`Dial`] makes connections; [`accept`]: takes them, TLS and clear text on one port
 //! - [`names`]: resolves the names of nodes, with a cache
+//! - [`secret_file`]: the permissions that keys and tokens may have
 //! - [`certificate`]: what a certificate says; [`refusal`]: why a connection is not trusted, in words for people
 
 pub mod accept;
@@ -10,6 +11,7 @@ pub mod certificate;
 pub mod dial;
 pub mod names;
 pub mod refusal;
+pub mod secret_file;
 pub mod tls;
 
 pub use accept::{Accepted, Caller, accept};

@@ -358,7 +358,7 @@ fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     };
     let file = std::fs::metadata(path).map_err(|error| wrong(error.to_string()))?;
     let mode = file.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    if crate::secret_file::is_exposed(mode) {
         return Err(TlsError::Exposed {
             path: path.to_owned(),
             mode,
