@@ -79,7 +79,7 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
         "s3" => {
             let (store, place) = s3::open(config, options)?;
             Ok(Backend {
-                store: Arc::new(store),
+                store: super::storage_class::for_segments(Arc::new(store), &config.storage_class)?,
                 prefix: Path::from(place.prefix),
                 directory: None,
             })

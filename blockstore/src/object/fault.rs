@@ -6,6 +6,7 @@ use aws_runtime::retries::classifiers::THROTTLING_ERRORS;
 use nix::libc;
 use object_store::Error;
 
+use super::s3;
 use crate::StoreError;
 
 /// What to do about a failed attempt.
@@ -165,6 +166,19 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
     };
     if operation == "put" && wants_checksum(code, &said) {
         return Fault::NoChecksum;
+    }
+    if let Some((_, message)) = answer.as_ref().filter(|_| operation == "put") {
+        // This comes first, because a server that lacks encryption also says `NotImplemented`.
+        if let Some(advice) = s3::rejected_setting(code, message) {
+            return Fault::Error(StoreError::Denied {
+                operation,
+                key,
+                detail: format!("{} ({code}); {advice}", message.trim_end_matches('.')),
+            });
+        }
+        if s3::rejects_conditions(code, message) {
+            return Fault::NoConditions;
+        }
     }
     Fault::Error(match error {
         Error::NotFound { .. } if code == "NoSuchBucket" => denied(""),

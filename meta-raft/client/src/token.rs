@@ -92,7 +92,7 @@ impl Token {
         }
     }
 
-    /// Reads a token from a file, which only its owner may read: a secret that others can read is not one.
+    /// Reads a token from a file, which must be private to its owner or have mode 0440.
     pub fn from_file(path: &Path) -> Result<Self, TokenError> {
         Ok(Self {
             source: Some(Source::new(path, 0)),
@@ -160,7 +160,7 @@ fn read_private(path: &Path) -> Result<String, TokenError> {
     let metadata = std::fs::metadata(path).map_err(read)?;
     let mode = metadata.permissions().mode() & 0o7777;
     // The mode of a device says nothing about its content, and nobody should chmod /dev/zero.
-    if mode & 0o077 != 0 && !metadata.file_type().is_char_device() {
+    if meta_transport::secret_file::is_exposed(mode) && !metadata.file_type().is_char_device() {
         return Err(TokenError::Exposed {
             path: path.to_owned(),
             mode,
