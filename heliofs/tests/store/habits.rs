@@ -127,7 +127,8 @@ fn without_keys_nobody_is_asked_for_them() {
     let mut command = Command::new("unshare");
     command
         .args(["-n", HELIOFS, "sync", "http://127.0.0.1:1/b/"])
-        .arg(copy.path());
+        .arg(copy.path())
+        .env("HOME", copy.path());
     run(&mut command).failure(2, "no access key was given");
     assert!(begin.elapsed() < Duration::from_secs(5));
 }

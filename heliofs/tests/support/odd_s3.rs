@@ -32,6 +32,10 @@ pub enum Habit {
     ReadOnly(String),
     /// Object Lock: a put needs a checksum.
     Lock,
+    /// A put with this header fails with status 400, this code and this message.
+    RejectsHeader(&'static str, &'static str, &'static str),
+    /// This access key has expired.
+    Expired(&'static str),
 }
 
 #[derive(Default)]
@@ -39,6 +43,8 @@ struct State {
     habits: Mutex<Vec<Habit>>,
     /// By bucket and key.
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
+    /// The heads of all requests.
+    heads: Mutex<Vec<String>>,
     stop: AtomicBool,
 }
 
@@ -87,6 +93,15 @@ impl OddS3 {
 
     pub fn get(&self, key: &str) -> Option<Vec<u8>> {
         self.state.objects.lock().unwrap().get(key).cloned()
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The heads of the requests since the last call.
+    pub fn take_heads(&self) -> Vec<String> {
+        std::mem::take(&mut self.state.heads.lock().unwrap())
     }
 
     /// All keys that begin so.
@@ -182,6 +197,22 @@ impl State {
                 .find(|(key, _)| *key == name)
                 .map(|(_, value)| plain(value))
         };
+        self.heads.lock().unwrap().push(request.head.clone());
+        for habit in &habits {
+            match habit {
+                Habit::RejectsHeader(header, code, message)
+                    if request.head.contains(&format!("\r\n{header}:")) =>
+                {
+                    let error =
+                        format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+                    return Answer::new(400, error);
+                }
+                Habit::Expired(key) if request.head.contains(&format!("Credential={key}/")) => {
+                    return Answer::refusal(400, "ExpiredToken");
+                }
+                _ => {}
+            }
+        }
         let known = |habit: &Habit| match habit {
             Habit::Keys(key) => request.head.contains(&format!("Credential={key}/")),
             _ => true,
@@ -337,4 +368,31 @@ pub fn with_key(access_key: &str, arguments: &[&str]) -> super::Ran {
         .env("HELIOFS_ACCESS_KEY", access_key)
         .env("HELIOFS_SECRET_KEY", "secret");
     run(&mut command)
+}
+
+/// Serves requests on loopback with `respond`, which returns the status and the body, and returns
+/// the port. The server runs until the test process ends.
+pub fn serve(respond: impl Fn(&Request) -> (u16, String) + Send + Sync + 'static) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let respond = Arc::new(respond);
+    std::thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let respond = Arc::clone(&respond);
+            // Clients close connections at any time.
+            std::thread::spawn(move || -> io::Result<()> {
+                while let Some(request) = read_request(&mut client)? {
+                    let (status, body) = respond(&request);
+                    let length = body.len();
+                    let response = format!(
+                        "HTTP/1.1 {status} Status\r\nContent-Length: {length}\r\n\
+                         x-aws-ec2-metadata-token-ttl-seconds: 21600\r\n\r\n{body}"
+                    );
+                    client.write_all(response.as_bytes())?;
+                }
+                Ok(())
+            });
+        }
+    });
+    port
 }
