@@ -90,6 +90,7 @@ pub(crate) fn run(
         let arguments: Vec<OsString> =
             child_arguments(&options, typed.unwrap_or(url), &mount_point, verbose);
         let mut environment = options.serving.buckets.to_environment();
+        environment.extend(absolute_aws_files()?);
         if let Some(file) = bucket_ca {
             environment.push(("HELIOFS_BUCKET_CA", absolute(file)?.into()));
         }
@@ -139,6 +140,25 @@ fn show_urls(targets: &[Target]) -> String {
 
 fn absolute(path: PathBuf) -> Outcome<PathBuf> {
     std::path::absolute(&path).while_(format_args!("resolve {}", path.display()))
+}
+
+/// The AWS variables that name files, for a process that leaves the working directory.
+fn absolute_aws_files() -> Outcome<Vec<(&'static str, OsString)>> {
+    let mut variables = Vec::new();
+    for name in [
+        "AWS_CA_BUNDLE",
+        "AWS_CONFIG_FILE",
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        "AWS_SHARED_CREDENTIALS_FILE",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+    ] {
+        let file = std::env::var_os(name).filter(|file| !file.is_empty());
+        // The SDK expands a leading tilde itself.
+        if let Some(file) = file.map(PathBuf::from).filter(|it| !it.starts_with("~")) {
+            variables.push((name, absolute(file)?.into()));
+        }
+    }
+    Ok(variables)
 }
 
 /// As they came, but with paths that do not depend on the working directory.

@@ -15,7 +15,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::support::cluster::{HELIOFS, run};
 use crate::support::odd_s3::OddS3;
-use crate::support::{Cluster, Mount, Process, Ran, free_ports, noise, scratch};
+use crate::support::{
+    Cluster, Mount, Process, Ran, free_ports, need_root_and_fuse, noise, scratch,
+};
 
 /// Arguments of `env` that hide the system's CA store and provide credentials.
 const BARE: [&str; 7] = [
@@ -168,6 +170,37 @@ fn a_volume_works_without_a_ca_store_over_plain_http_a_private_ca_and_a_proxy() 
         mount.unmount();
         let fsck = ["fsck", &cluster.volume_url(volume), "--level", "data"];
         bare(&with_ca, &fsck).success();
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_background_mount_finds_a_ca_that_is_named_by_a_relative_path() {
+    need_root_and_fuse();
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    let (server, directory) = (PrivateS3::start(), scratch());
+    let token = format!("HELIOFS_TOKEN_FILE={}", text(&cluster.token_file));
+    let heliofs = |variable: &str, arguments: &[&str]| {
+        let mut command = Command::new("env");
+        command.current_dir(server.directory.path()).args(BARE);
+        run(command.args([&token, variable, HELIOFS]).args(arguments))
+    };
+    let (bundle, none) = ("AWS_CA_BUNDLE=ca.pem", "AWS_CA_BUNDLE=");
+    let format = ["format", &cluster.url(), "photos", "--storage", "s3"];
+    heliofs(bundle, &[&format[..], &["--bucket", &server.url]].concat()).success();
+    let [point, cache, log] = ["mnt", "cache", "log"].map(|it| text(&directory.path().join(it)));
+    fs::create_dir(&point).unwrap();
+    let mount = ["mount", "-d", &cluster.volume_url("photos"), &point];
+    let files = ["--cache-dir", &cache, "--log-file", &log];
+    for (variable, flags) in [
+        (bundle, &[][..]),
+        (none, &["--bucket-ca", "ca.pem"]),
+        (none, &["-o", "bucket-ca=ca.pem"]),
+    ] {
+        heliofs(variable, &[&mount, &files, flags].concat()).success();
+        let stored = fs::write(format!("{point}/file"), noise(100_000, 3));
+        heliofs(none, &["umount", "--flush", &point]).success();
+        stored.unwrap();
     }
 }
 
