@@ -10,6 +10,7 @@ mod life;
 mod live_writer;
 mod locks;
 mod lost_data;
+mod migration;
 mod million;
 mod path_coherence;
 mod posix;

@@ -2,6 +2,8 @@
 //!
 //! [`Job::prepare`] checks both ends, and [`Job::run`] copies. Both listings are read side by side
 //! in key order, so memory use does not grow with the number of objects.
+//!
+//! [`PreservingJob`] copies between two mounted file systems with all attributes and links.
 
 mod checkpoint;
 mod copy;
@@ -9,6 +11,7 @@ mod filter;
 mod local;
 mod place;
 mod plan;
+mod preserve;
 mod summary;
 
 use std::cmp::Ordering;
@@ -29,6 +32,7 @@ use self::filter::Filters;
 use self::place::{Ignored, Listing, Place, Role, Trouble};
 pub use self::plan::Rules;
 use self::plan::{Pair, Progress, Step, first};
+pub use self::preserve::{Change, Preserve, PreservingJob};
 use self::summary::Tally;
 pub use self::summary::{FailedObject, Summary};
 use crate::progress;

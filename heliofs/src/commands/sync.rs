@@ -1,13 +1,15 @@
 //! `heliofs sync`: copies new and changed objects between buckets or local directories.
 
 use std::path::PathBuf;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueEnum};
+use futures::FutureExt;
 use heliofs_admin::progress::{Progress, Stage, Unit};
-use heliofs_admin::sync::{self, Action, End, Endpoint, Job, Rules, Summary};
+use heliofs_admin::sync::{
+    self, Action, Change, End, Endpoint, Job, Preserve, PreservingJob, Rules, Summary,
+};
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -54,6 +56,19 @@ pub(crate) struct Options {
     region2: String,
     #[command(flatten)]
     patterns: Patterns,
+    /// Between two directories, also preserve owners, modes, times, symbolic and hard links, special
+    /// files, holes and extended attributes, including ACLs. A file is then copied if its size or
+    /// modification time differs.
+    #[arg(short = 'a', long, alias = "archive")]
+    preserve: bool,
+    /// With --preserve, leave out these attributes, separated by commas.
+    #[arg(
+        long,
+        value_name = "LIST",
+        value_delimiter = ',',
+        requires = "preserve"
+    )]
+    no_preserve: Vec<Attribute>,
     /// Show what would be done, and change nothing.
     #[arg(long, alias = "dry", conflicts_with = "checkpoint")]
     dry_run: bool,
@@ -102,6 +117,31 @@ pub(crate) struct Options {
     checkpoint: Option<PathBuf>,
 }
 
+/// What `--no-preserve` can leave out.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Attribute {
+    /// The user and the group.
+    Owner,
+    /// All extended attributes and ACLs.
+    Xattrs,
+    /// The ACLs of an NFSv4 mount.
+    Nfs4Acls,
+}
+
+fn preserve(except: &[Attribute]) -> Preserve {
+    let mut preserve = Preserve::default();
+    preserve.owner = !except.contains(&Attribute::Owner);
+    preserve.xattrs = !except.contains(&Attribute::Xattrs);
+    preserve.nfs4_acls = !except.contains(&Attribute::Nfs4Acls);
+    preserve
+}
+
+/// A job whose source and destination were checked.
+enum Prepared {
+    Objects(Box<Job>),
+    Tree(Box<PreservingJob>),
+}
+
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let (source_keys, destination_keys) = keys(&options)?;
     let source = Endpoint {
@@ -138,7 +178,15 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         end: options.end,
         checkpoint: options.checkpoint,
     };
-    let job = Job::prepare(&source, &destination, settings).await?;
+    let job = if options.preserve {
+        let preserve = preserve(&options.no_preserve);
+        let job = PreservingJob::prepare(&source, &destination, settings, preserve);
+        Prepared::Tree(Box::new(job.await?))
+    } else {
+        Prepared::Objects(Box::new(
+            Job::prepare(&source, &destination, settings).await?,
+        ))
+    };
 
     // A dry run prints lines of its own.
     let bar = progress::bar("sync", 0, false, json || options.dry_run);
@@ -146,14 +194,26 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         bar: bar.clone(),
         json,
     });
-    let planned = |action, key: &str| match action {
-        _ if json => Ok(()),
-        Action::Copy => output::line(format_args!("copy {key}")),
-        Action::Compare => output::line(format_args!("compare {key}")),
-        Action::Delete => output::line(format_args!("delete at DST {key}")),
+    let plan = |verb: &str, key: &str| match json {
+        true => Ok(()),
+        false => output::line(format_args!("{verb} {key}")),
+    };
+    let planned_object = |action, key: &str| match action {
+        Action::Copy => plan("copy", key),
+        Action::Compare => plan("compare", key),
+        Action::Delete => plan("delete at DST", key),
+    };
+    let planned_entry = |change, path: &str| match change {
+        Change::Copy => plan("copy", path),
+        Change::Link => plan("link", path),
+        Change::Delete => plan("delete at DST", path),
+        _ => plan("update", path),
     };
     let (mut stop, cancel) = (Stop::catch()?, CancellationToken::new());
-    let mut running = pin!(job.run(shown, planned, &cancel));
+    let mut running = match job {
+        Prepared::Objects(job) => job.run(shown, planned_object, &cancel).boxed_local(),
+        Prepared::Tree(job) => job.run(shown, planned_entry, &cancel).boxed_local(),
+    };
     let (report, signal) = tokio::select! {
         report = &mut running => (report, None),
         signal = stop.wait() => {
@@ -171,6 +231,10 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     }
     match report.summary.failed {
         0 => Ok(()),
+        failed if options.preserve => Err(Failure::new(format!(
+            "{failed} files could not be copied with all their attributes"
+        ))
+        .hint("fix the listed causes and run the command again; only root can preserve every owner, and --no-preserve leaves attributes out")),
         failed => Err(
             Failure::new(format!("{failed} objects could not be synchronised"))
                 .hint("run the same command to retry them"),
@@ -212,6 +276,7 @@ fn describe(summary: &Summary) -> String {
         summary.skipped,
     );
     for (name, count) in [
+        ("updated", summary.updated),
         ("checked", summary.checked),
         ("deleted", summary.deleted),
         ("gone before they were copied", summary.lost),

@@ -67,7 +67,8 @@ impl Filters {
             .all(|(path, directory)| self.keeps_level(path, directory))
     }
 
-    fn keeps_level(&self, path: &str, directory: bool) -> bool {
+    /// Whether a path stays, given that the directories above it do.
+    pub(crate) fn keeps_level(&self, path: &str, directory: bool) -> bool {
         self.rules
             .iter()
             .find(|rule| rule.matches(path, directory))

@@ -11,7 +11,7 @@ use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
-const TEMPORARY: &str = ".heliofs-sync.";
+pub(super) const TEMPORARY: &str = ".heliofs-sync.";
 
 /// A directory, or one file, whose key is empty.
 #[derive(Clone, Debug)]

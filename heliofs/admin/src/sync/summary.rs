@@ -30,6 +30,8 @@ pub struct Summary {
     pub copied: u64,
     /// The total size of the copies.
     pub copied_bytes: u64,
+    /// Only their attributes were changed, which only a [`super::PreservingJob`] does.
+    pub updated: u64,
     /// Not copied, because the rules did not call for it.
     pub skipped: u64,
     /// Compared by content.
@@ -152,17 +154,32 @@ impl Tally {
                     summary.skipped += 1;
                 }
             }
-            Err(trouble) => {
-                self.progress.note(&format!("{key}: failed: {trouble}"));
-                let mut summary = self.summary.lock();
-                summary.failed += 1;
-                if summary.failures.len() < NAMED {
-                    summary.failures.push(FailedObject {
-                        key: key.to_owned(),
-                        error: trouble.to_string(),
-                    });
-                }
-            }
+            Err(trouble) => self.failed(key, &trouble.to_string()),
+        }
+    }
+
+    /// Work on an entry of a tree ended after `bytes` were copied. `count` says how it ended.
+    pub(crate) fn entry_ended(&self, bytes: u64, count: impl FnOnce(&mut Summary)) {
+        self.objects.advance(1);
+        if bytes > 0 {
+            self.bytes.extend(bytes);
+            self.bytes.advance(bytes);
+        }
+        let mut summary = self.summary.lock();
+        summary.copied_bytes += bytes;
+        count(&mut summary);
+    }
+
+    /// Counts a failure, and reports it at once.
+    pub(crate) fn failed(&self, key: &str, why: &str) {
+        self.progress.note(&format!("{key}: failed: {why}"));
+        let mut summary = self.summary.lock();
+        summary.failed += 1;
+        if summary.failures.len() < NAMED {
+            summary.failures.push(FailedObject {
+                key: key.to_owned(),
+                error: why.to_owned(),
+            });
         }
     }
 
