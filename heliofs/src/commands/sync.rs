@@ -232,7 +232,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     match report.summary.failed {
         0 => Ok(()),
         failed if options.preserve => Err(Failure::new(format!(
-            "{failed} files could not be copied with all their attributes"
+            "the copy is not exact: {failed} of its files failed"
         ))
         .hint("fix the listed causes and run the command again; only root can preserve every owner, and --no-preserve leaves attributes out")),
         failed => Err(

@@ -88,6 +88,9 @@ fn a_tree_migrates_into_a_volume_durably_and_back_out_unchanged() {
         assert_eq!(script(back.path(), "python3", LISTING), expected);
     }
     assert!(script(&mount.path, "bash", "find .trash").contains("sparse"));
+    // The mode of another system's trash must not open the volume's trash to everybody.
+    script(old.path(), "bash", "mkdir -m 755 .trash");
+    sync(old.path(), &mount.path, &[]).failure(1, "--exclude /.trash");
     mount.unmount();
 }
 

@@ -177,7 +177,8 @@ fn read_xattrs(node: &Node, preserve: Preserve) -> io::Result<Xattrs> {
     }
     let path = node.path();
     let names = match read_sized(|buffer| rustix::fs::listxattr(&path, buffer)) {
-        Err(Errno::NOTSUP) => return Ok(xattrs),
+        // JuiceFS reports the second for some files that have none.
+        Err(Errno::NOTSUP | Errno::NODATA) => return Ok(xattrs),
         names => names?,
     };
     for name in names.split(|byte| *byte == 0) {

@@ -24,7 +24,7 @@ use crate::sync::local::TEMPORARY;
 /// An entry to synchronise or, without a name, only a directory to release.
 type Task = (Arc<Directory>, Option<OsString>);
 
-/// A volume keeps these in its root directory. They are not files that the source has lost.
+/// A volume keeps these in its root directory. A sync neither deletes nor changes them.
 const OF_THE_VOLUME: [&str; 2] = [".trash", ".snapshots"];
 
 impl Run {
@@ -133,6 +133,14 @@ impl Run {
         if self.destination.as_ref().map(Node::identity) == Some(source.identity()) {
             return Err(io::Error::other("it is the destination itself"));
         }
+        if let Some(above) = &parent.copy
+            && is_of_the_volume(above, name)?
+        {
+            return Err(io::Error::other(format!(
+                "the volume reserves this name; add --exclude /{}, and copy it elsewhere if you need it",
+                name.display()
+            )));
+        }
         let rules = &self.options.rules;
         let mut copy = parent.existing(name)?;
         let in_the_way = copy.take_if(|copy| !copy.stat.is_dir()).is_some();
@@ -184,7 +192,7 @@ impl Run {
                 }
             } else if self.options.rules.delete_dst
                 && !names.contains_key(&name)
-                && !(OF_THE_VOLUME.iter().any(|it| name == *it) && is_fuse_root(copy)?)
+                && !is_of_the_volume(copy, &name)?
             {
                 let prepare = || directory.begin_change();
                 self.delete(copy, &directory.path.join(name), &prepare);
@@ -264,8 +272,9 @@ fn is_temporary(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(TEMPORARY.as_bytes())
 }
 
-fn is_fuse_root(directory: &Node) -> io::Result<bool> {
-    Ok(directory.stat.ino() == 1
+fn is_of_the_volume(directory: &Node, name: &OsStr) -> io::Result<bool> {
+    Ok(OF_THE_VOLUME.iter().any(|it| name == *it)
+        && directory.stat.ino() == 1
         && rustix::fs::fstatfs(directory)?.f_type == libc::FUSE_SUPER_MAGIC)
 }
 
