@@ -42,7 +42,7 @@ sso_start_url = https://start.invalid
 #[derive(Default)]
 struct Services {
     requests: Vec<String>,
-    /// The number of requests that the container's agent still rejects as busy.
+    /// The number of requests that the agent or the instance's role still rejects as busy.
     busy: u32,
     has_no_role: bool,
     has_only_v1: bool,
@@ -73,7 +73,7 @@ impl Services {
         };
         let sent = format!("{}{}", request.head, String::from_utf8_lossy(&request.body));
         match request.target.split('?').next().unwrap() {
-            "/agent" if self.busy > 0 => {
+            "/agent" | "/latest/meta-data/iam/security-credentials/r" if self.busy > 0 => {
                 self.busy -= 1;
                 (503, String::new())
             }
@@ -241,6 +241,19 @@ fn the_first_version_of_the_metadata_service_is_used_only_if_it_is_allowed() {
     machine.services.lock().unwrap().has_only_v1 = true;
     machine.sync(&[]).failure(1, "the instance's role");
     assert_eq!(machine.key(&["AWS_IMDSV1_FALLBACK=true"]), "of-instance");
+}
+
+#[test]
+fn a_busy_metadata_service_of_the_first_version_does_not_change_the_identity() {
+    let (machine, v1) = (Machine::new(), ["AWS_IMDSV1_FALLBACK=true"]);
+    machine.services.lock().unwrap().has_only_v1 = true;
+    machine.services.lock().unwrap().busy = u32::MAX;
+    machine.sync(&v1).failure(1, "503");
+    assert_eq!(machine.s3.take_heads(), [""; 0]);
+    machine.services.lock().unwrap().busy = 1;
+    assert_eq!(machine.key(&v1), "of-instance");
+    machine.services.lock().unwrap().has_no_role = true;
+    assert_eq!(machine.key(&v1), "of-default");
 }
 
 #[test]

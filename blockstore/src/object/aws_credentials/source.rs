@@ -17,9 +17,11 @@ use aws_credential_types::provider::ProvideCredentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_smithy_http_client::proxy::ProxyConfig;
 use object_store::aws::AmazonS3Builder;
+use object_store::client::HttpError;
 
 use super::one_line;
 use super::refresh::Fetch;
+use crate::object::fault::innermost;
 use crate::object::http::{CONNECT_TIMEOUT, Http};
 use crate::object::trust::untrusted;
 
@@ -118,8 +120,10 @@ impl Chain {
         let Http {
             client,
             connector,
-            retry,
+            mut retry,
         } = self.http.clone();
+        // `aws-config` also makes several attempts, because the service throttles.
+        retry.max_retries = 3;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name("unused")
             .with_imdsv1_fallback()
@@ -170,7 +174,10 @@ impl Chain {
             Source::Container => self.container().provide_credentials().await,
             Source::Instance(instance) if instance.allows_v1 => {
                 let found = self.ask_with_v1_fallback(instance).await;
-                found.map_err(CredentialsError::not_loaded)
+                found.map_err(|error| match has_no_role(&error) {
+                    true => CredentialsError::not_loaded(error),
+                    false => CredentialsError::provider_error(error),
+                })
             }
             Source::Instance(instance) => self.instance(instance)?.provide_credentials().await,
         }
@@ -207,6 +214,14 @@ impl Fetch for Chain {
         }
         Err(failures.join(", and "))
     }
+}
+
+/// Whether the metadata service is unreachable or knows no role. Only then may another identity be
+/// used, as with IMDSv2.
+fn has_no_role(error: &object_store::Error) -> bool {
+    let first: &dyn std::error::Error = error;
+    let mut causes = std::iter::successors(Some(first), |error| error.source());
+    causes.any(|cause| cause.is::<HttpError>()) || innermost(error).contains("responded with 404")
 }
 
 fn causes(error: &CredentialsError) -> impl Iterator<Item = String> {
