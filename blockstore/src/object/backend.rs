@@ -1,6 +1,11 @@
 //! Opens the object store that a volume's settings name.
 
+pub(super) mod azure;
+mod cloud;
 mod directories;
+pub(super) mod gcs;
+pub mod layout;
+pub mod writing;
 
 use std::collections::HashMap;
 use std::path::{Path as FsPath, PathBuf};
@@ -12,7 +17,9 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutMode, PutPayload, PutResult, path::Path};
 use parking_lot::Mutex;
 
+pub use self::gcs::service_account;
 use super::s3;
+use super::storage_class::for_segments;
 use crate::{StoreError, StoreOptions};
 
 /// An opened object store.
@@ -27,6 +34,14 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
+    fn remote(store: impl ObjectStore, prefix: &str, config: &StorageConfig) -> Self {
+        Self {
+            store: for_segments(Arc::new(store), &config.storage_class),
+            prefix: Path::from(prefix),
+            directory: None,
+        }
+    }
+
     /// Stores an object of a volume. The `file` backend creates the volume's directory first,
     /// because object_store would make it readable by everybody.
     pub(crate) async fn put(
@@ -56,8 +71,9 @@ impl Backend {
 static MEMORY_BUCKETS: LazyLock<Mutex<HashMap<String, Arc<InMemory>>>> =
     LazyLock::new(Mutex::default);
 
-/// Opens what `config` names. Sends nothing.
+/// Opens the one bucket that `config` names, which must not be sharded. Sends nothing.
 pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Backend, StoreError> {
+    writing::check(config)?;
     match config.storage.as_str() {
         "file" => {
             let directory = file_directory(config)?;
@@ -78,11 +94,15 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
         }
         "s3" => {
             let (store, place) = s3::open(config, options)?;
-            Ok(Backend {
-                store: super::storage_class::for_segments(Arc::new(store), &config.storage_class)?,
-                prefix: Path::from(place.prefix),
-                directory: None,
-            })
+            Ok(Backend::remote(store, &place.prefix, config))
+        }
+        layout::AZURE => {
+            let (store, place) = azure::open(config, options)?;
+            Ok(Backend::remote(store, &place.prefix, config))
+        }
+        layout::GCS => {
+            let opened = gcs::open(config, options)?;
+            Ok(Backend::remote(opened.store, &opened.place.prefix, config))
         }
         "memory" => {
             let mut buckets = MEMORY_BUCKETS.lock();
@@ -94,18 +114,26 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
             })
         }
         other => Err(StoreError::Invalid(format!(
-            "unknown storage type `{other}`; use file, s3 or memory"
+            "unknown storage type `{other}`; use file, s3, azure or gcs"
         ))),
     }
 }
 
-/// Creates the bucket (the directory, for `file`) that `config` names, unless it exists. For `format`.
+/// Creates the bucket (the directory, for `file`) that `config` names, unless it exists. A sharded
+/// volume has several. For `format`.
 ///
 /// Errors: `Denied`, `Unavailable`, `Invalid`; the messages say what to do.
 pub async fn create_bucket(
     config: &StorageConfig,
     options: &StoreOptions,
 ) -> Result<(), StoreError> {
+    for shard in layout::shards(config)? {
+        Box::pin(create_one(&shard, options)).await?;
+    }
+    Ok(())
+}
+
+async fn create_one(config: &StorageConfig, options: &StoreOptions) -> Result<(), StoreError> {
     match config.storage.as_str() {
         "file" => {
             let directory = file_directory(config)?;
@@ -117,6 +145,8 @@ pub async fn create_bucket(
             })
         }
         "s3" => s3::create_bucket(config, options).await,
+        layout::AZURE => azure::create_bucket(config, options).await,
+        layout::GCS => gcs::create_bucket(config, options).await,
         _ => open(config, options).map(drop),
     }
 }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
@@ -19,10 +20,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::attempts::Patience;
-use super::backend::{self, Backend};
+use super::backend::{self, Backend, layout};
 use super::fault::{Fault, as_error, classify};
 use super::lanes::{Lanes, Turn};
 use super::link::Link;
+use super::marker::ShardPosition;
 use super::rate::RateLimit;
 use crate::metrics::Metrics;
 use crate::{Kind, StoreError, StoreOptions};
@@ -44,6 +46,8 @@ pub struct Bucket {
     reach: Reach,
     volume_name: String,
     uuid: String,
+    /// Set if this is one of [`Bucket::shards`] of a sharded volume.
+    pub(super) position: Option<ShardPosition>,
     patience: Patience,
     uploads: Lanes,
     downloads: Semaphore,
@@ -56,12 +60,43 @@ pub struct Bucket {
     metrics: Arc<Metrics>,
 }
 
-/// How the objects are reached now. Each attempt of a request goes by one of these as a whole.
-struct Way {
+/// One of the buckets that share a volume's objects.
+#[derive(Clone)]
+struct Shard {
     backend: Backend,
     /// What it was opened from; `None`: it was given open.
     config: Option<StorageConfig>,
     prefix: Path,
+}
+
+impl Shard {
+    fn new(backend: Backend, config: Option<StorageConfig>, volume_name: &str) -> Self {
+        Self {
+            prefix: backend.prefix.clone().join(volume_name),
+            backend,
+            config,
+        }
+    }
+
+    fn open(
+        config: StorageConfig,
+        volume_name: &str,
+        options: &StoreOptions,
+    ) -> Result<Self, StoreError> {
+        let backend = backend::open(&config, options)?;
+        Ok(Self::new(backend, Some(config), volume_name))
+    }
+
+    fn path(&self, name: &str) -> Path {
+        name.split('/')
+            .fold(self.prefix.clone(), |path, part| path.join(part))
+    }
+}
+
+/// How the objects are reached now. Each attempt of a request goes by one of these as a whole.
+struct Way {
+    /// At least one.
+    shards: Vec<Shard>,
     /// The server has said that it does not know conditional puts.
     unconditional: AtomicBool,
     /// It was said that the key may not list.
@@ -71,11 +106,19 @@ struct Way {
 }
 
 impl Way {
-    fn new(backend: Backend, config: Option<&StorageConfig>, volume_name: &str) -> Self {
+    fn open(
+        config: &StorageConfig,
+        volume_name: &str,
+        options: &StoreOptions,
+    ) -> Result<Self, StoreError> {
+        let shards = layout::shards(config)?.into_iter();
+        let shards = shards.map(|shard| Shard::open(shard, volume_name, options));
+        Ok(Self::new(shards.collect::<Result<_, _>>()?))
+    }
+
+    fn new(shards: Vec<Shard>) -> Self {
         Self {
-            prefix: backend.prefix.clone().join(volume_name),
-            backend,
-            config: config.cloned(),
+            shards,
             unconditional: AtomicBool::new(false),
             listless: AtomicBool::new(false),
             over: OnceLock::new(),
@@ -94,9 +137,17 @@ impl Way {
         }
     }
 
+    fn shard(&self, name: &str) -> &Shard {
+        &self.shards[layout::shard_of(name, self.shards.len())]
+    }
+
+    /// The store of the object `name`.
+    fn backend(&self, name: &str) -> &Backend {
+        &self.shard(name).backend
+    }
+
     fn path(&self, name: &str) -> Path {
-        name.split('/')
-            .fold(self.prefix.clone(), |path, part| path.join(part))
+        self.shard(name).path(name)
     }
 }
 
@@ -113,8 +164,7 @@ impl Reach {
     ///
     /// Errors: `Invalid`, `Denied` (no keys); nothing has changed then.
     pub fn change(&self, config: &StorageConfig) -> Result<(), StoreError> {
-        let backend = backend::open(config, &self.options)?;
-        let way = Arc::new(Way::new(backend, Some(config), &self.volume_name));
+        let way = Arc::new(Way::open(config, &self.volume_name, &self.options)?);
         let before = self.way.swap(way);
         // What is just being stored may have come too late to be copied.
         before
@@ -129,12 +179,13 @@ impl Reach {
             put_checksums: true,
             ..self.options.clone()
         };
-        if let Some(config) = &way.config {
-            let backend = backend::open(config, &options)?;
-            let next = Arc::new(Way::new(backend, Some(config), &self.volume_name));
-            // Others that were refused may have been faster.
-            self.way.compare_and_swap(way, next);
-        }
+        let reopen = |shard: &Shard| match shard.config.clone() {
+            Some(config) => Shard::open(config, &self.volume_name, &options),
+            None => Ok(shard.clone()),
+        };
+        let shards = way.shards.iter().map(reopen).collect::<Result<_, _>>()?;
+        // Others that were refused may have been faster.
+        self.way.compare_and_swap(way, Arc::new(Way::new(shards)));
         Ok(())
     }
 
@@ -168,8 +219,8 @@ impl Drop for Sent<'_> {
 
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let way = self.way();
-        write!(f, "Bucket({} {})", way.backend.store, way.prefix)
+        let first = &self.way().shards[0];
+        write!(f, "Bucket({} {})", first.backend.store, first.prefix)
     }
 }
 
@@ -183,12 +234,8 @@ impl Bucket {
         options: &StoreOptions,
     ) -> Result<Self, StoreError> {
         let metrics = Arc::new(Metrics::new(volume_name, options.registry.as_ref()));
-        let bucket = Self::over(
-            (backend::open(config, options)?, Some(config)),
-            volume_name,
-            options,
-            metrics,
-        )?;
+        let way = Way::open(config, volume_name, options)?;
+        let bucket = Self::over(way, volume_name, options, metrics)?;
         Ok(Self {
             uuid: config.uuid.clone(),
             ..bucket
@@ -203,12 +250,8 @@ impl Bucket {
     ) -> Result<Self, StoreError> {
         let counted_as = format!("{volume_name} (second bucket)");
         let metrics = Arc::new(Metrics::new(&counted_as, options.registry.as_ref()));
-        let bucket = Self::over(
-            (backend::open(config, options)?, Some(config)),
-            volume_name,
-            options,
-            metrics,
-        )?;
+        let way = Way::open(config, volume_name, options)?;
+        let bucket = Self::over(way, volume_name, options, metrics)?;
         Ok(Self {
             uuid: config.uuid.clone(),
             ..bucket
@@ -227,11 +270,12 @@ impl Bucket {
             directory: None,
         };
         let metrics = Arc::new(Metrics::new(volume_name, options.registry.as_ref()));
-        Self::over((backend, None), volume_name, options, metrics)
+        let way = Way::new(vec![Shard::new(backend, None, volume_name)]);
+        Self::over(way, volume_name, options, metrics)
     }
 
     fn over(
-        (backend, config): (Backend, Option<&StorageConfig>),
+        way: Way,
         volume_name: &str,
         options: &StoreOptions,
         metrics: Arc<Metrics>,
@@ -243,16 +287,13 @@ impl Bucket {
         }
         Ok(Self {
             reach: Reach {
-                way: Arc::new(ArcSwap::from_pointee(Way::new(
-                    backend,
-                    config,
-                    volume_name,
-                ))),
+                way: Arc::new(ArcSwap::from_pointee(way)),
                 volume_name: volume_name.to_owned(),
                 options: options.clone(),
             },
             volume_name: volume_name.to_owned(),
             uuid: String::new(),
+            position: None,
             patience: Patience::new(options),
             uploads: Lanes::new(options.uploads_max.max(1)),
             downloads: Semaphore::new(options.downloads_max.max(1)),
@@ -268,6 +309,28 @@ impl Bucket {
         })
     }
 
+    pub(super) fn is_sharded(&self) -> bool {
+        self.way().shards.len() > 1
+    }
+
+    /// Each of the volume's buckets by itself, as it is reached now. They show every object below
+    /// their prefix, including those that belong to another shard.
+    pub fn shards(&self) -> Vec<Self> {
+        let way = self.way();
+        let count = way.shards.len();
+        let alone = |(index, shard): (usize, &Shard)| {
+            let (way, metrics) = (Way::new(vec![shard.clone()]), Arc::clone(&self.metrics));
+            let bucket = Self::over(way, &self.volume_name, &self.reach.options, metrics);
+            let position = (count > 1).then_some(ShardPosition { index, count });
+            Self {
+                uuid: self.uuid.clone(),
+                position: position.or(self.position),
+                ..bucket.expect("the volume's name was accepted before")
+            }
+        };
+        way.shards.iter().enumerate().map(alone).collect()
+    }
+
     fn way(&self) -> Arc<Way> {
         self.reach.way.load_full()
     }
@@ -277,7 +340,7 @@ impl Bucket {
         let way = self.way();
         if !way.listless.swap(true, Ordering::Relaxed) {
             tracing::warn!(
-                store = %way.backend.store,
+                store = %way.shards[0].backend.store,
                 "the bucket credentials may not list objects (s3:ListBucket), so a missing object \
                  looks like a denied request"
             );
@@ -356,7 +419,7 @@ impl Bucket {
             true => PutMode::Create,
             false => PutMode::Overwrite,
         };
-        let put = way.backend.put(&path, payload, mode);
+        let put = way.backend(name).put(&path, payload, mode);
         let Err(error) = put.await else {
             return way.changes("put", &path);
         };
@@ -364,7 +427,7 @@ impl Bucket {
             Fault::NoConditions if conditional => {
                 if !way.unconditional.swap(true, Ordering::Relaxed) {
                     tracing::warn!(
-                        store = %way.backend.store,
+                        store = %way.backend(name).store,
                         "the object store does not support conditional puts; continuing without \
                          overwrite protection"
                     );
@@ -421,7 +484,7 @@ impl Bucket {
     /// `file` only: makes an object durable that another attempt has linked.
     async fn sync_file(&self, name: &str) -> Result<(), StoreError> {
         let way = self.way();
-        let Some(directory) = &way.backend.directory else {
+        let Some(directory) = &way.backend(name).directory else {
             return Ok(());
         };
         let path = directory.join(self.key(name));
@@ -433,7 +496,7 @@ impl Bucket {
     /// creates it, and the other must not be acknowledged before the directory's name is on disk.
     async fn sync_directories(&self, name: &str) -> Result<(), StoreError> {
         let way = self.way();
-        let Some(directory) = &way.backend.directory else {
+        let Some(directory) = &way.backend(name).directory else {
             return Ok(());
         };
         let path = directory.join(self.key(name));
@@ -586,7 +649,7 @@ impl Bucket {
             range: Some(GetRange::Bounded(next.load(Ordering::Relaxed)..end)),
             ..Default::default()
         };
-        let found = match way.backend.store.get_opts(path, options).await {
+        let found = match way.backend(name).store.get_opts(path, options).await {
             Ok(found) => found,
             Err(error) => {
                 return match classify("get", path.as_ref(), error) {
@@ -664,7 +727,7 @@ impl Bucket {
         let way = self.way();
         let path = &way.path(name);
         let mut sent = Sent::now(&self.link);
-        let bytes = match way.backend.store.get_opts(path, options).await {
+        let bytes = match way.backend(name).store.get_opts(path, options).await {
             Ok(found) => {
                 let promised = found.range.end - found.range.start;
                 self.link.lock().answered(sent.at.elapsed());
@@ -705,7 +768,7 @@ impl Bucket {
             .attempts("delete", path.as_ref(), 0, || async {
                 let way = self.way();
                 way.changes("delete", &path)?;
-                match way.backend.store.delete(&way.path(name)).await {
+                match way.backend(name).store.delete(&way.path(name)).await {
                     Ok(()) => way.changes("delete", &path),
                     Err(error) => Err(as_error("delete", path.as_ref(), error)),
                 }
@@ -748,9 +811,10 @@ impl Bucket {
     /// Whether a listing shows the object `name` directly below the prefix.
     pub(super) async fn lists_at_top(&self, name: &str) -> Result<bool, StoreError> {
         let way = self.way();
-        let prefix = way.prefix.as_ref();
+        let shard = way.shard(name);
+        let prefix = shard.prefix.as_ref();
         let listed = self.attempts("list", prefix, 0, || async {
-            let listed = way.backend.store.list_with_delimiter(Some(&way.prefix));
+            let listed = shard.backend.store.list_with_delimiter(Some(&shard.prefix));
             listed
                 .await
                 .map_err(|error| as_error("list", prefix, error))
@@ -759,18 +823,34 @@ impl Bucket {
         Ok(objects.iter().any(|object| object.location == path))
     }
 
-    /// Lists from the beginning, however many there are, as long as more come in time. `Retry`: it broke off.
     async fn list_once(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
         let way = self.way();
+        let shards = way.shards.iter();
+        let listings: Vec<_> = shards.map(|it| self.list_shard(it, directory)).collect();
+        let mut found = Vec::new();
+        for (index, mut listed) in try_join_all(listings).await?.into_iter().enumerate() {
+            // No read would find an object in another shard, so it must not count as present.
+            listed.retain(|(name, _)| layout::shard_of(name, way.shards.len()) == index);
+            found.append(&mut listed);
+        }
+        Ok(found)
+    }
+
+    /// Lists from the beginning, however many there are, as long as more come in time. `Retry`: it broke off.
+    async fn list_shard(
+        &self,
+        shard: &Shard,
+        directory: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
         let below = &match directory {
-            "" => way.prefix.clone(),
-            directory => way.path(directory),
+            "" => shard.prefix.clone(),
+            directory => shard.path(directory),
         };
-        let strip = way.prefix.as_ref().len() + 1;
+        let strip = shard.prefix.as_ref().len() + 1;
         let failed = |error| as_error("list", below.as_ref(), error);
         let (mut next, mut listing) = self
             .attempts("list", below.as_ref(), 0, || async {
-                let mut listing = way.backend.store.list(Some(below));
+                let mut listing = shard.backend.store.list(Some(below));
                 let first = listing.try_next().await.map_err(failed)?;
                 Ok((first, listing))
             })
@@ -796,21 +876,36 @@ impl Bucket {
 
     /// Deletes every object below the volume's prefix, the marker last; returns how many there were. For `destroy`.
     pub async fn delete_all(&self) -> Result<u64, StoreError> {
-        let names = self.list("").await?;
-        let (markers, objects): (Vec<_>, Vec<_>) = names
-            .into_iter()
-            .partition(|(name, _)| super::marker::is_about_the_bucket(name));
-        let mut deleted = 0;
-        for names in [objects, markers] {
-            let mut deletions = futures::stream::iter(names)
-                .map(|(name, _)| async move { self.delete(&name).await })
-                .buffer_unordered(16);
-            while let Some(result) = deletions.next().await {
-                result?;
-                deleted += 1;
-            }
+        if !self.is_sharded() {
+            let (objects, markers) = self.list_for_deletion().await?;
+            return Ok(self.delete_each(objects).await? + self.delete_each(markers).await?);
+        }
+        // Every marker stays until all shards are empty, so an interruption frees none of them.
+        let (mut deleted, mut last) = (0, Vec::new());
+        for shard in self.shards() {
+            let (objects, markers) = shard.list_for_deletion().await?;
+            deleted += shard.delete_each(objects).await?;
+            last.push((shard, markers));
+        }
+        while let Some((shard, markers)) = last.pop() {
+            deleted += shard.delete_each(markers).await?;
         }
         Ok(deleted)
+    }
+
+    /// The names of the objects, and those of the markers.
+    async fn list_for_deletion(&self) -> Result<(Vec<String>, Vec<String>), StoreError> {
+        let names = self.list("").await?.into_iter().map(|(name, _)| name);
+        Ok(names.partition(|name| !super::marker::is_about_the_bucket(name)))
+    }
+
+    async fn delete_each(&self, names: Vec<String>) -> Result<u64, StoreError> {
+        let count = names.len() as u64;
+        let deletions = futures::stream::iter(names)
+            .map(|name| async move { self.delete(&name).await })
+            .buffer_unordered(16);
+        deletions.try_collect::<()>().await?;
+        Ok(count)
     }
 
     async fn upload_turn(

@@ -33,6 +33,19 @@ const PASSING: [&str; 6] = [
     "XAmzContentSHA256Mismatch",
 ];
 
+/// Azure's codes for a blob or container that cannot be used as it is. They come with status 404,
+/// 409 or 412, which would otherwise mean that the object is missing or exists already.
+const UNUSABLE: [&str; 8] = [
+    "ContainerNotFound",
+    "ContainerBeingDeleted",
+    "ContainerDisabled",
+    "BlobArchived",
+    "BlobImmutableDueToLegalHold",
+    "BlobImmutableDueToPolicy",
+    "LeaseIdMissing",
+    "SnapshotsPresent",
+];
+
 /// Says that the bucket's name must be in front of the host, and how.
 const HOST_STYLE: &str = "the server requires virtual-hosted-style addressing: append ?style=host to the bucket's \
      address";
@@ -48,7 +61,8 @@ impl StoreError {
 
     /// Whether the server knows the keys, and does not allow them this.
     pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Denied { detail, .. } if detail.contains("AccessDenied"))
+        let codes = ["AccessDenied", "AuthorizationPermissionMismatch"];
+        matches!(self, Self::Denied { detail, .. } if codes.iter().any(|it| detail.contains(it)))
     }
 
     /// Whether a directory is the bucket, and its disk is full.
@@ -59,6 +73,8 @@ impl StoreError {
 
 /// A server's refusal by its code, with what to do about it.
 pub(super) fn refusal(code: &str, message: &str) -> String {
+    // Azure appends a line with the request's id and one with the time.
+    let message = message.split("\nRequestId:").next().unwrap_or_default();
     let message = message.trim_end_matches(['.', ' ']);
     let said = match (message, code) {
         (message, "") => message.to_owned(),
@@ -67,7 +83,9 @@ pub(super) fn refusal(code: &str, message: &str) -> String {
         (message, code) => format!("{message} ({code})"),
     };
     let advice = match code {
-        "NoSuchBucket" => "create the bucket with `heliofs format`",
+        "NoSuchBucket" | "ContainerNotFound" => "create the bucket with `heliofs format`",
+        "BlobArchived" => "rehydrate the blob, and remove the lifecycle rule that archived it",
+        code if UNUSABLE.contains(&code) => "check the container's state, policies and leases",
         "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" => HOST_STYLE,
         "RequestTimeTooSkewed" | "RequestExpired" => {
             "the clock of this machine or of the server is wrong: compare them with `date -u`"
@@ -164,6 +182,9 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
             detail,
         }
     };
+    if UNUSABLE.contains(&code) {
+        return Fault::Error(denied(""));
+    }
     if operation == "put" && wants_checksum(code, &said) {
         return Fault::NoChecksum;
     }
@@ -330,6 +351,41 @@ mod tests {
             ),
             Fault::NoConditions
         ));
+    }
+
+    #[test]
+    fn azure_and_gcs_errors_are_told_apart_by_their_codes() {
+        let answer = |status: u16, code: &str| {
+            let source = format!("status code: {status} X: <Code>{code}</Code>");
+            let path = "k".to_owned();
+            match status {
+                404 => Error::NotFound {
+                    path,
+                    source: source.into(),
+                },
+                409 | 412 => Error::AlreadyExists {
+                    path,
+                    source: source.into(),
+                },
+                _ => generic(&source),
+            }
+        };
+        for (status, code, expected) in [
+            (503, "ServerBusy", Kind::Retry),
+            (500, "OperationTimedOut", Kind::Retry),
+            (429, "SlowDown", Kind::Retry),
+            (408, "RequestTimeout", Kind::Retry),
+            (404, "BlobNotFound", Kind::NotFound),
+            (404, "ContainerNotFound", Kind::Denied),
+            (409, "BlobAlreadyExists", Kind::AlreadyExists),
+            (412, "PreconditionFailed", Kind::AlreadyExists),
+            (409, "BlobArchived", Kind::Denied),
+            (409, "BlobImmutableDueToPolicy", Kind::Denied),
+            (412, "LeaseIdMissing", Kind::Denied),
+            (403, "AuthenticationFailed", Kind::Denied),
+        ] {
+            assert_eq!(kind(answer(status, code)), expected, "{code}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The object that says whose prefix this is: no two volumes share one, and nobody mounts the wrong bucket.
 
 pub mod checksum;
+mod shards;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -35,16 +36,23 @@ struct Marker {
     /// The volume has left: its bucket now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     moved_to: Option<String>,
+    /// Absent if the volume has one bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shard: Option<ShardPosition>,
 }
 
-impl Marker {
-    fn encode(uuid: &str, moved_to: Option<&str>) -> Bytes {
-        let marker = Self {
-            format: 1,
-            uuid: uuid.to_owned(),
-            moved_to: moved_to.map(str::to_owned),
-        };
-        checksum::encode(&marker)
+/// Which of a sharded volume's buckets one is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct ShardPosition {
+    /// Counted from 0.
+    pub(super) index: usize,
+    pub(super) count: usize,
+}
+
+fn describe(position: Option<ShardPosition>) -> String {
+    match position {
+        Some(ShardPosition { index, count }) => format!("shard {index} of {count}"),
+        None => "the only bucket".to_owned(),
     }
 }
 
@@ -58,6 +66,23 @@ struct Written {
 }
 
 impl Bucket {
+    fn marker(&self, uuid: &str, moved_to: Option<&str>) -> Bytes {
+        checksum::encode(&Marker {
+            format: 1,
+            uuid: uuid.to_owned(),
+            moved_to: moved_to.map(str::to_owned),
+            shard: self.position,
+        })
+    }
+
+    /// How messages name the marker. Its key is the same in all shards.
+    fn marker_key(&self) -> String {
+        match self.position {
+            Some(position) => format!("{} in shard {}", self.key(MARKER_NAME), position.index),
+            None => self.key(MARKER_NAME),
+        }
+    }
+
     /// The epoch that the bucket was told of; 0: of none.
     ///
     /// Errors: the store's; `Invalid` for an object that is not what it should be.
@@ -109,16 +134,14 @@ impl Bucket {
         })
     }
 
-    /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker.
-    ///
-    /// Errors: `Invalid` for a damaged marker; the store's.
-    pub async fn owner(&self) -> Result<Option<String>, StoreError> {
+    /// [`Bucket::owner`] of one shard.
+    async fn own_owner(&self) -> Result<Option<String>, StoreError> {
         match self.get_about(MARKER_NAME, MARKER_BYTES).await {
             Ok(found) => match checksum::decode::<Marker>(&found) {
                 Ok(marker) => Ok(Some(marker.uuid)),
                 Err(error) => Err(StoreError::Invalid(format!(
                     "the marker `{}` is damaged: {error}",
-                    self.key(MARKER_NAME)
+                    self.marker_key()
                 ))),
             },
             Err(StoreError::NotFound { .. }) => Ok(None),
@@ -163,9 +186,13 @@ impl Bucket {
         }
     }
 
-    /// The volume with this uuid has its objects in the bucket at `to` from now on: nobody who still uses this one stores more here.
-    pub async fn leave(&self, uuid: &str, to: &str) -> Result<(), StoreError> {
-        self.put(MARKER_NAME, Marker::encode(uuid, Some(to))).await
+    /// The number of buckets of the volume that this one belongs to, according to its marker.
+    ///
+    /// Errors: the store's.
+    pub async fn marked_shards(&self) -> Result<Option<u32>, StoreError> {
+        let found = self.get_optional(MARKER_NAME, MARKER_BYTES).await?;
+        let marker = found.and_then(|found| checksum::decode::<Marker>(&found).ok());
+        Ok(marker.and_then(|marker| marker.shard?.count.try_into().ok()))
     }
 
     /// Where the volume's objects are, if that is not here any more.
@@ -176,69 +203,60 @@ impl Bucket {
             .and_then(|marker| marker.moved_to))
     }
 
-    /// Whether `other` is this very bucket under another address.
-    pub async fn is_same_as(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
+    /// [`Bucket::is_same_as`] of one shard.
+    async fn is_same_bucket(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
         let name = format!("{MARKER_NAME}-{uuid}");
-        self.put(&name, Marker::encode(uuid, None)).await?;
+        self.put(&name, self.marker(uuid, None)).await?;
         let seen = other.get_optional(&name, MARKER_BYTES).await;
         self.delete(&name).await?;
         Ok(seen?.is_some())
     }
 
-    /// Claims the prefix for the volume with this uuid. Claiming it again is fine, and so is coming back to one that it has left.
-    ///
-    /// Errors: `AlreadyExists` when another volume's data lies there; `Denied`, `Unavailable`.
-    pub async fn claim_marker(&self, uuid: &str) -> Result<(), StoreError> {
+    /// [`Bucket::claim_marker`] of one shard.
+    async fn claim_own_marker(&self, uuid: &str) -> Result<(), StoreError> {
         // Not every server refuses to overwrite: some ignore the condition of a put, some know none. Two who claim at the same
         // moment there may still both succeed.
-        match self.check_marker(uuid).await {
+        match self.check_own_marker(uuid).await {
             Err(StoreError::NotFound { .. }) => {}
             // So a missing object is answered to a key that may not list.
             Err(StoreError::Denied { .. }) => self.check_reads(uuid).await?,
             Err(StoreError::Invalid(why)) => {
                 return match self.moved_to().await? {
-                    Some(_) => self.put(MARKER_NAME, Marker::encode(uuid, None)).await,
+                    Some(_) => self.put(MARKER_NAME, self.marker(uuid, None)).await,
                     // It could not be read: it may be another volume's.
                     None => Err(StoreError::Invalid(why)),
                 };
             }
             known => return known,
         }
-        let bytes = Marker::encode(uuid, None);
+        let bytes = self.marker(uuid, None);
         let checksum = crc32fast::hash(&bytes);
         match self
             .put_new(MARKER_NAME, PutPayload::from_bytes(bytes), checksum)
             .await
         {
             // Read back, to see who won.
-            Ok(()) | Err(StoreError::AlreadyExists { .. }) => self.check_marker(uuid).await,
+            Ok(()) | Err(StoreError::AlreadyExists { .. }) => self.check_own_marker(uuid).await,
             Err(error) => Err(error),
         }
-    }
-
-    /// Whether the keys are good for storing objects.
-    pub async fn check_writes(&self) -> Result<(), StoreError> {
-        let name = format!("{MARKER_NAME}-writable");
-        self.put(&name, Bytes::from_static(b"\n")).await?;
-        self.delete(&name).await
     }
 
     /// Whether what is there can be read: else a marker might be, too.
     async fn check_reads(&self, uuid: &str) -> Result<(), StoreError> {
         let name = format!("{MARKER_NAME}-{uuid}");
-        self.put(&name, Marker::encode(uuid, None)).await?;
+        self.put(&name, self.marker(uuid, None)).await?;
         let read = self.get_about(&name, MARKER_BYTES).await;
         self.delete(&name).await?;
         read.map(drop)
     }
 
-    /// Whether the prefix is the volume's with this uuid.
-    ///
-    /// Errors: `NotFound` when nobody has claimed it; `AlreadyExists` when another volume has; `Invalid` when the volume has left it;
-    /// `Denied`, `Unavailable`.
-    pub async fn check_marker(&self, uuid: &str) -> Result<(), StoreError> {
-        let found = self.get_about(MARKER_NAME, MARKER_BYTES).await?;
-        let key = self.key(MARKER_NAME);
+    /// [`Bucket::check_marker`] of one shard.
+    async fn check_own_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        let key = self.marker_key();
+        let found = match self.get_about(MARKER_NAME, MARKER_BYTES).await {
+            Err(StoreError::NotFound { .. }) => return Err(StoreError::NotFound { key }),
+            found => found?,
+        };
         match checksum::decode::<Marker>(&found) {
             Ok(Marker {
                 uuid: theirs,
@@ -247,7 +265,13 @@ impl Bucket {
             }) if theirs == uuid => Err(StoreError::Invalid(format!(
                 "the volume has moved out of this bucket: its objects are in {to}"
             ))),
-            Ok(marker) if marker.uuid == uuid => Ok(()),
+            Ok(marker) if marker.uuid == uuid && marker.shard == self.position => Ok(()),
+            Ok(marker) if marker.uuid == uuid => Err(StoreError::Invalid(format!(
+                "the bucket that should be {} is {} of the volume; each shard needs a bucket of \
+                 its own, in the original order",
+                describe(self.position),
+                describe(marker.shard)
+            ))),
             Ok(marker) => Err(StoreError::AlreadyExists {
                 key,
                 detail: format!(

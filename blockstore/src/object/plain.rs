@@ -1,4 +1,4 @@
-//! [`PlainBucket`]: objects of an S3 bucket under their own keys, whoever wrote them. For `heliofs sync`.
+//! [`PlainBucket`]: objects of a bucket under their own keys, whoever wrote them. For `heliofs sync`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +16,7 @@ use object_store::{
 };
 
 use super::attempts::Patience;
+use super::backend::{azure, gcs, layout};
 use super::fault::{Fault, as_error, classify, innermost};
 use super::listing::{From, Listing, Page, Pager};
 use super::s3::{self, S3Place};
@@ -55,27 +56,68 @@ pub struct Upload {
 #[derive(Clone, Debug)]
 pub struct Part(PartId);
 
+/// Uploads in parts and lists in pages, which [`ObjectStore`] does not expose.
+trait Paged: MultipartStore + PaginatedListStore + std::fmt::Debug {}
+
+impl<T: MultipartStore + PaginatedListStore + std::fmt::Debug> Paged for T {}
+
+/// Describes a place of another service in the terms of S3.
+fn place_at(endpoint: String, bucket: String, prefix: String) -> S3Place {
+    S3Place {
+        endpoint: Some(endpoint),
+        bucket,
+        prefix,
+        region: String::new(),
+        host_style: false,
+    }
+}
+
 /// All objects below a place of a bucket. Keys are relative to it; the empty key is the object of the place's own name.
 ///
 /// Requests are tried again as those of [`super::Bucket`].
 #[derive(Clone, Debug)]
 pub struct PlainBucket {
-    store: Arc<AmazonS3>,
+    store: Arc<dyn ObjectStore>,
+    paged: Arc<dyn Paged>,
+    /// Set if the service is S3.
+    s3: Option<Arc<AmazonS3>>,
     place: S3Place,
     patience: Patience,
     metrics: Arc<Metrics>,
 }
 
 impl PlainBucket {
-    /// Opens the bucket and prefix that `config` names; only `s3`. Sends nothing.
+    /// Opens the bucket and prefix that `config` names in S3, Azure or GCS. Sends nothing.
     ///
     /// Errors: `Invalid`.
     pub fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Self, StoreError> {
-        let (store, place) = s3::open(config, options)?;
+        let mut amazon = None;
+        let (store, paged, place): (Arc<dyn ObjectStore>, Arc<dyn Paged>, _) =
+            match config.storage.as_str() {
+                layout::AZURE => {
+                    let (store, at) = azure::open(config, options)?;
+                    let paged = Arc::new(store.client());
+                    let place = place_at(at.endpoint, at.container, at.prefix);
+                    (Arc::new(store), paged, place)
+                }
+                layout::GCS => {
+                    let opened = gcs::open(config, options)?;
+                    let (store, at) = (Arc::new(opened.store), opened.place);
+                    let place = place_at(at.endpoint, at.bucket, at.prefix);
+                    (store.clone(), store, place)
+                }
+                _ => {
+                    let (store, place) = s3::open(config, options)?;
+                    let store = amazon.insert(Arc::new(store));
+                    (store.clone(), store.clone(), place)
+                }
+            };
         Path::parse(&place.prefix)
             .map_err(|error| StoreError::Invalid(format!("`{}`: {error}", config.bucket)))?;
         Ok(Self {
-            store: Arc::new(store),
+            store,
+            paged,
+            s3: amazon,
             metrics: Arc::new(Metrics::new(&place.bucket, options.registry.as_ref())),
             patience: Patience::new(options),
             place,
@@ -134,8 +176,8 @@ impl PlainBucket {
             key: format!("{prefix}{}", from.key),
             ..from
         });
-        // Amazon's own buckets are in the order of bytes.
-        let bytewise = self.place.is_amazon();
+        // Amazon, Azure and Google list in the order of bytes.
+        let bytewise = self.s3.is_none() || self.place.is_amazon();
         let pages = Pages {
             bucket: self.clone(),
             left_out: Box::new(move |key| left_out(key.get(strip..).unwrap_or(key))),
@@ -242,7 +284,7 @@ impl PlainBucket {
         let path = self.path(key)?;
         let id = self
             .attempts("begin", &path, 0, || async {
-                let begun = self.store.create_multipart(&path).await;
+                let begun = self.paged.create_multipart(&path).await;
                 begun.map_err(|error| as_error("begin", path.as_ref(), error))
             })
             .await?;
@@ -264,7 +306,7 @@ impl PlainBucket {
             .attempts("put part", path, length, || {
                 let payload = PutPayload::from_bytes(bytes.clone());
                 async move {
-                    let stored = self.store.put_part(path, id, index, payload).await;
+                    let stored = self.paged.put_part(path, id, index, payload).await;
                     stored.map_err(|error| as_error("put part", path.as_ref(), error))
                 }
             })
@@ -280,7 +322,7 @@ impl PlainBucket {
         let Upload { path, id } = upload;
         let parts: Vec<PartId> = parts.into_iter().map(|Part(id)| id).collect();
         self.attempts("finish", path, 0, || async {
-            let done = self.store.complete_multipart(path, id, parts.clone()).await;
+            let done = self.paged.complete_multipart(path, id, parts.clone()).await;
             done.map_err(|error| as_error("finish", path.as_ref(), error))
         })
         .await?;
@@ -295,7 +337,7 @@ impl PlainBucket {
         let Upload { path, id } = upload;
         let aborted = self
             .attempts("abort", path, 0, || async {
-                let aborted = self.store.abort_multipart(path, id).await;
+                let aborted = self.paged.abort_multipart(path, id).await;
                 aborted.map_err(|error| as_error("abort", path.as_ref(), error))
             })
             .await;
@@ -373,13 +415,16 @@ impl Pager for Pages {
                 ..PaginatedListOptions::default()
             };
             let some = Some(prefix).filter(|prefix| !prefix.is_empty());
-            match bucket.store.list_paginated(some, options.clone()).await {
+            match bucket.paged.list_paginated(some, options.clone()).await {
                 Ok(found) => Ok(Page {
                     objects: found.result.objects.iter().map(object).collect(),
                     token: found.page_token,
                 }),
                 // One such key, and it gives none of the page.
-                Err(Error::InvalidPath { .. }) => self.usable(prefix, options, &shown).await,
+                Err(error @ Error::InvalidPath { .. }) => match &bucket.s3 {
+                    Some(store) => self.usable(store, prefix, options, &shown).await,
+                    None => Err(StoreError::Invalid(format!("{error}; rename that object"))),
+                },
                 Err(error) => Err(refused("list", &shown, error)),
             }
         };
@@ -394,11 +439,12 @@ impl Pages {
     /// A page without the keys that `object_store` can't name.
     async fn usable(
         &self,
+        store: &AmazonS3,
         prefix: &str,
         options: PaginatedListOptions,
         shown: &str,
     ) -> Result<Page, StoreError> {
-        let PlainBucket { store, place, .. } = &self.bucket;
+        let place = &self.bucket.place;
         let client = s3::sdk(store, place, &StoreOptions::default()).await?;
         let request = client
             .list_objects_v2()

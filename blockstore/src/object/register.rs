@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use backon::{ConstantBuilder, Retryable};
 use bytes::Bytes;
 use heliofs_proto::v1::StorageConfig;
 use object_store::path::Path;
@@ -15,7 +16,7 @@ use object_store::{
 
 use super::backend;
 use super::fault::as_error;
-use crate::{StoreError, StoreOptions};
+use crate::{Kind, StoreError, StoreOptions};
 
 /// A version of the object, as the store calls it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,7 +116,13 @@ impl Register {
                 etag: put.e_tag,
                 version: put.version,
             })),
-            Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(Written::Conflict),
+            Err(error @ (Error::AlreadyExists { .. } | Error::Precondition { .. })) => {
+                match as_error("put", self.key(), error) {
+                    // Azure uses the same statuses for an immutable or leased blob.
+                    denied @ StoreError::Denied { .. } => Err(denied),
+                    _ => Ok(Written::Conflict),
+                }
+            }
             Err(error) => match as_error("put", self.key(), error) {
                 // There is nothing to be replaced.
                 StoreError::NotFound { .. } => Ok(Written::Conflict),
@@ -143,9 +150,16 @@ impl Register {
     pub async fn check_conditions(&self, now: &Bytes) -> Result<(), StoreError> {
         let never = Version {
             etag: Some("\"00000000000000000000000000000000\"".to_owned()),
-            version: None,
+            // GCS compares generations instead of ETags, and 0 would mean "absent".
+            version: Some("1".to_owned()),
         };
-        match self.write(now.clone(), Some(&never)).await? {
+        // This put changes nothing, so it is safe to repeat. It often follows another one, and GCS
+        // throttles the second write to an object within a second.
+        let pauses = ConstantBuilder::new().with_delay(Duration::from_secs(1));
+        let written = (|| self.write(now.clone(), Some(&never)))
+            .retry(pauses.with_max_times(3))
+            .when(|error| error.kind() == Kind::Retry);
+        match written.await? {
             Written::Conflict => Ok(()),
             Written::Done(_) => Err(StoreError::Invalid(format!(
                 "the server of `{}` ignores conditional puts (If-Match), so it cannot be used for \

@@ -15,34 +15,13 @@ use object_store::{
     ObjectStore, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-use crate::StoreError;
-
-/// Objects in these classes cannot be read until they have been restored.
-const OFFLINE: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
-
 /// Wraps `store` so that it puts segments into `class`. An empty class changes nothing.
-///
-/// Errors: `Invalid` for a class that is malformed or cannot be read at once.
-pub(crate) fn for_segments(
-    store: Arc<dyn ObjectStore>,
-    class: &str,
-) -> Result<Arc<dyn ObjectStore>, StoreError> {
+pub(crate) fn for_segments(store: Arc<dyn ObjectStore>, class: &str) -> Arc<dyn ObjectStore> {
     if class.is_empty() {
-        return Ok(store);
-    }
-    if !class.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return Err(StoreError::Invalid(format!(
-            "{class:?} is not a storage class; write a name such as STANDARD_IA"
-        )));
-    }
-    if OFFLINE.iter().any(|it| it.eq_ignore_ascii_case(class)) {
-        return Err(StoreError::Invalid(format!(
-            "objects in the storage class {class} cannot be read without a restore; use a class \
-             with immediate access, such as GLACIER_IR"
-        )));
+        return store;
     }
     let class = class.to_owned();
-    Ok(Arc::new(Classed { store, class }))
+    Arc::new(Classed { store, class })
 }
 
 fn is_segment(path: &Path) -> bool {
@@ -115,19 +94,5 @@ impl ObjectStore for Classed {
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
         self.store.copy_opts(from, to, options).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use object_store::memory::InMemory;
-
-    use super::*;
-
-    #[test]
-    fn a_class_that_could_not_be_sent_or_read_back_is_rejected() {
-        let accepts = |class| for_segments(Arc::new(InMemory::new()), class).is_ok();
-        assert!(accepts("") && accepts("GLACIER_IR") && accepts("Cool"));
-        assert!(!accepts("glacier") && !accepts("DEEP_ARCHIVE") && !accepts("A\nB"));
     }
 }

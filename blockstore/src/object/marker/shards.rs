@@ -1,0 +1,212 @@
+//! Applies the operations on markers to every bucket of a volume.
+//!
+//! Each shard has a marker that records its position. Otherwise another volume could claim the
+//! prefix of one shard, and a wrong address would put segments where nobody looks for them.
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all, try_join_all};
+use heliofs_proto::ids::SegmentId;
+
+use super::MARKER_NAME;
+use crate::{Bucket, Kind, StoreError};
+
+/// Only segments get the storage class, so a probe needs a segment's name. No volume reaches this id.
+const PROBE: SegmentId = SegmentId(u64::MAX);
+
+impl Bucket {
+    /// Runs `operation` on all shards at once. The results are in the order of the shards.
+    async fn on_each_shard<T>(
+        &self,
+        operation: impl for<'a> Fn(&'a Self) -> BoxFuture<'a, T>,
+    ) -> Vec<T> {
+        if !self.is_sharded() {
+            return vec![operation(self).await];
+        }
+        let shards = self.shards();
+        let running: Vec<_> = shards.iter().map(operation).collect();
+        join_all(running).await
+    }
+
+    async fn check_each_marker(&self, uuid: &str) -> Vec<Result<(), StoreError>> {
+        let checked = self.on_each_shard(|shard| {
+            let uuid = uuid.to_owned();
+            Box::pin(async move { shard.check_own_marker(&uuid).await })
+        });
+        checked.await
+    }
+
+    /// Whether the prefix is the volume's with this uuid, in every shard.
+    ///
+    /// Errors: `NotFound` when nobody has claimed it; `AlreadyExists` when another volume has;
+    /// `Invalid` when the volume has left it, or when it is another shard; `Denied`, `Unavailable`.
+    pub async fn check_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        let checked = self.check_each_marker(uuid).await;
+        // Callers recreate a missing marker, so every other error takes precedence.
+        let errors = checked.into_iter().filter_map(Result::err);
+        let worst = errors.min_by_key(|error| error.kind() == Kind::NotFound);
+        worst.map_or(Ok(()), Err)
+    }
+
+    /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker. If
+    /// shards disagree, it is the first one's.
+    ///
+    /// Errors: `Invalid` for a damaged marker; the store's.
+    pub async fn owner(&self) -> Result<Option<String>, StoreError> {
+        let owners = self.on_each_shard(|shard| Box::pin(shard.own_owner()));
+        let owners: Result<Vec<_>, _> = owners.await.into_iter().collect();
+        Ok(owners?.into_iter().flatten().next())
+    }
+
+    /// Claims the prefix for the volume with this uuid. Claiming it again is fine, and so is coming
+    /// back to one that it has left.
+    ///
+    /// Errors: `AlreadyExists` when another volume's data is stored there; `Invalid` when the bucket
+    /// is another shard; `Denied`, `Unavailable`.
+    pub async fn claim_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        if !self.is_sharded() {
+            return self.claim_own_marker(uuid).await;
+        }
+        for checked in self.check_each_marker(uuid).await {
+            if let Err(taken @ StoreError::AlreadyExists { .. }) = checked {
+                return Err(taken);
+            }
+        }
+        // One after the other: the first shard decides a race between two volumes, and two
+        // addresses of one bucket meet each other's marker.
+        for shard in self.shards() {
+            shard.claim_own_marker(uuid).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the markers that name this uuid, for a claim that nothing refers to.
+    pub async fn release_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        let checked = self.check_each_marker(uuid).await;
+        for (shard, checked) in self.shards().into_iter().zip(checked) {
+            if checked.is_ok() {
+                shard.delete(MARKER_NAME).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The volume with this uuid has its objects in the bucket at `to` from now on: nobody who still
+    /// uses this one stores more here.
+    pub async fn leave(&self, uuid: &str, to: &str) -> Result<(), StoreError> {
+        let left = self.on_each_shard(|shard| {
+            let marker = shard.marker(uuid, Some(to));
+            Box::pin(shard.put(MARKER_NAME, marker))
+        });
+        left.await.into_iter().collect()
+    }
+
+    /// Whether `other` is this very bucket under another address.
+    ///
+    /// Errors: `Invalid` if that is true of some shards only; the store's.
+    pub async fn is_same_as(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
+        let (ours, theirs) = (self.shards(), other.shards());
+        let pairs = ours.iter().zip(&theirs);
+        let compared: Vec<_> = pairs.map(|(a, b)| a.is_same_bucket(b, uuid)).collect();
+        let same = try_join_all(compared).await?;
+        match same.iter().filter(|is_same| **is_same).count() {
+            0 => Ok(false),
+            count if count == ours.len() && count == theirs.len() => Ok(true),
+            _ => Err(StoreError::Invalid(
+                "the two addresses have some shards in common, but not all".to_owned(),
+            )),
+        }
+    }
+
+    /// Whether the credentials can store objects in every shard.
+    pub async fn check_writes(&self) -> Result<(), StoreError> {
+        self.probe(&format!("{MARKER_NAME}-writable")).await
+    }
+
+    /// Whether every shard accepts a segment with the volume's encryption and storage class.
+    pub async fn check_segment_writes(&self) -> Result<(), StoreError> {
+        self.probe(&PROBE.object_name()).await
+    }
+
+    async fn probe(&self, name: &str) -> Result<(), StoreError> {
+        let probed = self.on_each_shard(|shard| {
+            let name = name.to_owned();
+            Box::pin(async move {
+                shard.put(&name, Bytes::from_static(b"\n")).await?;
+                shard.delete(&name).await
+            })
+        });
+        probed.await.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use heliofs_proto::v1::StorageConfig;
+
+    use super::*;
+    use crate::StoreOptions;
+
+    fn open(storage: &str, bucket: &str) -> Bucket {
+        let config = StorageConfig {
+            storage: storage.to_owned(),
+            bucket: bucket.to_owned(),
+            ..StorageConfig::default()
+        };
+        Bucket::open(&config, "vol", &StoreOptions::default()).unwrap()
+    }
+
+    fn kind(result: Result<(), StoreError>) -> Kind {
+        result.unwrap_err().kind()
+    }
+
+    #[tokio::test]
+    async fn a_shard_of_another_volume_stops_the_whole_claim() {
+        open("memory", "taken-2").claim_marker("v").await.unwrap();
+        let sharded = open("memory+shards=3", "taken-%d");
+        assert_eq!(kind(sharded.check_marker("u").await), Kind::AlreadyExists);
+        assert_eq!(kind(sharded.claim_marker("u").await), Kind::AlreadyExists);
+        assert_eq!(open("memory", "taken-0").owner().await.unwrap(), None);
+        sharded.release_marker("u").await.unwrap();
+        assert_eq!(sharded.owner().await.unwrap().as_deref(), Some("v"));
+    }
+
+    #[tokio::test]
+    async fn another_number_of_shards_cannot_use_the_buckets() {
+        let sharded = open("memory+shards=3", "count-%d");
+        sharded.claim_marker("u").await.unwrap();
+        for wrong in [
+            open("memory+shards=2", "count-%d"),
+            open("memory+shards=4", "count-%d"),
+            open("memory", "count-0"),
+        ] {
+            assert_eq!(kind(wrong.check_marker("u").await), Kind::Invalid);
+            assert_eq!(kind(wrong.claim_marker("u").await), Kind::Invalid);
+        }
+        sharded.check_marker("u").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_lost_shard_is_noticed_and_can_be_claimed_again() {
+        let sharded = open("memory+shards=3", "lost-%d");
+        sharded.claim_marker("u").await.unwrap();
+        open("memory", "lost-1").delete_all().await.unwrap();
+        let error = sharded.check_marker("u").await.unwrap_err();
+        assert_eq!(error.kind(), Kind::NotFound);
+        assert!(error.to_string().contains("shard 1"), "{error}");
+        sharded.claim_marker("u").await.unwrap();
+        sharded.check_marker("u").await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_segment_in_the_wrong_shard_is_not_listed_but_is_destroyed() {
+        let sharded = open("memory+shards=2", "wrong-%d");
+        let name = SegmentId(1).object_name();
+        for shard in sharded.shards() {
+            shard.put(&name, "x".into()).await.unwrap();
+        }
+        assert_eq!(sharded.list("").await.unwrap().len(), 1);
+        sharded.delete(&name).await.unwrap();
+        assert_eq!(sharded.list("").await.unwrap(), []);
+        assert_eq!(sharded.delete_all().await.unwrap(), 1);
+    }
+}
