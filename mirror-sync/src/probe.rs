@@ -1,8 +1,8 @@
 //! Reads a bucket's markers from a metadata node, which otherwise needs no access to buckets.
 
-use std::path::Path;
 use std::time::Duration;
 
+use blockstore::object::backend::layout::{self, Layout};
 use blockstore::{Bucket, StoreError, StoreOptions};
 use heliofs_proto::v1::StorageConfig;
 
@@ -14,8 +14,8 @@ pub(crate) async fn open(
     storage: &StorageConfig,
     prefix: &str,
 ) -> Option<Result<Bucket, StoreError>> {
-    let is_accessible = match storage.storage.as_str() {
-        "file" => Path::new(storage.bucket.trim_start_matches("file://")).is_dir(),
+    let is_accessible = match Layout::of(&storage.storage).service {
+        layout::FILE => !layout::lacks_directory(storage),
         _ => !storage.access_key.is_empty(),
     };
     if !is_accessible {

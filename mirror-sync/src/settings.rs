@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blockstore::object::backend::layout::without_options;
 use futures::future::join_all;
 use heliofs_proto::ids::VolumeId;
 use heliofs_proto::v1::{self, MirrorState, StorageConfig, local_command::Op};
@@ -36,11 +37,27 @@ fn credentials(storage: &StorageConfig) -> v1::BucketCredentials {
     }
 }
 
+fn access(storage: &StorageConfig) -> (v1::BucketCredentials, bool) {
+    (credentials(storage), storage.write_withheld)
+}
+
+/// How new objects are written. Unlike the format, this belongs to one bucket.
+fn writing(storage: &StorageConfig) -> [&str; 3] {
+    [&storage.sse, &storage.sse_kms_key, &storage.storage_class]
+}
+
 /// Applies to `own` what the source has changed between `before` and `theirs`.
 fn merge(own: &StorageConfig, before: &StorageConfig, theirs: &StorageConfig) -> StorageConfig {
     let same_format = with_format(theirs, before) == *theirs;
     let format = if same_format { own } else { theirs };
-    let [old, new] = [before, theirs].map(|it| (&it.uuid, &it.storage, &it.bucket, &it.region));
+    let [old, new] = [before, theirs].map(|it| {
+        (
+            &it.uuid,
+            without_options(&it.storage),
+            &it.bucket,
+            &it.region,
+        )
+    });
     if old != new {
         // The mirror's own address and credentials were for the previous bucket.
         return with_format(theirs, format);
@@ -48,6 +65,15 @@ fn merge(own: &StorageConfig, before: &StorageConfig, theirs: &StorageConfig) ->
     let mut merged = with_format(own, format);
     if with_format(before, theirs) == *theirs {
         return merged;
+    }
+    if writing(before) != writing(theirs) {
+        merged.storage.clone_from(&theirs.storage);
+        merged.sse.clone_from(&theirs.sse);
+        merged.sse_kms_key.clone_from(&theirs.sse_kms_key);
+        merged.storage_class.clone_from(&theirs.storage_class);
+        if access(before) == access(theirs) {
+            return merged;
+        }
     }
     let has_own_writer = !own.write_withheld && credentials(own) != credentials(before);
     if theirs.write_withheld && has_own_writer {
@@ -224,4 +250,27 @@ async fn sync_former_bucket(
         "adopted the former source's new storage settings"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mirror_adopts_the_encryption_of_a_shared_bucket_and_keeps_its_own_access() {
+        let reached = |bucket: &str, key: &str| StorageConfig {
+            storage: "s3".to_owned(),
+            bucket: bucket.to_owned(),
+            access_key: key.to_owned(),
+            ..StorageConfig::default()
+        };
+        let encrypted = |storage: &StorageConfig| StorageConfig {
+            storage: "s3+options".to_owned(),
+            sse: "AES256".to_owned(),
+            ..storage.clone()
+        };
+        let (own, source) = (reached("near", "ours"), reached("far", "theirs"));
+        assert_eq!(merge(&own, &source, &encrypted(&source)), encrypted(&own));
+        assert_eq!(merge(&encrypted(&own), &encrypted(&source), &source), own);
+    }
 }

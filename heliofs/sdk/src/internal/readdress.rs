@@ -1,10 +1,10 @@
 //! A volume's buckets may get another address or other keys (`heliofs config`) while mounts and workers run, which take them up here.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::object::Reach;
+use blockstore::object::backend::layout::lacks_directory;
 use blockstore::{Bucket, StoreOptions};
 use heliofs_proto::v1::{StorageConfig, Welcome};
 use meta_client::Session;
@@ -45,15 +45,14 @@ pub fn of(welcome: &Welcome) -> Buckets {
 /// Unlike a remote bucket, it cannot even be opened, and its loss may be why the mirror was promoted.
 /// `is_required` keeps it regardless, as a mirror must.
 pub fn without_lost_source((own, second): Buckets, is_required: bool) -> Buckets {
-    (own, second.filter(|second| is_required || !is_lost(second)))
+    (
+        own,
+        second.filter(|second| is_required || !lacks_directory(second)),
+    )
 }
 
-fn is_lost(storage: &StorageConfig) -> bool {
-    storage.storage == "file" && !Path::new(storage.bucket.trim_start_matches("file://")).is_dir()
-}
-
-/// How they are reached; other settings are no reason to do anything.
-pub fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
+/// How they are reached and written; other settings are no reason to do anything.
+pub fn ways(buckets: &Buckets) -> Vec<[&str; 8]> {
     std::iter::once(&buckets.0)
         .chain(&buckets.1)
         .map(|it| {
@@ -63,6 +62,9 @@ pub fn ways(buckets: &Buckets) -> Vec<[&str; 5]> {
                 &it.region,
                 &it.access_key,
                 &it.secret_key,
+                &it.sse,
+                &it.sse_kms_key,
+                &it.storage_class,
             ]
             .map(String::as_str)
         })

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod slot_access;
+pub(super) mod storage;
 
 use std::fmt::{Debug, Display};
 use std::sync::Arc;
@@ -53,14 +54,19 @@ fn admin_status(error: AdminError) -> Status {
 /// JuiceFS's rule, so that a name can be a bucket's prefix and a host's label: 3 to 63 lower-case letters, digits and
 /// dashes, no dash at either end.
 pub(super) fn check_name_as(name: &str, what: &str) -> Result<(), Status> {
+    check_name_from(3, name, what)
+}
+
+/// As [`check_name_as`], for names of at least `shortest` characters.
+pub(super) fn check_name_from(shortest: usize, name: &str, what: &str) -> Result<(), Status> {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
     let dash_at_end = name.starts_with('-') || name.ends_with('-');
-    if (3..=63).contains(&name.len()) && name.bytes().all(is_allowed) && !dash_at_end {
+    if (shortest..=63).contains(&name.len()) && name.bytes().all(is_allowed) && !dash_at_end {
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "`{name:.80}` cannot be {what}: use 3 to 63 lower-case letters, digits and dashes, with \
-         no dash at either end"
+        "`{name:.80}` cannot be {what}: use {shortest} to 63 lower-case letters, digits and \
+         dashes, with no dash at either end"
     )))
 }
 
@@ -315,6 +321,7 @@ impl Admin for AdminService {
         input::check_settings(&create.settings.unwrap_or_default(), None)?;
         self.settle_credentials(storage, &v1::StorageConfig::default())
             .await?;
+        let level = create.settings.unwrap_or_default().core_level;
         let store = &create.block_store;
         // Also because nodes that know no block stores would stop at this volume. They are gone once there is one.
         if !store.is_empty() && self.objects().block_store(store).is_none() {
@@ -329,6 +336,7 @@ impl Admin for AdminService {
             storage.uuid = format!("{:032x}", rand::random::<u128>());
         }
         let known = self.ctx.core_levels.ask_nodes(&self.raft).await;
+        storage::settle_writing(storage, None, level.max(known))?;
         if let Some(settings) = &mut create.settings {
             settings.core_level = settings.core_level.max(known);
         }
@@ -366,6 +374,8 @@ impl Admin for AdminService {
         if let Some(settings) = &settings {
             input::check_settings(settings, self.describe(record.clone())?.settings)?;
         }
+        let level = self.feature_version(&record)?;
+        let level = level.max(settings.unwrap_or_default().core_level);
         if let Some(store) = fence.as_ref().and_then(|fence| fence.store.as_ref()) {
             input::check_storage(store, record.fence.and_then(|it| it.store).as_ref())?;
         }
@@ -373,6 +383,8 @@ impl Admin for AdminService {
             input::check_storage(&storage, record.storage.as_ref())?;
             let before = record.storage.unwrap_or_default();
             self.settle_credentials(&mut storage, &before).await?;
+            storage::check_shards(&storage, &before)?;
+            storage::settle_writing(&mut storage, Some(&before), level)?;
             check_storage(&mut storage, before)?;
             let update = v1::VolumeUpdate {
                 volume: record.id,
@@ -609,7 +621,10 @@ impl Admin for AdminService {
         if let Some(replica) = &mut ask.own {
             self.ctx.catch_up().await?;
             input::check_storage(replica, None)?;
-            credentials::settle_replica(replica, self.named(&ask.volume)?.storage);
+            let record = self.named(&ask.volume)?;
+            let same = record.storage.as_ref().filter(|it| it.uuid == replica.uuid);
+            storage::settle_writing(replica, same, self.feature_version(&record)?)?;
+            credentials::settle_replica(replica, record.storage);
         }
         self.bucket_set(ask).await
     }

@@ -13,7 +13,8 @@ use meta_core::query::{self, QueryError};
 use meta_leader::clock::now;
 use tonic::{Response, Status};
 
-use super::admin::{AdminService, check_name_as, unexpected};
+use super::admin::storage::{check_shards, settle_writing, split_type};
+use super::admin::{AdminService, check_name_from, unexpected};
 use super::checks::Answer;
 use super::meta_stores::WHILE_ASKED;
 use crate::auth::authority::hash;
@@ -49,7 +50,11 @@ fn default_name(purpose: &str, token_hash: &[u8]) -> String {
 }
 
 /// The storage of a block store: what each volume decides by itself is not kept, and keys that are not said anew stay.
-fn check_store(store: &mut v1::BlockStore, before: Option<&Is>) -> Result<(), Status> {
+fn check_store(
+    store: &mut v1::BlockStore,
+    before: Option<&Is>,
+    feature_version: u32,
+) -> Result<(), Status> {
     let said = store.storage.take().unwrap_or_default();
     let mut storage = v1::StorageConfig {
         storage: said.storage,
@@ -57,15 +62,27 @@ fn check_store(store: &mut v1::BlockStore, before: Option<&Is>) -> Result<(), St
         region: said.region,
         access_key: said.access_key,
         secret_key: said.secret_key,
+        sse: said.sse,
+        sse_kms_key: said.sse_kms_key,
+        storage_class: said.storage_class,
         ..Default::default()
     };
-    if !["file", "s3"].contains(&&*storage.storage) || storage.bucket.is_empty() {
+    if !["file", "s3", "azure", "gcs"].contains(&split_type(&storage).0)
+        || storage.bucket.is_empty()
+    {
         return Err(Status::invalid_argument(
-            "a block store needs a bucket and the storage type `file` or `s3`",
+            "a block store needs a bucket and the storage type `file`, `s3`, `azure` or `gcs`",
         ));
     }
-    if let Some(Is::BlockStore(before)) = before
-        && let Some(before) = &before.storage
+    let before = match before {
+        Some(Is::BlockStore(before)) => before.storage.as_ref(),
+        _ => None,
+    };
+    if let Some(before) = before {
+        check_shards(&storage, before)?;
+    }
+    settle_writing(&mut storage, before, feature_version)?;
+    if let Some(before) = before
         && storage.secret_key.is_empty()
         && storage.access_key == before.access_key
     {
@@ -188,7 +205,15 @@ impl AdminService {
                 let volume = self.name_of(of.volume)?;
                 object.name = format!("{volume}/{}", of.group);
             }
-            Some(Is::BlockStore(store)) => check_store(store, was)?,
+            Some(Is::BlockStore(store)) => {
+                let has_settings =
+                    |it: &v1::StorageConfig| !it.sse.is_empty() || !it.storage_class.is_empty();
+                let feature_version = match store.storage.as_ref().is_some_and(has_settings) {
+                    true => self.feature_version_of_nodes().await,
+                    false => 0,
+                };
+                check_store(store, was, feature_version)?;
+            }
             _ => {}
         }
         if let Some(Is::Token(token)) = &object.is
@@ -200,7 +225,9 @@ impl AdminService {
         }
         // This one was made of two.
         if kind != objects::VOLUME_PROXY_GROUP {
-            check_name_as(&object.name, "a name")?;
+            // Providers and regions have codes such as `do` and `eu`. A token's name is an access key.
+            let shortest = if kind == objects::TOKEN { 3 } else { 2 };
+            check_name_from(shortest, &object.name, "a name")?;
         }
         let name = object.name.clone();
         // Only if the log will take it: the other cluster belongs to this one afterwards.
@@ -372,6 +399,13 @@ impl AdminService {
             return Err(Status::invalid_argument(why));
         }
         Ok(())
+    }
+
+    /// The highest feature version that all members support, or 0 if one does not respond.
+    async fn feature_version_of_nodes(&self) -> u32 {
+        let answers = self.ask_members().await.into_iter();
+        let versions = answers.map(|(_, status)| status.map_or(0, |it| it.core_level_max));
+        versions.min().unwrap_or(0)
     }
 
     /// What each member says of itself, this node included; `None`: it does not answer.

@@ -63,10 +63,28 @@ fn named_by(object: &v1::AdminObject) -> impl Iterator<Item = (&'static str, &st
     named.into_iter().filter(|(_, name)| !name.is_empty())
 }
 
+/// Ends the storage type of a bucket with server-side encryption or a storage class. Clients of
+/// earlier releases reject such a type, and so cannot write objects without those settings.
+const OPTIONS: &str = "+options";
+
+/// The part of the storage type that says where objects are.
+pub(crate) fn place_type(storage: &v1::StorageConfig) -> &str {
+    let whole = &storage.storage;
+    whole.strip_suffix(OPTIONS).unwrap_or(whole)
+}
+
+/// Makes the storage type say whether the bucket has options.
+pub(crate) fn mark_options(storage: &mut v1::StorageConfig) {
+    storage.storage.truncate(place_type(storage).len());
+    if !storage.sse.is_empty() || !storage.storage_class.is_empty() {
+        storage.storage.push_str(OPTIONS);
+    }
+}
+
 /// What says where a bucket is and opens it.
 fn way(storage: &v1::StorageConfig) -> [&str; 5] {
     [
-        &storage.storage,
+        place_type(storage),
         &storage.bucket,
         &storage.region,
         &storage.access_key,
@@ -80,14 +98,16 @@ pub(super) fn reached_as(
     store: &v1::StorageConfig,
 ) -> v1::StorageConfig {
     let [kind, bucket, region, access_key, secret_key] = way(store).map(str::to_owned);
-    v1::StorageConfig {
+    let mut reached = v1::StorageConfig {
         storage: kind,
         bucket,
         region,
         access_key,
         secret_key,
         ..storage.clone()
-    }
+    };
+    mark_options(&mut reached);
+    reached
 }
 
 /// Whether both are the same bucket to its server, opened with the same keys.
@@ -276,6 +296,21 @@ mod tests {
         let reached = reached_as(&own, &storage("two"));
         assert_eq!((&*reached.uuid, &*reached.compress), ("ab", "zstd"));
         assert!(same_way(&reached, &storage("two")));
+    }
+
+    #[test]
+    fn a_volume_with_options_of_its_own_keeps_them_and_follows_its_block_store() {
+        let store = |bucket: &str| v1::StorageConfig {
+            storage: "s3".to_owned(),
+            bucket: bucket.to_owned(),
+            ..Default::default()
+        };
+        let mut own = store("one");
+        own.sse = "AES256".to_owned();
+        mark_options(&mut own);
+        assert!(same_way(&own, &store("one")));
+        assert_eq!(reached_as(&own, &store("two")).storage, "s3+options");
+        assert_eq!(reached_as(&store("two"), &own), store("one"));
     }
 
     #[test]
