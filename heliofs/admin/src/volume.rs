@@ -21,7 +21,7 @@ mod shared;
 pub mod snapshot;
 pub mod summary;
 
-pub use self::shared::access::{ClusterAccess, Lazy};
+pub use self::shared::access::{ClusterAccess, Lazy, LazyCredentials};
 pub use self::shared::info::VolumeInfo;
 pub use self::shared::read_only_credentials::ReadOnlyCredentials;
 use self::shared::serialize;

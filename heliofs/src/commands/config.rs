@@ -7,15 +7,15 @@ use blockstore::Passphrase;
 use clap::Args;
 use heliofs_admin::volume::VolumeInfo;
 use heliofs_admin::volume::config::{self, ConfigOptions};
+use heliofs_admin::volume::storage::StorageKind;
 
 use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::{self, show_limit, show_size};
-use crate::target::buckets::region;
 use crate::target::connect::Access;
 use crate::target::passphrase::{PassphraseSource, read_key, read_private};
-use crate::target::storage::{Compress, Keys, credentials};
+use crate::target::storage::{Compress, Keys, Writing, credentials, region_of};
 use crate::volume::fencing::FenceAccess;
 use crate::volume::read_only_credentials::ReadOnlyKeys;
 use crate::volume::{print_result, volume_key};
@@ -55,6 +55,8 @@ pub(crate) struct Options {
     /// How new objects are compressed. Running mounts apply this after a remount.
     #[arg(long, value_enum, value_name = "CODEC")]
     compress: Option<Compress>,
+    #[command(flatten)]
+    writing: Writing,
     /// File with a new passphrase for an encrypted volume, which replaces the one given with
     /// --passphrase-file or HELIOFS_PASSPHRASE. The data is not re-encrypted.
     #[arg(long, value_name = "FILE")]
@@ -83,7 +85,11 @@ pub(crate) struct Options {
 
 impl Options {
     fn to_config(&self) -> Outcome<ConfigOptions> {
-        let default_region = || self.bucket.as_ref().map(|bucket| region(bucket, ""));
+        let default_region = || {
+            self.bucket
+                .as_ref()
+                .map(|bucket| region_of(StorageKind::of_url(bucket), bucket, ""))
+        };
         Ok(ConfigOptions {
             capacity_bytes: self.capacity,
             inodes: self.inodes,
@@ -93,6 +99,7 @@ impl Options {
             abandon_bucket: self.abandon_bucket,
             region: self.region.clone().or_else(default_region),
             compress: self.compress.map(Into::into),
+            write: self.writing.settings()?,
             new_key: match (&self.new_passphrase_file, &self.new_encrypt_key) {
                 (Some(file), _) => Some(Passphrase::new(read_private(file, "passphrase")?).into()),
                 (None, Some(file)) => Some(read_key(file)?),
@@ -125,12 +132,17 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
 
 fn print(volume: VolumeInfo) -> Outcome {
     let grace = Duration::from_secs(volume.deletion_grace_seconds);
+    let shards = (volume.shards > 1).then(|| volume.shards.to_string());
     let mut table = output::table(["setting", "value"]);
     for (name, value) in [
         ("name", volume.name),
         ("uuid", volume.uuid),
         ("storage", volume.storage),
         ("bucket", volume.bucket),
+        ("shards", shards.unwrap_or_default()),
+        ("server-side encryption", volume.sse.unwrap_or_default()),
+        ("KMS key", volume.sse_kms_key.unwrap_or_default()),
+        ("storage class", volume.storage_class.unwrap_or_default()),
         ("block store", volume.block_store.unwrap_or_default()),
         ("access key", volume.access_key),
         ("read-only access key", volume.read_only_access_key),

@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use clap::Args;
 use heliofs_admin::volume::format::{self, BucketLocation, FormatOptions, Location};
-use heliofs_proto::v1::BucketCredentials;
 
 use crate::directories;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::progress::Bars;
 use crate::show::{output, units};
-use crate::target::buckets::region;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
-use crate::target::storage::{Compress, Keys, Storage, credentials};
+use crate::target::storage::{Compress, Keys, Storage, Writing, credentials, region_of};
 use crate::volume::fencing::FenceAccess;
 use crate::volume::print_result;
 use crate::volume::read_only_credentials::ReadOnlyKeys;
@@ -32,21 +30,29 @@ pub(crate) struct Options {
     /// `heliofs admin create block-store`).
     #[arg(
         long,
+        alias = "blockStoreID",
         value_name = "NAME",
-        conflicts_with_all = ["storage", "bucket", "region", "access_key", "secret_key", "secret_key_file"]
+        conflicts_with_all = ["storage", "bucket", "shards", "region", "access_key", "secret_key", "secret_key_file"]
     )]
     block_store: Option<String>,
     /// Store metadata in this additional Raft group (see `heliofs admin create meta-store`)
     /// [default: the one at META-URL].
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "metaStoreID", value_name = "NAME")]
     meta_store: Option<String>,
     /// The type of object storage.
     #[arg(long, value_enum, default_value = "file")]
     storage: Storage,
-    /// The bucket: a directory, http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com or
-    /// BUCKET [default for `file`: ~/.local/share/heliofs/buckets].
+    /// The bucket: a directory, http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com,
+    /// https://ACCOUNT.blob.core.windows.net/CONTAINER, gs://BUCKET or BUCKET [default for `file`:
+    /// ~/.local/share/heliofs/buckets].
     #[arg(long)]
     bucket: Option<String>,
+    /// Spread the objects over N buckets, at most 64. `%d` in --bucket stands for the numbers from
+    /// 0 to N-1. You cannot change N later.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    shards: u32,
+    #[command(flatten)]
+    writing: Writing,
     #[command(flatten)]
     keys: Keys,
     #[command(flatten)]
@@ -96,26 +102,31 @@ impl Options {
         if let Some(name) = &self.block_store {
             return Ok(Location::BlockStore(name.clone()));
         }
-        let credentials = match self.storage {
-            Storage::S3 => credentials(self.keys.find()?),
-            Storage::File => BucketCredentials::default(),
-        };
+        let kind = self.storage.at(self.bucket.as_deref().unwrap_or_default());
+        let credentials = credentials(self.keys.find_for(kind)?);
         let address = match (self.storage, &self.bucket) {
             (_, Some(bucket)) => bucket.clone(),
             (Storage::S3, None) => return Err(Failure::usage("an S3 volume needs --bucket").hint(
                 "pass --bucket http://HOST:PORT/BUCKET or https://BUCKET.s3.REGION.amazonaws.com",
             )),
+            (Storage::Azure, None) => {
+                return Err(Failure::usage("an Azure volume needs --bucket")
+                    .hint("pass --bucket https://ACCOUNT.blob.core.windows.net/CONTAINER"));
+            }
+            (Storage::Gcs, None) => {
+                return Err(
+                    Failure::usage("a GCS volume needs --bucket").hint("pass --bucket gs://BUCKET")
+                );
+            }
             (Storage::File, None) => directories::data_home()?
                 .join("buckets")
                 .to_string_lossy()
                 .into_owned(),
         };
         Ok(Location::Bucket(BucketLocation {
-            kind: self.storage.into(),
-            region: match self.storage {
-                Storage::S3 => region(&address, &self.region),
-                Storage::File => self.region.clone(),
-            },
+            kind,
+            shards: self.shards,
+            region: region_of(kind, &address, &self.region),
             address,
             credentials,
         }))
@@ -139,6 +150,7 @@ impl Options {
                 }
                 false => None,
             },
+            write: self.writing.settings()?,
             deletion_grace: self.deletion_grace,
             fence: self.fence.options(),
             force: self.force,

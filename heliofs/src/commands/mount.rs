@@ -90,7 +90,7 @@ pub(crate) fn run(
         let arguments: Vec<OsString> =
             child_arguments(&options, typed.unwrap_or(url), &mount_point, verbose);
         let mut environment = options.serving.buckets.to_environment();
-        environment.extend(absolute_aws_files()?);
+        environment.extend(absolute_cloud_files()?);
         if let Some(file) = bucket_ca {
             environment.push(("HELIOFS_BUCKET_CA", absolute(file)?.into()));
         }
@@ -142,8 +142,8 @@ fn absolute(path: PathBuf) -> Outcome<PathBuf> {
     std::path::absolute(&path).while_(format_args!("resolve {}", path.display()))
 }
 
-/// The AWS variables that name files, for a process that leaves the working directory.
-fn absolute_aws_files() -> Outcome<Vec<(&'static str, OsString)>> {
+/// The clouds' variables that name files, for a process that leaves the working directory.
+fn absolute_cloud_files() -> Outcome<Vec<(&'static str, OsString)>> {
     let mut variables = Vec::new();
     for name in [
         "AWS_CA_BUNDLE",
@@ -151,9 +151,11 @@ fn absolute_aws_files() -> Outcome<Vec<(&'static str, OsString)>> {
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
         "AWS_SHARED_CREDENTIALS_FILE",
         "AWS_WEB_IDENTITY_TOKEN_FILE",
+        "AZURE_FEDERATED_TOKEN_FILE",
+        "GOOGLE_APPLICATION_CREDENTIALS",
     ] {
         let file = std::env::var_os(name).filter(|file| !file.is_empty());
-        // The SDK expands a leading tilde itself.
+        // The AWS SDK expands a leading tilde itself.
         if let Some(file) = file.map(PathBuf::from).filter(|it| !it.starts_with("~")) {
             variables.push((name, absolute(file)?.into()));
         }

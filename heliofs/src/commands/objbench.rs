@@ -18,8 +18,7 @@ use crate::target::storage::{Keys, Storage};
 /// Where, and how much.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// An existing bucket: a directory, http://HOST:PORT/BUCKET,
-    /// https://BUCKET.s3.REGION.amazonaws.com or BUCKET.
+    /// An existing bucket: a directory, or an address as for `heliofs format --bucket`.
     #[arg(value_name = "BUCKET")]
     bucket: String,
     /// The type of object store.
@@ -65,12 +64,10 @@ impl Measured {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let (access_key, secret_key) = match options.storage {
-        Storage::S3 => options.keys.find()?,
-        Storage::File => (String::new(), String::new()),
-    };
+    let kind = options.storage.at(&options.bucket);
+    let (access_key, secret_key) = options.keys.find_for(kind)?;
     let config = StorageConfig {
-        storage: options.storage.name().to_owned(),
+        storage: kind.name().to_owned(),
         bucket: options.bucket.clone(),
         access_key,
         secret_key,

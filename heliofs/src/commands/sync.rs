@@ -10,6 +10,7 @@ use heliofs_admin::progress::{Progress, Stage, Unit};
 use heliofs_admin::sync::{
     self, Action, Change, End, Endpoint, Job, Preserve, PreservingJob, Rules, Summary,
 };
+use heliofs_admin::volume::storage::StorageKind;
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -18,12 +19,14 @@ use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units::{self, show_size};
 use crate::show::{output, progress};
-use crate::target::buckets::{find_keys, region};
+use crate::target::buckets::find_keys;
+use crate::target::storage::region_of;
 
 /// The source, the destination and what to copy.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A path, file:///PATH, s3://BUCKET[/PREFIX] or http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Everything
+    /// A path, file:///PATH, s3://BUCKET[/PREFIX], gs://BUCKET[/PREFIX],
+    /// az://CONTAINER@ACCOUNT[/PREFIX] or http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Everything
     /// under it is copied. Without a trailing slash it names a single file or object, if one exists.
     #[arg(value_name = "SRC")]
     source: String,
@@ -144,6 +147,7 @@ enum Prepared {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let (source_keys, destination_keys) = keys(&options)?;
+    let region = |url: &str, given: &str| region_of(StorageKind::of_url(url), url, given);
     let source = Endpoint {
         region: region(&options.source, &options.region),
         url: options.source,
@@ -248,15 +252,7 @@ type Keys = Option<(String, String)>;
 fn keys(options: &Options) -> Outcome<(Keys, Keys)> {
     let first = find_keys(&options.access_key, &options.secret_key, "")?;
     let second = find_keys(&options.access_key2, &options.secret_key2, "2")?;
-    let host = |url: &str| -> Option<String> {
-        let (scheme, rest) = url
-            .split_once("://")
-            .filter(|(scheme, _)| *scheme != "file")?;
-        let host = rest.split('/').next().unwrap_or_default();
-        // A bucket's name is no host: all of them are Amazon's.
-        Some(if scheme == "s3" { "s3" } else { host }.to_owned())
-    };
-    let shared = match (host(&options.source), host(&options.destination)) {
+    let shared = match (server(&options.source), server(&options.destination)) {
         (Some(source), Some(destination)) => source == destination,
         _ => true,
     };
@@ -264,6 +260,20 @@ fn keys(options: &Options) -> Outcome<(Keys, Keys)> {
         true => (first.clone().or(second.clone()), second.or(first)),
         false => (first, second),
     })
+}
+
+/// Equal for buckets that accept the same credentials, and `None` for a local path.
+fn server(url: &str) -> Option<(StorageKind, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let host = rest.split('/').next().unwrap_or_default();
+    let server = match scheme {
+        "file" => return None,
+        // These name a bucket of the vendor's own service instead of a host.
+        "s3" | "gs" => "",
+        "az" => host.rsplit('@').next().unwrap_or_default(),
+        _ => host,
+    };
+    Some((StorageKind::of_url(url), server))
 }
 
 fn describe(summary: &Summary) -> String {
@@ -385,5 +395,25 @@ impl Args for Patterns {
 
     fn augment_args_for_update(command: Command) -> Command {
         Self::augment_args(command)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::server;
+
+    #[test]
+    fn credentials_are_shared_only_within_one_service_or_account() {
+        for (source, destination, is_shared) in [
+            ("s3://one", "s3://two", true),
+            ("gs://one", "gs://two/x", true),
+            ("az://one@acme", "az://two@acme/x", true),
+            ("az://one@acme", "az://one@other", false),
+            ("s3://one", "gs://one", false),
+            ("gs://one", "http://one/two", false),
+        ] {
+            let found = server(source) == server(destination);
+            assert_eq!(found, is_shared, "{source} {destination}");
+        }
     }
 }

@@ -122,6 +122,42 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     (
+        "Azure and Google Cloud Storage",
+        &[
+            (
+                "AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_KEY AZURE_STORAGE_SAS_TOKEN",
+                "The secret for an Azure container for which the cluster stores no credentials.",
+            ),
+            (
+                "AZURE_CLIENT_ID AZURE_TENANT_ID AZURE_FEDERATED_TOKEN_FILE AZURE_CLIENT_SECRET \
+                 AZURE_AUTHORITY_HOST",
+                "A workload identity or a service principal, which is used after those secrets.",
+            ),
+            (
+                "IDENTITY_ENDPOINT",
+                "The service that provides a managed identity. Without it, only an Azure virtual \
+                 machine asks the metadata service.",
+            ),
+            (
+                "GOOGLE_APPLICATION_CREDENTIALS",
+                "The credentials file for a GCS bucket for which the cluster stores none.",
+            ),
+            (
+                "GOOGLE_CLOUD_PROJECT",
+                "The project in which a missing GCS bucket is created [default: that of the key].",
+            ),
+            (
+                "GCE_METADATA_HOST GCE_METADATA_IP",
+                "Google's metadata service. Unless both are set, only a Compute Engine instance \
+                 asks it.",
+            ),
+            (
+                "NO_GCE_CHECK",
+                "`true` prevents all requests to Google's metadata service.",
+            ),
+        ],
+    ),
+    (
         "Directories",
         &[
             ("HOME", "The base of the defaults below."),

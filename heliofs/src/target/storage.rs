@@ -2,13 +2,17 @@
 
 use std::path::PathBuf;
 
+use blockstore::object::backend::service_account;
 use clap::{Args, ValueEnum};
-use heliofs_admin::volume::Lazy;
-use heliofs_admin::volume::storage::{Compression, StorageKind};
+use heliofs_admin::volume::storage::{
+    Compression, ServerSideEncryption, StorageKind, WriteSettings,
+};
 pub(crate) use heliofs_admin::volume::storage::{block_store, place, store_options};
+use heliofs_admin::volume::{Lazy, LazyCredentials};
 use heliofs_proto::v1::BucketCredentials;
 
 use crate::show::failure::{Failure, Outcome};
+use crate::target::buckets;
 use crate::target::passphrase::read_private;
 
 /// Where objects can be.
@@ -16,13 +20,28 @@ use crate::target::passphrase::read_private;
 pub(crate) enum Storage {
     /// A directory, which all mounts must reach under the same path.
     File,
-    /// Amazon S3 or a compatible server.
+    /// Amazon S3 or a compatible server, such as OCI Object Storage.
+    #[value(alias = "oci")]
     S3,
+    /// Azure Blob Storage.
+    #[value(aliases = ["az", "wasb"])]
+    Azure,
+    /// Google Cloud Storage.
+    #[value(alias = "gs")]
+    Gcs,
 }
 
 impl Storage {
     pub(crate) fn name(self) -> &'static str {
         StorageKind::from(self).name()
+    }
+
+    /// S3 is the default of some commands, so an address that is clearly another's overrides it.
+    pub(crate) fn at(self, address: &str) -> StorageKind {
+        match self {
+            Self::S3 => StorageKind::of_url(address),
+            other => other.into(),
+        }
     }
 }
 
@@ -31,7 +50,47 @@ impl From<Storage> for StorageKind {
         match storage {
             Storage::File => Self::File,
             Storage::S3 => Self::S3,
+            Storage::Azure => Self::Azure,
+            Storage::Gcs => Self::Gcs,
         }
+    }
+}
+
+/// The region to store for a bucket. AWS_REGION applies to S3 alone.
+pub(crate) fn region_of(kind: StorageKind, address: &str, given: &str) -> String {
+    match kind {
+        StorageKind::S3 => buckets::region(address, given),
+        _ => given.to_owned(),
+    }
+}
+
+/// How the object store keeps new objects.
+#[derive(Args, Clone, Default)]
+pub(crate) struct Writing {
+    /// Server-side encryption of new objects: `aes256` for keys that the object store manages,
+    /// `kms` for a KMS key, or `none` for the bucket's default.
+    #[arg(long, value_name = "KIND")]
+    sse: Option<String>,
+    /// The KMS key, which implies --sse kms: a key's ID or ARN on S3, a Cloud KMS key's resource
+    /// name on GCS, or an encryption scope on Azure.
+    #[arg(long, alias = "sse-kms-key-id", value_name = "KEY")]
+    sse_kms_key: Option<String>,
+    /// The storage class or access tier of new data objects, such as STANDARD_IA, NEARLINE or Cool,
+    /// or `none` for the bucket's default. Classes that need a restore before a read are rejected.
+    #[arg(long, value_name = "CLASS")]
+    storage_class: Option<String>,
+}
+
+impl Writing {
+    pub(crate) fn settings(&self) -> Outcome<WriteSettings> {
+        if self.storage_class.as_deref() == Some("") {
+            return Err(Failure::usage("the storage class is empty")
+                .hint("`--storage-class none` selects the bucket's default"));
+        }
+        Ok(WriteSettings {
+            sse: ServerSideEncryption::parse(self.sse.as_deref(), self.sse_kms_key.as_deref())?,
+            storage_class: self.storage_class.clone(),
+        })
     }
 }
 
@@ -60,15 +119,16 @@ impl From<Compress> for Compression {
 #[derive(Args, Clone, Default)]
 pub(crate) struct Keys {
     /// The bucket's access key [default: HELIOFS_ACCESS_KEY, ACCESS_KEY or AWS_ACCESS_KEY_ID].
-    /// Without credentials, each mount uses the AWS_* variables or the IAM role of its host.
-    /// Profiles and SSO settings in ~/.aws are not read.
+    /// On Azure it is the storage account's name, and GCS needs none. Without credentials, each
+    /// mount uses its cloud's variables, an AWS profile or the identity of its host.
     #[arg(long, value_name = "KEY")]
     access_key: Option<String>,
     /// The bucket's secret key. Other users can see it in the process list, so prefer
     /// --secret-key-file, HELIOFS_SECRET_KEY, SECRET_KEY or AWS_SECRET_ACCESS_KEY.
     #[arg(long, value_name = "KEY", conflicts_with = "secret_key_file")]
     secret_key: Option<String>,
-    /// File with the secret key. It must be readable only by its owner.
+    /// File with the secret key: an account key or a SAS token on Azure, and a service account's
+    /// JSON key on GCS. Only its owner and group may read it.
     #[arg(long, value_name = "FILE")]
     secret_key_file: Option<PathBuf>,
 }
@@ -83,22 +143,39 @@ impl Keys {
         }
     }
 
+    /// The JSON key of a service account, which needs no access key.
+    pub(crate) fn of_secret(secret_key: &str) -> Self {
+        Self {
+            secret_key: Some(secret_key.to_owned()),
+            ..Self::default()
+        }
+    }
+
     /// Whether anything was given on the command line.
     pub(crate) fn given(&self) -> bool {
         self.access_key.is_some() || self.secret_key.is_some() || self.secret_key_file.is_some()
     }
 
     /// The credentials, which are looked up when an operation needs them.
-    pub(crate) fn lazy(&self) -> Lazy<BucketCredentials> {
+    pub(crate) fn lazy(&self) -> LazyCredentials {
         let keys = self.clone();
-        Lazy::with(move || keys.find().map(credentials))
+        Lazy::depending(move |kind| keys.find_for(kind).map(credentials))
     }
 
     /// Access key and secret key, both or neither.
     pub(crate) fn find(&self) -> Outcome<(String, String)> {
+        self.find_for(StorageKind::S3)
+    }
+
+    /// As [`Keys::find`], for a bucket of this kind. A directory has none.
+    pub(crate) fn find_for(&self, kind: StorageKind) -> Outcome<(String, String)> {
+        if kind == StorageKind::File {
+            return Ok(Default::default());
+        }
         let from_environment = |names: [&str; 3]| {
             names
                 .into_iter()
+                .filter(|name| kind == StorageKind::S3 || !name.starts_with("AWS_"))
                 .filter_map(|name| std::env::var(name).ok())
                 .map(|value| value.trim().to_owned())
                 .find(|value| !value.is_empty())
@@ -113,6 +190,9 @@ impl Keys {
                 from_environment(["HELIOFS_SECRET_KEY", "SECRET_KEY", "AWS_SECRET_ACCESS_KEY"])
             }
         };
+        // A service account's key names its owner, and a variable may be meant for another bucket.
+        let account = secret.as_deref().and_then(service_account);
+        let access = self.access_key.clone().or(account).or(access);
         match (access, secret) {
             (Some(access), Some(_)) if is_temporary(&access) => Err(Failure::new(
                 "these credentials are temporary: they expire, but the cluster would store them for all mounts",

@@ -52,9 +52,9 @@ impl FenceAccess {
             region: self.fence_region.clone(),
             lease: self.fence_lease,
             replace_credentials: access_key.is_some() || secret_key.is_some(),
-            credentials: Lazy::with(move || {
+            credentials: Lazy::depending(move |kind| {
                 let keys = find_keys(&access_key, &secret_key, "_FENCE")?;
-                keys.map_or_else(|| Keys::default().find(), Ok)
+                keys.map_or_else(|| Keys::default().find_for(kind), Ok)
                     .map(credentials)
             }),
         }

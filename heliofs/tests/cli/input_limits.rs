@@ -145,7 +145,7 @@ fn an_apply_file_beyond_a_limit_changes_nothing() {
     assert_rejected(apply(named(1025)), "1024 bytes");
     assert_rejected(
         apply(format!("- code: {}\n", "x".repeat(100_000))),
-        "3 to 63",
+        "2 to 63",
     );
     assert_rejected(apply(named(100_000) + &aliases(90)), "too large");
     assert!(!cluster.admin("list region").success().out.contains("first"));

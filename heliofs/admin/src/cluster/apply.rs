@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use blockstore::object::backend::layout::{Layout, without_options};
 use blockstore::object::s3::S3Place;
 use heliofs_cache::MemberName;
 use heliofs_proto::v1::{self, AdminObject, StorageConfig, Volume, admin_object::Is};
@@ -23,8 +24,8 @@ use super::block_stores;
 use super::objects::{Kind, all, store, volume_in};
 use crate::progress::Progress;
 use crate::volume::deployment;
-use crate::volume::format::{format_in_block_store, is_name};
-use crate::volume::storage::StorageKind;
+use crate::volume::format::{format_in_block_store, is_name_from};
+use crate::volume::storage::{ServerSideEncryption, StorageKind, WriteSettings};
 
 /// What a file can say, in the order in which one names the other.
 const KINDS: [Kind; 7] = [
@@ -155,9 +156,11 @@ fn said(text: &Option<Text>) -> String {
 
 impl Check<'_> {
     fn add(&mut self, kind: Kind, code: &Text, name: &Option<Text>, is: Is) -> Result<()> {
-        if !is_name(&code.value) {
+        // Only a volume's name becomes part of object keys.
+        let shortest = if kind == Kind::Volume { 3 } else { 2 };
+        if !is_name_from(shortest, &code.value) {
             let why = format!(
-                "`{}` is not a valid name: use 3 to 63 lower-case letters, digits and dashes, with no dash at either end",
+                "`{}` is not a valid name: use {shortest} to 63 lower-case letters, digits and dashes, with no dash at either end",
                 code.value
             );
             return Err(self.source.wrong(code, "code", why));
@@ -296,11 +299,16 @@ impl Check<'_> {
 
     /// Where a block store is to be. What the file does not say of its keys and its region stays as it is.
     fn storage(&self, it: &file::BlockStore) -> Result<StorageConfig> {
-        let kind = [StorageKind::File, StorageKind::S3].map(StorageKind::name);
-        if !kind.contains(&&*it.storage.value) {
-            let why = format!("`{}` is neither `file` nor `s3`", it.storage.value);
+        let Some(kind) = StorageKind::named(&it.storage.value) else {
+            let why = format!(
+                "`{}` is not one of `file`, `s3`, `azure` and `gcs`",
+                it.storage.value
+            );
             return Err(self.source.wrong(&it.storage, "storage", why));
-        }
+        };
+        let sharded = kind.with_shards(it.shards.unwrap_or(1), &it.bucket.value);
+        let sharded =
+            sharded.map_err(|why| self.source.wrong(&it.bucket, "bucket", why.message()))?;
         let before = match self.there.find(Kind::BlockStore, &it.code.value) {
             Some(AdminObject {
                 is: Some(Is::BlockStore(store)),
@@ -321,21 +329,38 @@ impl Check<'_> {
         });
         let region = match (&it.bucket_region, same) {
             (None, Some(same)) => same.region.clone(),
-            _ if it.storage.value == StorageKind::File.name() => String::new(),
+            _ if kind == StorageKind::File => String::new(),
+            (given, _) if kind != StorageKind::S3 => said(given),
             (given, _) => self.environment.bucket_region(&bucket, &said(given)),
         };
         if let Some(same) = same {
             bucket.clone_from(&same.bucket);
         }
         let (access_key, secret_key) = self.keys(it, before.as_ref())?;
-        Ok(StorageConfig {
-            storage: it.storage.value.clone(),
+        let before = before.unwrap_or_default();
+        let mut storage = StorageConfig {
+            storage: match without_options(&before.storage) == sharded {
+                true => before.storage,
+                false => sharded,
+            },
+            sse: before.sse,
+            sse_kms_key: before.sse_kms_key,
+            storage_class: before.storage_class,
             bucket,
             region,
             access_key,
             secret_key,
             ..StorageConfig::default()
-        })
+        };
+        let text = |it: &Option<Text>| it.as_ref().map(|it| it.value.clone());
+        let (sse, kms_key) = (text(&it.sse), text(&it.sse_kms_key));
+        let applied =
+            ServerSideEncryption::parse(sse.as_deref(), kms_key.as_deref()).and_then(|sse| {
+                let storage_class = text(&it.storage_class);
+                WriteSettings { sse, storage_class }.apply(&mut storage)
+            });
+        applied.map_err(|why| self.source.wrong(&it.code, "", why.message()))?;
+        Ok(storage)
     }
 
     fn keys(
@@ -423,13 +448,18 @@ fn fields(object: &AdminObject) -> Vec<(&'static str, Value)> {
         ]),
         Some(Is::BlockStore(store)) => {
             let storage = store.storage.clone().unwrap_or_default();
+            let layout = Layout::of(&storage.storage);
             all.extend([
                 ("region", json!(store.region)),
-                ("storage", json!(storage.storage)),
+                ("storage", json!(layout.service)),
                 ("bucket", json!(storage.bucket)),
                 ("bucket-region", json!(storage.region)),
                 ("access-key", json!(storage.access_key)),
+                ("sse", json!(storage.sse)),
+                ("sse-kms-key", json!(storage.sse_kms_key)),
+                ("storage-class", json!(storage.storage_class)),
             ]);
+            all.extend((layout.shards > 1).then(|| ("shards", json!(layout.shards))));
         }
         Some(Is::VolumeProxyGroup(of)) => {
             all = vec![
@@ -522,9 +552,15 @@ impl Change {
             store.storage = Some(match before {
                 Some(before) if before == now => now,
                 Some(before) => {
-                    block_stores::open_again(cluster, &self.wanted.name, &before, now).await?
+                    WriteSettings::expect_supported(cluster, &now).await?;
+                    let name = &self.wanted.name;
+                    let now = block_stores::open_again(cluster, name, &before, now).await?;
+                    WriteSettings::for_update(now, &before)
                 }
-                None => block_stores::open_new(now).await?,
+                None => {
+                    WriteSettings::expect_supported(cluster, &now).await?;
+                    block_stores::open_new(now).await?
+                }
             });
         }
         let replaces = self.before.map_or(0, |before| before.revision);

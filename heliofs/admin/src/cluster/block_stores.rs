@@ -34,7 +34,7 @@ pub async fn open_new(mut storage: StorageConfig) -> Result<StorageConfig> {
 /// Stores nothing: keys may be limited to the prefixes of volumes, and `format` tries them there.
 async fn ask(storage: &StorageConfig) -> Result<(), StoreError> {
     create_bucket(storage, &store_options()).await?;
-    if storage.storage == StorageKind::File.name() {
+    if StorageKind::of(storage) == Some(StorageKind::File) {
         return Ok(());
     }
     let bucket = Bucket::open(storage, "heliofs-check", &store_options())?;

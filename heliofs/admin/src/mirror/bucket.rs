@@ -1,6 +1,7 @@
 //! Gives a mirror a replica bucket, into which the source's objects are copied.
 
-use blockstore::object::marker::MARKER_NAME;
+use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
+use blockstore::object::backend::writing;
 use blockstore::{Bucket, Kind, StoreError};
 use bytes::Bytes;
 use heliofs_proto::v1::{BucketCredentials, SetBucketRequest, StorageConfig};
@@ -9,10 +10,10 @@ use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
 use serde::Serialize;
 
-use crate::volume::Lazy;
+use crate::volume::LazyCredentials;
 use crate::volume::guard::{self, Authority, Prefix};
 use crate::volume::lookup::prefix;
-use crate::volume::storage::{StorageKind, store_options};
+use crate::volume::storage::{StorageKind, WriteSettings, store_options};
 
 /// What to change.
 #[derive(Clone, Debug, Default)]
@@ -35,8 +36,13 @@ pub struct Replica {
     pub storage: StorageKind,
     /// A directory, or the bucket's URL or name.
     pub bucket: String,
+    /// The number of buckets that `%d` in `bucket` stands for. By default it is the number that the
+    /// mirror uses now, which at first is the source's.
+    pub shards: Option<u32>,
+    /// Server-side encryption and storage class. They are never taken from the source bucket.
+    pub write: WriteSettings,
     /// The access key and the secret key. A directory needs none.
-    pub credentials: Lazy<BucketCredentials>,
+    pub credentials: LazyCredentials,
     /// The bucket's region. It may be empty if the URL includes it.
     pub region: String,
 }
@@ -98,21 +104,40 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
                 access_key,
                 secret_key,
             } = match replica.storage {
-                StorageKind::S3 => replica.credentials.get()?,
                 StorageKind::File => BucketCredentials::default(),
+                kind => replica.credentials.get_for(kind)?,
             };
             let status = target.cluster.status().await?;
-            let own = StorageConfig {
-                storage: replica.storage.name().to_owned(),
+            let current = volume.storage.clone().unwrap_or_default();
+            let shards = replica
+                .shards
+                .unwrap_or(match bucket.contains(PLACEHOLDER) {
+                    true => Layout::of(&current.storage).shards,
+                    false => 1,
+                });
+            let mut own = StorageConfig {
+                storage: replica.storage.with_shards(shards, &bucket)?,
                 bucket,
                 access_key,
                 secret_key,
                 region: replica.region.clone(),
                 uuid: String::new(),
+                sse: String::new(),
+                sse_kms_key: String::new(),
+                storage_class: String::new(),
                 ..source.clone()
             };
             // The one that it has, perhaps under another address or with other keys.
             let known = volume.second.as_ref().and(volume.storage.as_ref());
+            // Omitting a flag must not turn off the encryption of a replica.
+            if let Some(known) = known.filter(|it| StorageKind::of(it) == Some(replica.storage)) {
+                own.sse.clone_from(&known.sse);
+                own.sse_kms_key.clone_from(&known.sse_kms_key);
+                own.storage_class.clone_from(&known.storage_class);
+            }
+            replica.write.apply(&mut own)?;
+            let version = volume.settings.unwrap_or_default().core_level;
+            WriteSettings::expect_supported_at(version, &own)?;
             // The same whenever this bucket is asked for, and never the source's or another bucket's.
             let place = crc32fast::hash(format!("{} {}", own.storage, own.bucket).as_bytes());
             let uuid = format!("{}-{:08x}-{place:08x}", source.uuid, status.cluster_id);
@@ -139,7 +164,14 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
                     uuid
                 }
             };
-            Some(StorageConfig { uuid, ..own })
+            if writing::is_set(&own) {
+                there.check_segment_writes().await?;
+            }
+            let own = StorageConfig { uuid, ..own };
+            Some(match known {
+                Some(known) => WriteSettings::for_update(own, known),
+                None => own,
+            })
         }
     };
     let shown = own.as_ref().map(|own| own.bucket.clone());
@@ -200,7 +232,7 @@ async fn claim(
             return Err(Error::new(format!("{place} is the source's bucket"))
                 .hint("the replica bucket must be a different bucket, in the mirror's region"));
         }
-        bucket.delete(MARKER_NAME).await?;
+        bucket.release_marker(&source.uuid).await?;
         return Ok(bucket.claim_marker(uuid).await?);
     }
     if force {
@@ -217,10 +249,19 @@ async fn claim(
 
 /// Whether what is put into the bucket appears in the source's.
 async fn is_same(bucket: &Bucket, source: &StorageConfig, prefix: &str) -> Result<bool> {
-    let name = format!("probe-{}", units::random_hex());
     let source = Bucket::open(source, prefix, &store_options())?;
     // A wrong address of the source would make its own bucket look like a copy.
     source.check_owner().await?;
+    for (ours, theirs) in bucket.shards().into_iter().zip(source.shards()) {
+        if appears_in(&ours, &theirs).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn appears_in(bucket: &Bucket, source: &Bucket) -> Result<bool> {
+    let name = format!("probe-{}", units::random_hex());
     bucket.put(&name, Bytes::from_static(b"probe")).await?;
     let seen = source.get(&name).await;
     bucket.delete(&name).await?;

@@ -29,7 +29,7 @@ use self::handover::{REPEAT, expect_dead, hand_over, seal, take_back, way_back};
 pub use self::incomplete::Incomplete;
 pub use self::promoted::{Attempt, Begun, Loss, NotPromoted, Promoted, TakenBack};
 use crate::volume::fencing::{self, FenceOptions};
-use crate::volume::{ClusterAccess, Lazy, lookup};
+use crate::volume::{ClusterAccess, Lazy, LazyCredentials, lookup};
 
 /// A bucket that does not answer within this time is not told of an epoch.
 const BUCKET_WITHIN: Duration = Duration::from_secs(5);
@@ -59,7 +59,7 @@ pub struct Options {
     pub even_if_incomplete: bool,
     /// Credentials that can write to the volume's bucket, or empty ones if there are none. They are
     /// used if the mirror has only read-only credentials and gets none from the source.
-    pub credentials: Lazy<v1::BucketCredentials>,
+    pub credentials: LazyCredentials,
     /// Use `credentials` even if the mirror has others that can write.
     pub replace_credentials: bool,
 }

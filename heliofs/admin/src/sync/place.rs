@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use blockstore::object::backend::layout::service_named_by;
 use blockstore::object::{From, PlainBucket, PlainObject, RateLimit};
 use blockstore::{Kind, StoreError, StoreOptions};
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use tokio::sync::mpsc;
 use super::Endpoint;
 use super::filter::Filters;
 use super::local::{self, Seen, Tree};
+use crate::volume::storage::StorageKind;
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;
@@ -112,7 +114,7 @@ pub(crate) type Listing = mpsc::Receiver<Result<PlainObject>>;
 fn storage(endpoint: &Endpoint) -> StorageConfig {
     let (access_key, secret_key) = endpoint.credentials.clone().unwrap_or_default();
     StorageConfig {
-        storage: "s3".to_owned(),
+        storage: StorageKind::of_url(&endpoint.url).name().to_owned(),
         bucket: endpoint.url.clone(),
         access_key,
         secret_key,
@@ -134,7 +136,10 @@ impl Place {
                 let path = std::path::absolute(path).while_(format_args!("use {path}"))?;
                 Kinds::Local(Tree::new(path))
             }
-            Some(("s3" | "http" | "https", _)) => {
+            Some((scheme, _))
+                if matches!(scheme, "s3" | "http" | "https")
+                    || service_named_by(text).is_some() =>
+            {
                 let bucket = PlainBucket::open(&storage(endpoint), options)
                     .map_err(|error| Error::usage(format!("{}: {error}", role.name())))?;
                 Kinds::Bucket(bucket)
@@ -145,7 +150,7 @@ impl Place {
                     role.name()
                 ))
                 .hint(
-                    "use a path, file:///PATH, s3://BUCKET/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
+                    "use a path, file:///PATH, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER@ACCOUNT/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
                 ));
             }
         };

@@ -4,10 +4,12 @@ mod rebucket;
 
 use std::time::Duration;
 
+use blockstore::object::backend::writing;
 use blockstore::{Bucket, KeyOpener, StoreOptions, VolumeKey};
-use heliofs_proto::v1::{BucketCredentials, UpdateVolumeRequest};
+use heliofs_proto::v1::{BucketCredentials, UpdateVolumeRequest, Volume};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::Cluster;
 
 use self::rebucket::Move;
 use crate::progress::Progress;
@@ -15,7 +17,7 @@ use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::lookup::{find, prefix};
 use crate::volume::shared::access::required_key;
 use crate::volume::shared::read_only_credentials;
-use crate::volume::storage::{Compression, place};
+use crate::volume::storage::{Compression, WriteSettings, place};
 use crate::volume::{Lazy, ReadOnlyCredentials, VolumeInfo, guard};
 
 /// What [`configure`] changes. A setting that is `None` stays as it is.
@@ -42,6 +44,9 @@ pub struct ConfigOptions {
     pub read_only_credentials: Option<ReadOnlyCredentials>,
     /// How new objects are compressed. Mounts apply it when they are next mounted.
     pub compress: Option<Compression>,
+    /// Server-side encryption and storage class of new objects. They are tested before they are
+    /// stored.
+    pub write: WriteSettings,
     /// The passphrase or public key that replaces `key`. The data is not encrypted again.
     pub new_key: Option<KeyOpener>,
     /// The current passphrase or private key. Only `new_key` needs it.
@@ -138,6 +143,12 @@ pub async fn configure(
     if let Some(region) = &options.region {
         storage.region.clone_from(region);
     }
+    options.write.apply(&mut storage)?;
+    let changes_writing = options.write != WriteSettings::default();
+    if changes_writing {
+        expect_writer(&target.cluster, &volume).await?;
+        WriteSettings::expect_supported_at(settings.core_level, &storage)?;
+    }
     let reader = options.read_only_credentials.as_ref();
     let reader = reader.map(|reader| reader.resolve(&storage)).transpose()?;
     let affects_readers = reader.is_some() || options.bucket.is_some();
@@ -162,10 +173,15 @@ pub async fn configure(
         let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
         bucket.check_marker(&storage.uuid).await?;
     }
+    if changes_writing && writing::is_set(&storage) {
+        let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
+        bucket.check_owner().await?;
+        bucket.check_segment_writes().await?;
+    }
     if affects_readers {
         read_only_credentials::check(&volume, &storage).await?;
     }
-    let storage = (storage != unchanged).then_some(storage);
+    let storage = (storage != unchanged).then(|| WriteSettings::for_update(storage, &unchanged));
     let volume = if settings != before || storage.is_some() {
         let update = UpdateVolumeRequest {
             name: target.volume.clone(),
@@ -196,4 +212,17 @@ pub async fn configure(
         None => volume,
     };
     Ok(VolumeInfo::from(&volume))
+}
+
+/// Fails unless the caller is an admin and this cluster writes objects of `volume`.
+async fn expect_writer(cluster: &Cluster, volume: &Volume) -> Result<()> {
+    guard::admin(cluster).await?;
+    guard::not_a_drill(volume)?;
+    if volume.mirror.is_none() || volume.second.is_some() {
+        return Ok(());
+    }
+    let why = format!("{} uses the bucket of its source", volume.name);
+    Err(Error::new(why).with_kind(ErrorKind::ReadOnly).hint(
+        "change the setting at the source, or give the mirror a bucket with `heliofs mirror bucket`",
+    ))
 }

@@ -256,6 +256,9 @@ fn storage(storage: v1::StorageConfig, with_keys: bool) -> Storage {
         uuid: storage.uuid,
         segment_bytes: storage.segment_bytes,
         compress: storage.compress,
+        sse: storage.sse,
+        sse_kms_key: storage.sse_kms_key,
+        storage_class: storage.storage_class,
         access_key: keep(storage.access_key),
         secret_key: keep(storage.secret_key),
     }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use blockstore::object::backend::{layout, writing};
 use blockstore::object::create_bucket;
 use blockstore::object::s3::{S3Place, keeps_deleted};
 use blockstore::{Bucket, KeyOpener, StoreError, VolumeKey};
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{BucketCredentials, StorageConfig, Volume, VolumeCreate, VolumeSettings};
 use heliofs_sdk::internal::{Target, units};
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -14,7 +16,9 @@ use crate::progress::Progress;
 use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::guard::{self, Owned, Prefix};
 use crate::volume::shared::read_only_credentials;
-use crate::volume::storage::{Compression, StorageKind, block_store, place, store_options};
+use crate::volume::storage::{
+    Compression, StorageKind, WriteSettings, block_store, place, store_options,
+};
 use crate::volume::{ReadOnlyCredentials, VolumeInfo, deployment};
 
 /// Of new volumes, unless the leader raises it: what the last release knows, so that its mirrors follow them.
@@ -39,6 +43,8 @@ pub struct BucketLocation {
     pub kind: StorageKind,
     /// A directory, `http://HOST:PORT/BUCKET`, `https://BUCKET.s3.REGION.amazonaws.com` or `BUCKET`.
     pub address: String,
+    /// The number of buckets. With more than one, `%d` in `address` stands for 0, 1 and so on.
+    pub shards: u32,
     /// The region. It may be empty if the address includes it.
     pub region: String,
     /// The cluster stores these for all mounts. If they are empty, each mount finds its own.
@@ -48,7 +54,7 @@ pub struct BucketLocation {
 impl BucketLocation {
     fn storage(&self) -> Result<StorageConfig> {
         Ok(StorageConfig {
-            storage: self.kind.name().to_owned(),
+            storage: self.kind.with_shards(self.shards, &self.address)?,
             bucket: place(self.kind.name(), &self.address)?,
             access_key: self.credentials.access_key.clone(),
             secret_key: self.credentials.secret_key.clone(),
@@ -79,6 +85,8 @@ pub struct FormatOptions {
     pub compress: Compression,
     /// Encrypts objects, and wraps the volume's key for this passphrase or public key.
     pub encrypt: Option<KeyOpener>,
+    /// Server-side encryption and storage class, where they differ from the block store's.
+    pub write: WriteSettings,
     /// How long an unreferenced object stays in the bucket.
     pub deletion_grace: Duration,
     /// Its fence store.
@@ -100,6 +108,7 @@ impl FormatOptions {
             segment_bytes: 4 << 20,
             compress: Compression::None,
             encrypt: None,
+            write: WriteSettings::default(),
             deletion_grace: Duration::from_secs(600),
             fence: FenceOptions::default(),
             force: false,
@@ -159,7 +168,7 @@ async fn make(
         Some(store) => deployment::store_for_new(first, store, name).await?,
         None => first.clone(),
     };
-    let settings = VolumeSettings {
+    let mut settings = VolumeSettings {
         // Nodes of older builds would stop at a level that they do not know.
         core_level: CORE_LEVEL_NEW.min(cluster.core_level_of_all().await),
         capacity_bytes_max: options.capacity_bytes,
@@ -167,10 +176,16 @@ async fn make(
         trash_days: options.trash_days,
         deletion_grace_seconds: options.deletion_grace.as_secs(),
     };
-    let (place, block_store) = match &options.location {
+    let (mut place, block_store) = match &options.location {
         Location::BlockStore(name) => (block_store(cluster, name).await?.1, name.clone()),
         Location::Bucket(bucket) => (bucket.storage()?, String::new()),
     };
+    options.write.apply(&mut place)?;
+    WriteSettings::expect_supported(cluster, &place).await?;
+    if writing::is_set(&place) {
+        // A mirror that would drop the settings cannot follow such a volume.
+        settings.core_level = CORE_LEVEL_FAST_PATHS;
+    }
     let reader = options.read_only_credentials.as_ref();
     let reader = reader.map(|reader| reader.resolve(&place)).transpose()?;
     let encryption = match &options.encrypt {
@@ -197,8 +212,8 @@ async fn make(
         settings: Some(settings),
     };
     let fence = options.fence.resolve()?;
-    if fence.is_some() {
-        fencing::known_by_all(cluster).await?;
+    if let Some(fence) = &fence {
+        fencing::known_by_all(cluster, fence).await?;
     }
     let mut created = create_in(first, cluster, volume, options.force).await?;
     if options.meta_store.is_some() {
@@ -215,8 +230,8 @@ async fn make(
         created = read_only_credentials::add(cluster, &created, reader).await?;
     }
     let storage = created.storage.clone().unwrap_or_default();
-    if storage.storage == StorageKind::S3.name() {
-        for kept in keeps_deleted(&storage, &store_options()).await {
+    if StorageKind::of(&storage) == Some(StorageKind::S3) {
+        for kept in keeps_deleted(&layout::shards(&storage)?[0], &store_options()).await {
             progress.note(&format!("note: {kept}"));
         }
     }
@@ -237,8 +252,13 @@ pub fn check_name(name: &str) -> Result<()> {
 
 /// Whether `name` has 3 to 63 lower-case letters, digits and dashes, with no dash at either end.
 pub fn is_name(name: &str) -> bool {
+    is_name_from(3, name)
+}
+
+/// As [`is_name`], for names of at least `shortest` characters.
+pub(crate) fn is_name_from(shortest: usize, name: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-    (3..=63).contains(&name.len())
+    (shortest..=63).contains(&name.len())
         && name.chars().all(|c| plain(c) || c == '-')
         && name.starts_with(plain)
         && name.ends_with(plain)
@@ -279,28 +299,42 @@ async fn create_in(
         create_bucket(&storage, &store_options()).await?;
         bucket = Bucket::open(&storage, &volume.name, &store_options())?;
     }
-    match guard::inspect(authority, first, &bucket).await? {
-        Prefix::Used(old) if force => return take_over(cluster, volume, &bucket, old).await,
+    let old = match guard::inspect(authority, first, &bucket).await? {
+        Prefix::Used(old) if force => Some(old),
         Prefix::Used(_) => return Err(used_prefix(&volume.name)),
-        Prefix::Free => {}
+        Prefix::Free => None,
+    };
+    if writing::is_set(&storage) {
+        bucket.check_segment_writes().await?;
     }
-    match bucket.claim_marker(&storage.uuid).await {
-        Err(StoreError::AlreadyExists { .. }) => return Err(used_prefix(&volume.name)),
-        claimed => claimed?,
+    if let Some(old) = old {
+        return take_over(cluster, volume, &bucket, old).await;
+    }
+    if let Err(error) = bucket.claim_marker(&storage.uuid).await {
+        // Earlier shards may have been claimed.
+        if layout::Layout::of(&storage.storage).shards > 1 {
+            release(&bucket).await;
+        }
+        return Err(match error {
+            StoreError::AlreadyExists { .. } => used_prefix(&volume.name),
+            error => error.into(),
+        });
     }
     match cluster.create_volume(volume).await {
         Ok(created) => Ok(created),
         // Nothing refers to the marker: give the prefix back, unless the volume may exist after all.
         Err(error @ ClusterError::Unknown { .. }) => Err(error.into()),
         Err(error) => {
-            // With --force another format may have taken the prefix since.
-            if bucket.check_marker(&storage.uuid).await.is_ok()
-                && let Err(left) = bucket.delete(blockstore::object::marker::MARKER_NAME).await
-            {
-                tracing::warn!(%left, "the marker object stays in the bucket; format again with --force");
-            }
+            release(&bucket).await;
             Err(error.into())
         }
+    }
+}
+
+/// Deletes only this volume's markers: with --force, another `format` may have taken the prefix.
+async fn release(bucket: &Bucket) {
+    if let Err(left) = bucket.release_marker(bucket.uuid()).await {
+        tracing::warn!(%left, "the marker object stays in the bucket; format again with --force");
     }
 }
 

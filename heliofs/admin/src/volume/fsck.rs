@@ -161,7 +161,7 @@ impl<'a> Check<'a> {
         };
         let prefix = lookup::prefix(&volume);
         let second = match &options.repair {
-            Some(repair) => second(repair, &storage, prefix)?,
+            Some(repair) => second(repair, &storage, prefix).await?,
             None => None,
         };
         if second.is_some() {

@@ -7,6 +7,8 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use blockstore::object::backend::layout::without_options;
+use blockstore::object::backend::writing;
 use blockstore::{Bucket, StoreOptions};
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, BucketCredentials};
@@ -23,7 +25,8 @@ use self::source::{expect_gone, expect_successor_gone};
 use crate::progress::Progress;
 use crate::volume::dump_file::{Header, Reader, Storage};
 use crate::volume::guard::{self, takeover};
-use crate::volume::{ClusterAccess, Lazy, serialize};
+use crate::volume::storage::{StorageKind, WriteSettings};
+use crate::volume::{ClusterAccess, Lazy, LazyCredentials, serialize};
 
 /// Frames on their way.
 const FRAMES_MAX: usize = 4;
@@ -73,8 +76,8 @@ pub struct LoadOptions {
     pub mode: LoadMode,
     /// The bucket's address, if it is no longer the one in the dump.
     pub bucket: Option<String>,
-    /// The credentials for an S3 bucket, if the dump has none. By default each mount finds its own.
-    pub credentials: Lazy<BucketCredentials>,
+    /// The credentials for an object store, if the dump has none. By default each mount finds its own.
+    pub credentials: LazyCredentials,
     /// Uses `credentials` even if the dump has some.
     pub replace_credentials: bool,
     /// Admin access to the cluster that the dump came from. `None` means the target's own.
@@ -136,6 +139,13 @@ pub async fn load(
         expect_gone(options, &header, &target.cluster).await?;
     }
     let storage = storage(options, &header.storage)?;
+    WriteSettings::expect_supported(&target.cluster, &storage).await?;
+    if without_options(&storage.storage) != storage.storage && !writing::is_set(&storage) {
+        progress.note(
+            "note: an earlier release wrote this dump and left out the volume's server-side \
+             encryption or storage class; set it again with `heliofs config`",
+        );
+    }
     let store_options = StoreOptions {
         deadline: Duration::from_secs(10),
         memory_cache_bytes: 0,
@@ -243,11 +253,12 @@ async fn loaded_before(
 
 fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig> {
     let (mut access_key, mut secret_key) = (dumped.access_key.clone(), dumped.secret_key.clone());
-    if dumped.kind == "s3" && (options.replace_credentials || access_key.is_empty()) {
+    let kind = StorageKind::known(&dumped.kind)?;
+    if kind != StorageKind::File && (options.replace_credentials || access_key.is_empty()) {
         BucketCredentials {
             access_key,
             secret_key,
-        } = options.credentials.get()?;
+        } = options.credentials.get_for(kind)?;
     }
     let encryption = match dumped.encryption.as_str() {
         "" => None,
@@ -265,6 +276,9 @@ fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig>
         uuid: dumped.uuid.clone(),
         segment_bytes: dumped.segment_bytes,
         compress: dumped.compress.clone(),
+        sse: dumped.sse.clone(),
+        sse_kms_key: dumped.sse_kms_key.clone(),
+        storage_class: dumped.storage_class.clone(),
         encryption,
         ..v1::StorageConfig::default()
     })

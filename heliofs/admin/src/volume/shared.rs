@@ -15,3 +15,4 @@ pub mod segments;
 pub(crate) mod serialize;
 pub mod storage;
 pub(crate) mod unstored;
+mod write_settings;

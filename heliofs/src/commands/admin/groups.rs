@@ -42,6 +42,29 @@ pub(crate) struct Region {
     name: Option<String>,
 }
 
+/// flexFS names a region together with its provider. Here a region's code is unique by itself.
+#[derive(Args)]
+pub(crate) struct OfProvider {
+    /// Fail unless --region-code belongs to this provider.
+    #[arg(long, alias = "providerCode", requires = "region_code")]
+    provider_code: Option<String>,
+}
+
+impl OfProvider {
+    pub(super) async fn check(&self, cluster: &Cluster, region: Option<&str>) -> Outcome {
+        let Some((provider, region)) = self.provider_code.as_deref().zip(region) else {
+            return Ok(());
+        };
+        match find(cluster, Kind::Region, region).await?.is {
+            Some(Is::Region(found)) if found.provider == provider => Ok(()),
+            _ => Err(Failure::new(format!(
+                "the region `{region}` does not belong to the provider `{provider}`"
+            ))
+            .hint("`heliofs admin list region` shows each region's provider")),
+        }
+    }
+}
+
 /// Proxies that share what they keep.
 #[derive(Args)]
 pub(crate) struct ProxyGroup {
@@ -57,6 +80,8 @@ pub(crate) struct ProxyGroup {
     /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
+    #[command(flatten)]
+    provider: OfProvider,
     /// A display name.
     #[arg(long)]
     name: Option<String>,
@@ -172,6 +197,8 @@ impl Region {
 
 impl ProxyGroup {
     pub(super) async fn create(self, json: bool) -> Outcome {
+        let (cluster, region) = (self.place.cluster()?, self.region_code.as_deref());
+        self.provider.check(&cluster, region).await?;
         let is = Is::ProxyGroup(v1::ProxyGroup {
             region: self.region_code.unwrap_or_default(),
             addresses: texts(&self.addresses),

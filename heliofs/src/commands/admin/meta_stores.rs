@@ -22,6 +22,8 @@ pub(crate) struct Create {
     /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
+    #[command(flatten)]
+    provider: groups::OfProvider,
     /// A display name.
     #[arg(long)]
     name: Option<String>,
@@ -47,6 +49,8 @@ pub(crate) struct Update {
 
 impl Create {
     pub(super) async fn create(self, json: bool) -> Outcome {
+        let (cluster, region) = (self.place.cluster()?, self.region_code.as_deref());
+        self.provider.check(&cluster, region).await?;
         let is = Is::MetaStore(v1::MetaStore {
             region: self.region_code.unwrap_or_default(),
             addresses: self.addresses,

@@ -2,8 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use blockstore::object::backend::layout::Layout;
+use blockstore::object::backend::service_account;
 use clap::Args;
 use heliofs_admin::cluster::block_stores::{open_again, open_new};
+use heliofs_admin::volume::storage::{StorageKind, WriteSettings};
 use heliofs_proto::v1::{self, AdminObject, StorageConfig, Volume, admin_object::Is};
 use meta_client::text;
 use serde_json::{Value, json};
@@ -11,9 +14,8 @@ use zeroize::Zeroizing;
 
 use super::{Place, groups, input};
 use crate::show::failure::{Failure, Outcome, While};
-use crate::target::buckets;
 use crate::target::passphrase::read_private;
-use crate::target::storage::{Keys, Storage, block_store, place};
+use crate::target::storage::{Keys, Storage, Writing, block_store, place, region_of};
 
 /// A bucket that volumes are made in.
 #[derive(Args)]
@@ -26,19 +28,27 @@ pub(crate) struct Create {
     /// The kind of store.
     #[arg(long, alias = "apiCode", value_enum, default_value = "file")]
     storage: Storage,
-    /// A directory, or http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com, BUCKET. It is created if it does not exist.
+    /// A directory, or an address as for `heliofs format --bucket`. It is created if it does not exist.
     #[arg(long)]
     bucket: String,
+    /// Spread each volume over N buckets, at most 64. `%d` in --bucket stands for the numbers from
+    /// 0 to N-1. You cannot change N later.
+    #[arg(long, default_value_t = 1, value_name = "N")]
+    shards: u32,
+    #[command(flatten)]
+    writing: Writing,
     /// The bucket's region, if its URL does not include it.
     #[arg(long, default_value = "")]
     region: String,
-    /// File with the access key and the secret key on separate lines, readable only by its owner, or
-    /// `-` for standard input [default: from the environment, as for `heliofs format`].
+    /// File with the access key and the secret key on separate lines, or with the JSON key of a GCS
+    /// service account. Only its owner and group may read it. `-` is standard input [default: from the environment, as for `heliofs format`].
     #[arg(long, value_name = "FILE")]
     keys_file: Option<PathBuf>,
     /// The region that it belongs to (see `heliofs admin create region`).
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
+    #[command(flatten)]
+    provider: groups::OfProvider,
     /// A display name.
     #[arg(long)]
     name: Option<String>,
@@ -63,6 +73,8 @@ pub(crate) struct Update {
     /// Read the new credentials from the environment, as `create` does.
     #[arg(long)]
     keys_env: bool,
+    #[command(flatten)]
+    writing: Writing,
     /// The region that it belongs to.
     #[arg(long, alias = "regionCode")]
     region_code: Option<String>,
@@ -77,6 +89,9 @@ fn read_keys(file: &Path) -> Outcome<(String, String)> {
         true => Zeroizing::new(text::read(input(file)).while_("read standard input")?),
         false => read_private(file, "keys")?,
     };
+    if service_account(&text).is_some() {
+        return Keys::of_secret(text.trim()).find();
+    }
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     match (lines.next(), lines.next(), lines.next()) {
         (Some(access), Some(secret), None) => Keys::of(access, secret).find(),
@@ -91,22 +106,26 @@ fn read_keys(file: &Path) -> Outcome<(String, String)> {
 impl Create {
     pub(super) async fn create(self, json: bool) -> Outcome {
         let cluster = self.place.cluster()?;
+        let region = self.region_code.as_deref();
+        self.provider.check(&cluster, region).await?;
+        let kind = self.storage.at(&self.bucket);
         let (access_key, secret_key) = match (self.storage, &self.keys_file) {
-            (Storage::File, None) => Default::default(),
             (Storage::File, Some(_)) => {
                 return Err(Failure::usage("a directory needs no credentials"));
             }
-            (Storage::S3, Some(file)) => read_keys(file)?,
-            (Storage::S3, None) => Keys::default().find()?,
+            (_, Some(file)) => read_keys(file)?,
+            (_, None) => Keys::default().find_for(kind)?,
         };
-        let storage = StorageConfig {
-            storage: self.storage.name().to_owned(),
-            bucket: place(self.storage.name(), &self.bucket)?,
-            region: bucket_region(self.storage.name(), &self.bucket, &self.region),
+        let mut storage = StorageConfig {
+            storage: kind.with_shards(self.shards, &self.bucket)?,
+            bucket: place(kind.name(), &self.bucket)?,
+            region: bucket_region(kind, &self.bucket, &self.region),
             access_key,
             secret_key,
             ..StorageConfig::default()
         };
+        self.writing.settings()?.apply(&mut storage)?;
+        WriteSettings::expect_supported(&cluster, &storage).await?;
         let object = AdminObject {
             name: self.code,
             note: self.name.unwrap_or_default(),
@@ -121,10 +140,10 @@ impl Create {
 }
 
 /// The region of a bucket, as `format` finds it.
-fn bucket_region(storage: &str, bucket: &str, given: &str) -> String {
-    match storage == Storage::File.name() {
-        true => String::new(),
-        false => buckets::region(bucket, given),
+fn bucket_region(kind: StorageKind, bucket: &str, given: &str) -> String {
+    match kind {
+        StorageKind::File => String::new(),
+        _ => region_of(kind, bucket, given),
     }
 }
 
@@ -133,9 +152,10 @@ impl Update {
         let cluster = self.place.cluster()?;
         let (mut object, before) = block_store(&cluster, &self.code).await?;
         let mut storage = before.clone();
+        let kind = StorageKind::known(&before.storage)?;
         if let Some(bucket) = &self.bucket {
             storage.bucket = place(&storage.storage, bucket)?;
-            storage.region = bucket_region(&storage.storage, bucket, "");
+            storage.region = bucket_region(kind, bucket, "");
         }
         if let Some(region) = self.region {
             storage.region = region;
@@ -143,13 +163,18 @@ impl Update {
         if let Some(file) = &self.keys_file {
             (storage.access_key, storage.secret_key) = read_keys(file)?;
         } else if self.keys_env {
-            (storage.access_key, storage.secret_key) = Keys::default().find()?;
+            (storage.access_key, storage.secret_key) = Keys::default().find_for(kind)?;
+        }
+        let write = self.writing.settings()?;
+        write.apply(&mut storage)?;
+        if write != WriteSettings::default() {
+            WriteSettings::expect_supported(&cluster, &storage).await?;
         }
         if storage != before {
             storage = open_again(&cluster, &self.code, &before, storage).await?;
         }
         if let Some(Is::BlockStore(store)) = &mut object.is {
-            store.storage = Some(storage);
+            store.storage = Some(WriteSettings::for_update(storage, &before));
             if let Some(region) = self.region_code {
                 store.region = region;
             }
@@ -175,10 +200,18 @@ pub(super) fn fields(
     };
     let volumes = volumes.iter().filter(|volume| volume.block_store == code);
     let volumes: Vec<&String> = volumes.map(|volume| &volume.name).collect();
+    let layout = Layout::of(&storage.storage);
     vec![
         ("region", or_null(store.region.clone())),
-        ("storage", json!(storage.storage)),
+        ("storage", json!(layout.service)),
         ("bucket", json!(storage.bucket)),
+        (
+            "shards",
+            json!((layout.shards > 1).then_some(layout.shards)),
+        ),
+        ("sse", or_null(storage.sse)),
+        ("sse_kms_key", or_null(storage.sse_kms_key)),
+        ("storage_class", or_null(storage.storage_class)),
         ("bucket_region", or_null(storage.region)),
         ("access_key", or_null(storage.access_key)),
         ("volumes", json!(volumes)),

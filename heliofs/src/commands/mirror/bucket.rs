@@ -2,13 +2,13 @@
 
 use clap::Args;
 use heliofs_admin::mirror::bucket::{self, Replica};
+use heliofs_admin::volume::storage::WriteSettings;
 use serde_json::json;
 
 use super::At;
-use crate::show::failure::Outcome;
+use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, units};
-use crate::target::buckets::region;
-use crate::target::storage::{Keys, Storage};
+use crate::target::storage::{Keys, Storage, Writing, region_of};
 
 /// Which bucket, and how it is filled.
 #[derive(Args)]
@@ -18,9 +18,15 @@ pub(crate) struct Options {
     /// The kind of store that holds the replica bucket.
     #[arg(long, value_enum, default_value = "s3")]
     storage: Storage,
-    /// The replica bucket: a directory, or http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com, BUCKET.
+    /// The replica bucket: a directory, or an address as for `heliofs format --bucket`.
     #[arg(long)]
     bucket: Option<String>,
+    /// Spread the replica over N buckets, for which `%d` in --bucket stands [default with `%d`: as
+    /// many as the mirror uses now, which at first are the source's].
+    #[arg(long, requires = "bucket", value_name = "N")]
+    shards: Option<u32>,
+    #[command(flatten)]
+    writing: Writing,
     #[command(flatten)]
     keys: Keys,
     /// The bucket's region, if its URL does not include it.
@@ -41,15 +47,22 @@ pub(crate) struct Options {
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let at = &options.at;
     let target = at.access.target(&at.url, at.name.as_deref())?;
+    let write = options.writing.settings()?;
+    if options.bucket.is_none() && write != WriteSettings::default() {
+        return Err(Failure::usage("--sse and --storage-class need --bucket")
+            .hint("`heliofs config` changes them for an existing replica bucket"));
+    }
     let settings = bucket::Options {
-        bucket: options.bucket.map(|bucket| Replica {
-            storage: options.storage.into(),
-            region: match options.storage {
-                Storage::S3 => region(&bucket, &options.region),
-                Storage::File => options.region,
-            },
-            bucket,
-            credentials: options.keys.lazy(),
+        bucket: options.bucket.map(|bucket| {
+            let kind = options.storage.at(&bucket);
+            Replica {
+                storage: kind,
+                region: region_of(kind, &bucket, &options.region),
+                bucket,
+                shards: options.shards,
+                write,
+                credentials: options.keys.lazy(),
+            }
         }),
         copy_limit: options.copy_limit,
         retry: options.retry,

@@ -6,6 +6,7 @@ use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
 
 use super::{Options, Reached};
+use crate::volume::storage::StorageKind;
 
 const HINT: &str =
     "nothing was changed; pass credentials that can write with --access-key and --secret-key-file";
@@ -35,10 +36,11 @@ pub(super) fn choose(options: &Options, here: &Volume, theirs: Option<&Volume>) 
     }
     let own = chosen.storage.get_or_insert_default();
     if own.write_withheld || options.replace_credentials {
+        let kind = StorageKind::known(&own.storage)?;
         let BucketCredentials {
             access_key,
             secret_key,
-        } = options.credentials.get()?;
+        } = options.credentials.get_for(kind)?;
         if access_key.is_empty() || own.write_withheld && access_key == own.access_key {
             let why = format!(
                 "the mirror has only read-only credentials for {}",

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::cache::slots;
+use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
 use blockstore::{Bucket, DiskCacheOptions, Kind, SegmentStore, StoreOptions};
 use heliofs_cache::dirty;
 use heliofs_proto::ids::SegmentId;
@@ -20,9 +21,10 @@ use super::{Repair, Run};
 use crate::progress::Unit;
 use crate::volume::segments;
 use crate::volume::shared::access::key_for;
+use crate::volume::storage::{StorageKind, is_pattern};
 
 /// The other bucket, if one is named.
-pub(super) fn second(
+pub(super) async fn second(
     options: &Repair,
     storage: &v1::StorageConfig,
     prefix: &str,
@@ -35,19 +37,33 @@ pub(super) fn second(
         None => (storage.access_key.clone(), storage.secret_key.clone()),
     };
     let local = bucket.starts_with('/') || bucket.starts_with("file://");
-    let storage = v1::StorageConfig {
-        storage: if local { "file" } else { "s3" }.to_owned(),
-        bucket: bucket.clone(),
-        access_key,
-        secret_key,
-        ..v1::StorageConfig::default()
+    let kind = match local {
+        true => StorageKind::File,
+        false => StorageKind::of_url(bucket),
     };
     let options = StoreOptions {
         deadline: Duration::from_secs(30),
         memory_cache_bytes: 0,
         ..StoreOptions::default()
     };
-    Ok(Some(Bucket::open(&storage, prefix, &options)?))
+    let open = |shards, bucket: &str| {
+        let storage = v1::StorageConfig {
+            storage: Layout::new(kind.name(), shards)?.name(),
+            bucket: bucket.to_owned(),
+            access_key: access_key.clone(),
+            secret_key: secret_key.clone(),
+            ..v1::StorageConfig::default()
+        };
+        Bucket::open(&storage, prefix, &options)
+    };
+    let mut shards = 1;
+    if is_pattern(bucket) {
+        // A replica has its own number of shards. A copy without markers has the volume's.
+        let first = open(1, &bucket.replace(PLACEHOLDER, "0"))?;
+        let marked = first.marked_shards().await?;
+        shards = marked.unwrap_or(Layout::of(&storage.storage).shards);
+    }
+    Ok(Some(open(shards, bucket)?))
 }
 
 /// A bucket that was emptied has lost its marker, too. Nothing of another volume is in it then.

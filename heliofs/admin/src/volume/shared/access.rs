@@ -5,18 +5,23 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blockstore::KeyOpener;
-use heliofs_proto::v1::StorageConfig;
+use heliofs_proto::v1::{BucketCredentials, StorageConfig};
 use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterOptions, Token};
+
+use crate::volume::storage::StorageKind;
 
 /// A value that is fetched only if the operation needs it.
 ///
 /// Whether an operation needs a passphrase or another cluster's token often depends on the volume.
 /// A missing one is then an error only in that case.
 #[derive(Clone)]
-pub struct Lazy<T>(Arc<dyn Fn() -> Result<T> + Send + Sync>);
+pub struct Lazy<T, For = ()>(Arc<dyn Fn(For) -> Result<T> + Send + Sync>);
 
-impl<T> Lazy<T> {
+/// Bucket credentials. Where they are looked for depends on the kind of the bucket.
+pub type LazyCredentials = Lazy<BucketCredentials, StorageKind>;
+
+impl<T, For> Lazy<T, For> {
     /// A value that is already known.
     pub fn new(value: T) -> Self
     where
@@ -27,23 +32,35 @@ impl<T> Lazy<T> {
 
     /// Calls `fetch` each time the value is needed. Its error ends the operation.
     pub fn with(fetch: impl Fn() -> Result<T> + Send + Sync + 'static) -> Self {
+        Self::depending(move |_| fetch())
+    }
+
+    /// As [`Lazy::with`], for a value that depends on what the operation needs it for.
+    pub fn depending(fetch: impl Fn(For) -> Result<T> + Send + Sync + 'static) -> Self {
         Self(Arc::new(fetch))
     }
 
-    /// Fetches the value.
-    pub fn get(&self) -> Result<T> {
-        (self.0)()
+    /// Fetches the value for `purpose`.
+    pub fn get_for(&self, purpose: For) -> Result<T> {
+        (self.0)(purpose)
     }
 }
 
-impl<T: Default + 'static> Default for Lazy<T> {
+impl<T> Lazy<T> {
+    /// Fetches the value.
+    pub fn get(&self) -> Result<T> {
+        self.get_for(())
+    }
+}
+
+impl<T: Default + 'static, For> Default for Lazy<T, For> {
     fn default() -> Self {
         Self::with(|| Ok(T::default()))
     }
 }
 
 /// Shows nothing, because the value is usually a secret.
-impl<T> fmt::Debug for Lazy<T> {
+impl<T, For> fmt::Debug for Lazy<T, For> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Lazy(..)")
     }
@@ -119,6 +136,6 @@ mod tests {
 
     #[test]
     fn debug_output_hides_the_value() {
-        assert!(!format!("{:?}", Lazy::new("hunter2")).contains("hunter2"));
+        assert!(!format!("{:?}", Lazy::<_>::new("hunter2")).contains("hunter2"));
     }
 }

@@ -84,6 +84,12 @@ pub(crate) struct Storage {
     pub(crate) access_key: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) secret_key: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) sse: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) sse_kms_key: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) storage_class: String,
 }
 
 /// The last line.

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use blockstore::StoreOptions;
-use heliofs_proto::v1::{
-    BucketCredentials, FenceStore, StorageConfig, UpdateVolumeRequest, Volume,
-};
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
+use heliofs_proto::v1::{FenceStore, StorageConfig, UpdateVolumeRequest, Volume};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
 use mirror_sync::fence::{self, TakeError, marker::Me};
 
-use crate::volume::Lazy;
+use crate::volume::storage::StorageKind;
+use crate::volume::{Lazy, LazyCredentials};
 
 /// Shorter ones would lapse at every hiccup of a store.
 const LEASE: std::ops::RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(600);
+
+/// GCS accepts one write per second to an object, and the marker is renewed five times per lease.
+const GCS_LEASE_MIN: Duration = Duration::from_secs(10);
 
 /// Which fence store a volume should have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub enum FenceChoice {
     Unchanged,
     /// No fence store.
     None,
-    /// The S3 bucket at this address. The server must support conditional PUT requests.
+    /// The S3, Azure or GCS bucket at this address. The server must support conditional PUT requests.
     Bucket(String),
 }
 
@@ -37,7 +40,7 @@ pub struct FenceOptions {
     /// How long a region may write after it last renewed the marker, from 1 second to 10 minutes.
     pub lease: Duration,
     /// Credentials that can write the marker.
-    pub credentials: Lazy<BucketCredentials>,
+    pub credentials: LazyCredentials,
     /// Whether `credentials` were given explicitly, and so replace those that the cluster knows.
     pub replace_credentials: bool,
 }
@@ -60,8 +63,8 @@ impl FenceOptions {
         self.store == FenceChoice::None
     }
 
-    fn credentials(&self) -> Result<(String, String)> {
-        let credentials = self.credentials.get()?;
+    fn credentials(&self, kind: StorageKind) -> Result<(String, String)> {
+        let credentials = self.credentials.get_for(kind)?;
         Ok((credentials.access_key, credentials.secret_key))
     }
 
@@ -72,7 +75,8 @@ impl FenceOptions {
             return self.resolve();
         };
         if store.write_withheld || self.replace_credentials {
-            (store.access_key, store.secret_key) = self.credentials()?;
+            let kind = StorageKind::known(&store.storage)?;
+            (store.access_key, store.secret_key) = self.credentials(kind)?;
             store.write_withheld = false;
             if store.secret_key.is_empty() {
                 return Err(Error::new(format!(
@@ -99,10 +103,15 @@ impl FenceOptions {
             return Err(Error::usage("--fence-lease is out of bounds")
                 .hint("choose a value from 1s to 10m"));
         }
-        let (access_key, secret_key) = self.credentials()?;
+        let kind = StorageKind::of_url(bucket);
+        if kind == StorageKind::Gcs && self.lease < GCS_LEASE_MIN {
+            return Err(Error::usage("--fence-lease is too short for GCS")
+                .hint("choose at least 10s, because GCS limits how often an object is replaced"));
+        }
+        let (access_key, secret_key) = self.credentials(kind)?;
         Ok(Some(FenceStore {
             store: Some(StorageConfig {
-                storage: "s3".to_owned(),
+                storage: kind.name().to_owned(),
                 bucket: bucket.clone(),
                 access_key,
                 secret_key,
@@ -131,11 +140,15 @@ pub(crate) fn written_here(volume: &Volume) -> Result<()> {
 }
 
 /// Refuses unless every node of the cluster says that it knows fence stores: another one would lead and write without looking.
-pub(crate) async fn known_by_all(cluster: &Cluster) -> Result<()> {
+pub(crate) async fn known_by_all(cluster: &Cluster, fence: &FenceStore) -> Result<()> {
+    let version = match fence.store.as_ref().and_then(StorageKind::of) {
+        Some(StorageKind::Azure | StorageKind::Gcs) => CORE_LEVEL_FAST_PATHS,
+        _ => 0,
+    };
     let mut unknowing = Vec::new();
     for (peer, status) in cluster.status_all().await {
         match status {
-            Ok(status) if status.fences => {}
+            Ok(status) if status.fences && status.core_level_max >= version => {}
             Ok(_) => unknowing.push(format!("{peer} runs an earlier release")),
             Err(error) => unknowing.push(format!("{peer} does not respond: {error}")),
         }
@@ -153,7 +166,7 @@ pub(crate) async fn known_by_all(cluster: &Cluster) -> Result<()> {
 /// Refuses a fence store that can't be reached, or that the volume can't have; makes its bucket. Changes nothing of the volume.
 pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
     written_here(volume)?;
-    known_by_all(cluster).await?;
+    known_by_all(cluster, store).await?;
     let bucket = store.store.clone().unwrap_or_default();
     let options = StoreOptions {
         deadline: Duration::from_secs(10),

@@ -1,5 +1,6 @@
 //! [`VolumeInfo`]: a volume's settings and usage, without its secrets.
 
+use blockstore::object::backend::layout::Layout;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1::Volume;
 use serde::{Serialize, Serializer};
@@ -16,12 +17,20 @@ pub struct VolumeInfo {
     pub name: String,
     /// Identifies the volume in its bucket's marker.
     pub uuid: String,
-    /// The kind of bucket: `file` or `s3`.
+    /// The kind of bucket: `file`, `s3`, `azure` or `gcs`.
     pub storage: String,
     /// The bucket's address.
     pub bucket: String,
     /// The bucket's region. It is empty if none was set.
     pub region: String,
+    /// The number of buckets. With more than one, `%d` in `bucket` stands for 0, 1 and so on.
+    pub shards: u32,
+    /// The server-side encryption of new objects: `AES256` or `aws:kms`.
+    pub sse: Option<String>,
+    /// The KMS key, or the encryption scope on Azure.
+    pub sse_kms_key: Option<String>,
+    /// The storage class or access tier of new segments.
+    pub storage_class: Option<String>,
     /// Whether read-only tokens and mirrors get separate bucket credentials.
     pub read_only_credentials: bool,
     /// The block store that the volume was created in.
@@ -85,11 +94,16 @@ impl From<&Volume> for VolumeInfo {
         let storage = volume.storage.clone().unwrap_or_default();
         let settings = volume.settings.unwrap_or_default();
         let fence = volume.fence.clone();
+        let layout = Layout::of(&storage.storage);
         Self {
             id: volume.id,
             name: volume.name.clone(),
             uuid: storage.uuid,
-            storage: storage.storage,
+            storage: layout.service.to_owned(),
+            shards: layout.shards,
+            sse: unless_empty(&storage.sse),
+            sse_kms_key: unless_empty(&storage.sse_kms_key),
+            storage_class: unless_empty(&storage.storage_class),
             bucket: storage.bucket,
             region: storage.region,
             read_only_credentials: storage.read_only_credentials.is_some()
@@ -158,6 +172,7 @@ mod tests {
                 "used_inodes": 0, "segments": 0, "deletions_waiting": 0, "dirty_segments": 0,
                 "capacity_bytes": 0, "inodes": 0, "trash_days": 0, "deletion_grace_seconds": 0,
                 "core_level": 0, "fence_store": null, "read_only_because": null,
+                "shards": 1, "sse": null, "sse_kms_key": null, "storage_class": null,
             })
         );
     }

@@ -33,11 +33,11 @@ impl ReadOnlyCredentials {
         else {
             return Ok(BucketCredentials::default());
         };
-        if storage.storage != StorageKind::S3.name() {
-            return Err(
-                Error::usage("read-only credentials need a volume with --storage s3")
-                    .hint("a local bucket is protected by its file permissions"),
-            );
+        if StorageKind::of(storage) == Some(StorageKind::File) {
+            return Err(Error::usage(
+                "read-only credentials need a volume with --storage s3, azure or gcs",
+            )
+            .hint("a local bucket is protected by its file permissions"));
         }
         if *access_key == storage.access_key && !storage.write_withheld {
             return Err(Error::usage(

@@ -3,29 +3,93 @@
 use std::time::Duration;
 
 use blockstore::StoreOptions;
+use blockstore::object::backend::layout::{self, Layout, PLACEHOLDER};
 use heliofs_proto::v1::admin_object::Is;
 use heliofs_proto::v1::{AdminObject, StorageConfig};
 use heliofs_sdk::internal::While;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError};
 
+pub use super::write_settings::{ServerSideEncryption, WriteSettings};
+
 /// The kind of a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum StorageKind {
     /// A directory, which all mounts must reach under the same path.
     File,
     /// Amazon S3 or a compatible server.
     S3,
+    /// Azure Blob Storage.
+    Azure,
+    /// Google Cloud Storage.
+    Gcs,
 }
 
 impl StorageKind {
     /// The name that [`StorageConfig::storage`] holds.
     pub fn name(self) -> &'static str {
         match self {
-            Self::File => "file",
-            Self::S3 => "s3",
+            Self::File => layout::FILE,
+            Self::S3 => layout::S3,
+            Self::Azure => layout::AZURE,
+            Self::Gcs => layout::GCS,
         }
     }
+
+    /// The kind with this [`name`](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [Self::File, Self::S3, Self::Azure, Self::Gcs];
+        all.into_iter().find(|kind| kind.name() == name)
+    }
+
+    /// The kind of a volume's buckets, whether it is sharded or not.
+    pub fn of(storage: &StorageConfig) -> Option<Self> {
+        Self::named(Layout::of(&storage.storage).service)
+    }
+
+    /// The kind that a stored storage type names.
+    ///
+    /// # Errors
+    ///
+    /// The type is one of a later release.
+    pub fn known(storage: &str) -> Result<Self> {
+        Self::named(Layout::of(storage).service).ok_or_else(|| {
+            Error::new(format!(
+                "this release does not know the storage type `{storage:.80}`"
+            ))
+            .hint("upgrade heliofs on this machine")
+        })
+    }
+
+    /// The object store that a URL names. It is S3 unless the URL is clearly another's.
+    pub fn of_url(url: &str) -> Self {
+        let named = layout::service_named_by(url).and_then(Self::named);
+        named.unwrap_or(Self::S3)
+    }
+
+    /// The storage type of `shards` new buckets at `address`.
+    ///
+    /// # Errors
+    ///
+    /// The number is out of bounds, or does not fit the address.
+    pub fn with_shards(self, shards: u32, address: &str) -> Result<String> {
+        let layout = Layout::new(self.name(), shards).map_err(Error::usage)?;
+        layout.check_address(address).map_err(Error::usage)?;
+        if shards == 1 && is_pattern(address) {
+            return Err(Error::usage(format!(
+                "the bucket address contains {PLACEHOLDER}, which stands for the number of a shard"
+            ))
+            .hint("add --shards with at least 2"));
+        }
+        Ok(layout.name())
+    }
+}
+
+/// Whether an address has a placeholder for the number of a shard. An escape such as `%d0` is none.
+pub(crate) fn is_pattern(address: &str) -> bool {
+    let mut endings = address.split(PLACEHOLDER).skip(1);
+    endings.any(|it| !it.starts_with(|c: char| c.is_ascii_hexdigit()))
 }
 
 /// How new objects are compressed.
@@ -63,14 +127,26 @@ pub fn store_options() -> StoreOptions {
 
 /// A bucket as it is stored: a directory without regard to where the command runs.
 pub fn place(storage: &str, bucket: &str) -> Result<String> {
-    if storage != StorageKind::File.name() {
-        return Ok(bucket.to_owned());
+    let service = Layout::of(storage).service;
+    if service != layout::FILE {
+        return match layout::service_named_by(bucket).filter(|named| *named != service) {
+            None => Ok(bucket.to_owned()),
+            Some(named) => Err(Error::usage(format!(
+                "the bucket's address belongs to `{named}`, but the storage type is `{service}`"
+            ))
+            .hint(
+                "to move a volume to another cloud, give a mirror a bucket there and promote it",
+            )),
+        };
     }
     if bucket.contains("://") && !bucket.starts_with("file://") {
+        // The query of an Azure URL may be a SAS token.
+        let shown = bucket.split('?').next().unwrap_or_default();
+        let kind = StorageKind::of_url(bucket).name();
         return Err(Error::usage(format!(
-            "{bucket} is not a directory, but the storage type is `file`"
+            "{shown} is not a directory, but the storage type is `file`"
         ))
-        .hint("object stores need --storage s3"));
+        .hint(format!("object stores need --storage {kind}")));
     }
     let path = std::path::absolute(bucket.strip_prefix("file://").unwrap_or(bucket))
         .while_(format_args!("use {bucket} as a bucket"))?;

@@ -99,6 +99,17 @@ pub(crate) async fn inspect<'a>(
     first: &Cluster,
     bucket: &'a Bucket,
 ) -> Result<Prefix<'a>> {
+    let mut found = Prefix::Free;
+    // Each shard may have another owner.
+    for shard in bucket.shards() {
+        if let Prefix::Used(_) = inspect_shard(first, &shard).await? {
+            found = Prefix::Used(Owned(bucket));
+        }
+    }
+    Ok(found)
+}
+
+async fn inspect_shard<'a>(first: &Cluster, bucket: &'a Bucket) -> Result<Prefix<'a>> {
     let owner = match bucket.owner().await {
         Ok(Some(owner)) => owner,
         // S3 denies a missing object to credentials that may not list.
