@@ -3,6 +3,7 @@
 mod chaos;
 mod check;
 mod client_failover;
+mod clouds;
 mod clusters;
 mod copy;
 mod fence;

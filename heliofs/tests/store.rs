@@ -2,9 +2,12 @@
 
 mod block_stores;
 mod churn;
+mod clouds;
 mod codecs;
+mod conformance;
 mod credentials;
 mod damage;
+pub(crate) mod emulators;
 mod faults;
 mod habits;
 mod minimal_container;
@@ -12,3 +15,4 @@ mod privacy;
 mod put_settings;
 mod reclaim;
 mod s3;
+mod shards;

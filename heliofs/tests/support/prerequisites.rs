@@ -41,6 +41,15 @@ pub fn need_seaweedfs() -> PathBuf {
     program
 }
 
+/// What `scripts/emulator` runs.
+pub fn need_emulators() {
+    assert_marked("the cloud emulators");
+    assert!(
+        tools().join("azurite").exists() && tools().join("gcs").exists(),
+        "the emulators of Azure and GCS are missing: run scripts/setup test"
+    );
+}
+
 pub fn need_root() {
     assert_marked("root");
     assert!(
