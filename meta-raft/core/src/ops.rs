@@ -3,7 +3,7 @@
 //! Namespace: [`create`], [`link`], [`unlink`], [`rename`], [`set_attr`], [`xattr`], with [`dir`], [`trash`], [`privileges`] and [`posix_acl`] for what
 //! they share.
 //! Data: [`commit`], [`fallocate`], [`copy_range`], [`relocate`], [`erase`], [`reap`], with [`extents`] and [`segments`] for what they share.
-//! Both: [`put`], with [`object`] for what it keeps.
+//! Both: [`put`], with [`object`] for what it keeps and [`upload`] for multipart uploads.
 //! The rest: [`batch`], [`volume`], [`session`], [`reserve`], [`remove_tree`]; [`quota`], with [`charge`] for what other commands have to do with quotas.
 
 pub(crate) mod batch;
@@ -35,5 +35,6 @@ pub(crate) mod session;
 pub(crate) mod set_attr;
 pub(crate) mod trash;
 pub(crate) mod unlink;
+pub(crate) mod upload;
 pub(crate) mod volume;
 pub(crate) mod xattr;

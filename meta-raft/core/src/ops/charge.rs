@@ -27,6 +27,10 @@ struct Delta {
     /// The parts of `bytes` and `inodes` that were reserved, to which no limit applies.
     reserved_bytes: i64,
     reserved_inodes: i64,
+    /// A file that the command replaces, and that is reaped once nobody has it open. Unlike
+    /// `deferred`, it does not skip the check: a reader could keep any number of such files alive.
+    replaced_bytes: i64,
+    replaced_inodes: i64,
 }
 
 impl std::ops::AddAssign for Delta {
@@ -36,6 +40,8 @@ impl std::ops::AddAssign for Delta {
         self.deferred += other.deferred;
         self.reserved_bytes += other.reserved_bytes;
         self.reserved_inodes += other.reserved_inodes;
+        self.replaced_bytes += other.replaced_bytes;
+        self.replaced_inodes += other.replaced_inodes;
     }
 }
 
@@ -54,9 +60,26 @@ pub(crate) struct Charges {
     list: Vec<Charge>,
     /// The command made inodes of root's that nobody asked for: root's limits do not refuse it.
     unasked: bool,
+    /// The bytes of [`Charges::replaced`].
+    pub(super) replaced_bytes: u64,
+    /// The command joins the parts of an upload, which have passed the limits already.
+    pub(super) is_join: bool,
 }
 
+/// How many times a limit usage may reach while parts are joined. Twice would do for one completion,
+/// but clients also send several at once. Without any bound, a client could evade its quota by
+/// joining one part over and over.
+const JOIN_LIMIT_FACTOR: u64 = 4;
+
 impl Charges {
+    /// What the limit `max` is for this command.
+    pub(super) fn limit(&self, max: u64) -> u64 {
+        match self.is_join {
+            true => max.saturating_mul(JOIN_LIMIT_FACTOR),
+            false => max,
+        }
+    }
+
     fn push(&mut self, charge: Charge) {
         match self.list.last_mut() {
             Some(last) if (last.tree, last.owner) == (charge.tree, charge.owner) => {
@@ -110,6 +133,17 @@ impl Charges {
             reserved_inodes: inodes as i64,
             ..Delta::default()
         };
+        self.both(ino, inode, delta);
+    }
+
+    /// The limits of this command disregard a file that it makes an orphan.
+    pub(crate) fn replaced(&mut self, ino: Ino, inode: &InodeRecord) {
+        let delta = Delta {
+            replaced_bytes: inode.allocated as i64,
+            replaced_inodes: 1,
+            ..Delta::default()
+        };
+        self.replaced_bytes += inode.allocated;
         self.both(ino, inode, delta);
     }
 
@@ -191,7 +225,7 @@ pub(crate) fn settle<V: View>(
 
 /// Writes what has been charged so far. Limits apply only if it `refuses`.
 pub(crate) fn book<V: View>(txn: &mut Txn<V>, refuses: bool) -> OpResult<()> {
-    let charges = std::mem::take(&mut txn.charges);
+    let mut charges = std::mem::take(&mut txn.charges);
     if charges.list.is_empty() {
         return Ok(());
     }
@@ -201,7 +235,7 @@ pub(crate) fn book<V: View>(txn: &mut Txn<V>, refuses: bool) -> OpResult<()> {
     }
     let unasked = charges.unasked;
     let mut totals: BTreeMap<(QuotaKind, u64), (QuotaRecord, Delta)> = BTreeMap::new();
-    for charge in charges.list {
+    for charge in std::mem::take(&mut charges.list) {
         for (kind, id) in payers(&quotas, charge.owner) {
             add(txn, &mut totals, kind, id, charge.delta)?;
         }
@@ -225,16 +259,21 @@ pub(crate) fn book<V: View>(txn: &mut Txn<V>, refuses: bool) -> OpResult<()> {
         record.used_bytes = moved(record.used_bytes, delta.bytes, what)?;
         record.used_inodes = moved(record.used_inodes, delta.inodes, what)?;
         let exempt = unasked && kind != QuotaKind::Directory && id == 0;
-        let exceeds =
-            |resource, used, max| reserve::exceeds(txn, Some((kind, id)), resource, used, max);
+        let exceeds = |resource, used, max| {
+            reserve::exceeds(txn, Some((kind, id)), resource, used, charges.limit(max))
+        };
         let needs_bytes = delta.bytes - delta.deferred > delta.reserved_bytes;
         let needs_inodes = delta.inodes > delta.reserved_inodes;
-        let used_then = record.used_bytes.saturating_add_signed(-delta.deferred);
+        let used_then = record
+            .used_bytes
+            .saturating_add_signed(-delta.deferred - delta.replaced_bytes);
+        let inodes_then = record
+            .used_inodes
+            .saturating_add_signed(-delta.replaced_inodes);
         if refuses
             && !exempt
             && (needs_bytes && exceeds(Resource::Bytes, used_then, record.bytes_max)?
-                || needs_inodes
-                    && exceeds(Resource::Inodes, record.used_inodes, record.inodes_max)?)
+                || needs_inodes && exceeds(Resource::Inodes, inodes_then, record.inodes_max)?)
         {
             return Err(FsError::QuotaExceeded.into());
         }

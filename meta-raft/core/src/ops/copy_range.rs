@@ -6,7 +6,7 @@ use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::segments::Balance;
-use super::{extents, privileges};
+use super::{extents, privileges, upload};
 use crate::inline;
 use crate::limits::EXTENTS_PER_COPY;
 use crate::records::ExtentRecord;
@@ -66,6 +66,7 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
                 extents::write(txn, ino, &mut inode, offset, &shared, &mut balance)?;
             }
         }
+        txn.charges.is_join = upload::is_join(txn, &source, (ino, &inode))?;
         balance.settle(txn)?;
         if copies_inline {
             inline::limit_copy(txn, ino)?;

@@ -246,6 +246,7 @@ fn reserved_ino<V: View>(txn: &mut Txn<V>, ino: Ino, is_exempt: bool) -> OpResul
 /// `is_exempt`: the inode is reserved or is the trash's, so the volume's limit does not apply.
 fn count_inode<V: View>(txn: &mut Txn<V>, is_exempt: bool) -> OpResult<()> {
     let inodes_max = txn.settings()?.inodes_max;
+    let inodes_max = txn.charges.limit(inodes_max);
     let used = txn.counters()?.used_inodes + 1;
     if !is_exempt && reserve::exceeds(txn, None, Resource::Inodes, used, inodes_max)? {
         return Err(FsError::NoSpace.into());

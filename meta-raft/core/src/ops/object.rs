@@ -5,10 +5,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use heliofs_proto::ids::Ino;
 
+use super::xattr;
 use crate::change::Corruption;
 use crate::keys;
 use crate::records::InodeRecord;
-use crate::txn::Txn;
+use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
 /// The record's name. It lies in none of the name spaces of xattr(7).
@@ -19,6 +20,19 @@ pub(crate) const PUT: &[u8] = b"put";
 
 /// A directory that was made on the way.
 pub(crate) const MADE: &[u8] = b"made";
+
+/// A directory that stays although the last object below it was deleted. Listings leave it out for
+/// as long as it holds no object.
+pub(crate) const KEPT: &[u8] = b"kept";
+
+/// A directory that was put and then deleted while it held objects. It goes with the last of them,
+/// whatever metadata it was put with.
+pub(crate) const DELETED: &[u8] = b"deleted";
+
+/// Whether a directory with this record is listed only for the sake of what it holds.
+pub(crate) fn is_implicit(record: &[u8]) -> bool {
+    matches!(record, MADE | KEPT | DELETED)
+}
 
 /// Whether a name is one of those that programs set and see.
 pub(crate) fn is_shown(name: &[u8]) -> bool {
@@ -43,8 +57,19 @@ pub(crate) fn etag(inode: &InodeRecord, record: &Bytes) -> Bytes {
     }
 }
 
-/// Whether a directory was made for what was put below it.
-pub(crate) fn is_made<V: View>(txn: &Txn<V>, ino: Ino) -> Result<bool, Corruption> {
-    let record = txn.get_bytes(&keys::xattr(txn.volume, ino, NAME))?;
-    Ok(record.is_some_and(|record| record == MADE))
+/// The record of an inode, if it has one.
+pub(super) fn read<V: View>(txn: &Txn<V>, ino: Ino) -> Result<Option<Bytes>, Corruption> {
+    txn.get_bytes(&keys::xattr(txn.volume, ino, NAME))
+}
+
+/// Writes the record and the inode.
+pub(super) fn write<V: View>(
+    txn: &mut Txn<V>,
+    ino: Ino,
+    inode: &mut InodeRecord,
+    record: Bytes,
+) -> OpResult<()> {
+    xattr::write(txn, ino, inode, NAME, record)?;
+    txn.put_inode(ino, inode)?;
+    Ok(())
 }

@@ -7,17 +7,38 @@ use heliofs_proto::limits::{PUT_EXTENTS_MAX, PUT_NAMES_MAX, PUT_XATTRS_MAX};
 use heliofs_proto::v1::{self, AttrFlag, FileKind};
 
 use super::{
-    commit, copy_range, create, object, posix_acl, privileges, rename, set_attr, unlink, xattr,
+    commit, copy_range, create, object, posix_acl, privileges, rename, set_attr, trash, unlink,
+    upload, xattr,
 };
 use crate::keys;
-use crate::limits::CORE_LEVEL_OBJECTS;
-use crate::records::InodeRecord;
+use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_OBJECTS};
+use crate::records::{InodeRecord, Version};
 use crate::txn::{OpError, OpResult, Txn};
 use crate::view::View;
 
-/// Modes of what is put where nothing was.
-const FILE_MODE: u32 = 0o644;
-const DIRECTORY_MODE: u32 = 0o755;
+/// The mode of a new inode, and the umask that applies unless its directory has a default ACL.
+#[derive(Clone, Copy)]
+struct Mode {
+    mode: u32,
+    umask: u32,
+}
+
+impl Mode {
+    /// `given`: 0 asks for what a program with the usual umask gets.
+    fn of<V: View>(txn: &Txn<V>, kind: FileKind, given: u32) -> Self {
+        const UMASK: u32 = 0o022;
+        let widest = match kind {
+            FileKind::Directory => 0o777,
+            _ => 0o666,
+        };
+        let (mode, umask) = match given {
+            0 if txn.core_level >= CORE_LEVEL_FAST_PATHS => (widest, UMASK),
+            0 => (widest & !UMASK, 0),
+            given => (given, 0),
+        };
+        Self { mode, umask }
+    }
+}
 
 /// Puts a file or a directory. A file takes the place of another one, whose owner and permissions stay; directories on the way are made.
 ///
@@ -37,6 +58,7 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         return Err(FsError::Invalid.into());
     };
     txn.directory(Ino(op.directory))?;
+    let is_in_upload = upload::is_open(txn, Ino(op.directory))? && way.is_empty();
     let mut parents = vec![Ino(op.directory)];
     let mut parent = Ino(op.directory);
     for (index, name) in way.iter().enumerate() {
@@ -45,7 +67,7 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
             Some(entry) if entry.kind == FileKind::Directory => entry.ino,
             Some(_) => return Err(FsError::NotDirectory.into()),
             None if is_known => return Err(FsError::NotFound.into()),
-            None => directory(txn, (parent, name), DIRECTORY_MODE, object::MADE)?,
+            None => directory(txn, (parent, name), 0, object::MADE)?,
         };
         parents.push(parent);
     }
@@ -53,16 +75,16 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         Some(entry) => Some((entry.ino, txn.named_inode(entry.ino)?)),
         None => None,
     };
+    // First, so that the loser of two completions learns that and not of a failed condition.
+    if op.from_parent != 0 && op.from_parent != parent.0 {
+        upload::complete(txn, Ino(op.from_parent))?;
+    }
     expect(op.expected, there.as_ref())?;
     if op.remove {
         let (_, removed) = there.ok_or(FsError::NotFound)?;
         return remove(txn, op, &parents, &removed);
     }
     let created = there.is_none();
-    let mode = |default| match op.mode {
-        0 => default,
-        mode => mode,
-    };
     let mut reply = v1::Reply::default();
     let ino = match (op.kind(), there) {
         (FileKind::File, Some((_, inode))) if inode.is_directory() => {
@@ -79,16 +101,25 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
             ino
         }
         (FileKind::File, there) => {
+            let is_whole = is_in_upload && created && upload::makes_whole(op, name);
+            txn.charges.is_join = is_whole;
             let ino;
-            (ino, reply) = file(txn, op, (parent, name), mode(FILE_MODE), there.as_ref())?;
+            (ino, reply) = file(txn, op, (parent, name), there.as_ref())?;
+            if is_whole {
+                upload::note_whole(txn, ino)?;
+            }
             ino
         }
         (FileKind::Directory, None) => {
-            directory(txn, (parent, name), mode(DIRECTORY_MODE), object::PUT)?
+            let why = match upload::begins(txn, op) {
+                true => upload::OPEN,
+                false => object::PUT,
+            };
+            directory(txn, (parent, name), op.mode, why)?
         }
         (FileKind::Directory, Some((ino, mut inode))) if inode.is_directory() => {
             txn.changeable(&inode)?;
-            note(txn, ino, &mut inode, Bytes::from_static(object::PUT))?;
+            object::write(txn, ino, &mut inode, Bytes::from_static(object::PUT))?;
             ino
         }
         (FileKind::Directory, Some(_)) => return Err(FsError::NotDirectory.into()),
@@ -125,7 +156,7 @@ fn describe<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
     if op.kind() == FileKind::File && !op.etag.is_empty() {
         let mut inode = txn.named_inode(ino)?;
         let record = object::record(inode.data_seq, &op.etag);
-        note(txn, ino, &mut inode, record)?;
+        object::write(txn, ino, &mut inode, record)?;
     }
     Ok(())
 }
@@ -156,7 +187,7 @@ fn directory<V: View>(
 ) -> OpResult<Ino> {
     let ino = make(txn, place, FileKind::Directory, mode)?;
     let mut inode = txn.named_inode(ino)?;
-    note(txn, ino, &mut inode, Bytes::from_static(why))?;
+    object::write(txn, ino, &mut inode, Bytes::from_static(why))?;
     Ok(ino)
 }
 
@@ -166,11 +197,13 @@ fn make<V: View>(
     kind: FileKind,
     mode: u32,
 ) -> OpResult<Ino> {
+    let Mode { mode, umask } = Mode::of(txn, kind, mode);
     let create = v1::Create {
         parent: parent.0,
         name: name.clone(),
         kind: kind as i32,
         mode,
+        umask,
         exclusive: true,
         ..v1::Create::default()
     };
@@ -178,37 +211,33 @@ fn make<V: View>(
     Ok(Ino(made.map_or(0, |attr| attr.ino)))
 }
 
-fn note<V: View>(
-    txn: &mut Txn<V>,
-    ino: Ino,
-    inode: &mut InodeRecord,
-    record: Bytes,
-) -> OpResult<()> {
-    xattr::write(txn, ino, inode, object::NAME, record)?;
-    txn.put_inode(ino, inode)?;
-    Ok(())
-}
-
 /// Makes the file, or takes the one that is named, and gives it its name.
 fn file<V: View>(
     txn: &mut Txn<V>,
     op: &v1::Put,
     (parent, name): (Ino, &Bytes),
-    mode: u32,
     there: Option<&(Ino, InodeRecord)>,
 ) -> OpResult<(Ino, v1::Reply)> {
+    // A file that keeps another name or goes to the trash frees nothing.
+    if let Some((old_ino, old)) = there
+        && txn.core_level >= CORE_LEVEL_FAST_PATHS
+        && old.nlink == 1
+        && !trash::keeps(txn, parent)?
+    {
+        txn.charges.replaced(*old_ino, old);
+    }
     let (ino, at, called) = if op.from_parent == 0 {
         let called = match there {
             // Nobody sees this name: the command ends with the rename.
             Some(_) => format!("\x01put-{}", txn.position.seq).into(),
             None => name.clone(),
         };
-        let ino = make(txn, (parent, &called), FileKind::File, mode)?;
+        let ino = make(txn, (parent, &called), FileKind::File, op.mode)?;
         fill(txn, op, ino)?;
         (ino, parent, called)
     } else {
         (
-            adopt(txn, op, parent, mode)?,
+            adopt(txn, op, parent)?,
             Ino(op.from_parent),
             op.from_name.clone(),
         )
@@ -248,7 +277,8 @@ fn fill<V: View>(txn: &mut Txn<V>, op: &v1::Put, ino: Ino) -> OpResult<()> {
 }
 
 /// Gives a file that was prepared elsewhere the enclosure, group and ACL of a file that is made in `parent`.
-fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino, mode: u32) -> OpResult<Ino> {
+fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino) -> OpResult<Ino> {
+    let Mode { mode, umask } = Mode::of(txn, FileKind::File, op.mode);
     let entry = txn.entry(Ino(op.from_parent), &op.from_name)?;
     let ino = entry.ok_or(FsError::Stale)?.ino;
     let (mut inode, dir) = (txn.named_inode(ino)?, txn.named_inode(parent)?);
@@ -258,7 +288,7 @@ fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino, mode: u32) -> OpR
     txn.changeable(&inode)?;
     (inode.enclosure, inode.mode) = (dir.enclosure, mode & 0o7777);
     xattr::erase(txn, ino, &mut inode, posix_acl::ACCESS)?;
-    create::inherit_acl(txn, (parent, &dir), ino, &mut inode, 0)?;
+    create::inherit_acl(txn, (parent, &dir), ino, &mut inode, umask)?;
     txn.put_inode(ino, &inode)?;
     let group = v1::SetAttr {
         ino: ino.0,
@@ -336,6 +366,7 @@ fn remove<V: View>(
         };
         unlink::unlink(txn, &unlink)
     };
+    let keeps_settings = txn.core_level >= CORE_LEVEL_FAST_PATHS;
     let mut reply = None;
     for (index, (parent, name)) in parents.iter().zip(&op.path).enumerate().rev() {
         let is_last = index + 1 == op.path.len();
@@ -346,16 +377,58 @@ fn remove<V: View>(
         if inode.is_directory() && inode.size > 0 {
             if is_last {
                 txn.changeable(&inode)?;
-                note(txn, entry.ino, &mut inode, Bytes::from_static(object::MADE))?;
+                let why = match object::read(txn, entry.ino)?.as_deref() {
+                    Some(object::PUT | object::DELETED) if keeps_settings => object::DELETED,
+                    _ => object::MADE,
+                };
+                object::write(txn, entry.ino, &mut inode, Bytes::from_static(why))?;
             }
             break;
         }
-        let is_known = index < op.known_names as usize;
-        if !is_last && (is_known || !object::is_made(txn, entry.ino)?) {
+        if !is_last && index < op.known_names as usize {
+            break;
+        }
+        // An administrator's quota or token must outlive the objects in its directory.
+        let is_limited = inode.quota == entry.ino || inode.enclosure == entry.ino;
+        let stays = match is_last {
+            true => keeps_settings && is_directory && is_limited,
+            false if keeps_settings && is_limited => true,
+            false => match object::read(txn, entry.ino)?.as_deref() {
+                Some(object::MADE) => keeps_settings && inode.attr_version != Version::default(),
+                Some(object::DELETED) => false,
+                _ => true,
+            },
+        };
+        if stays {
+            if is_last {
+                txn.changeable(&inode)?;
+                object::write(txn, entry.ino, &mut inode, Bytes::from_static(object::KEPT))?;
+            }
+            if keeps_settings {
+                // `parents[n + 1]` is the directory of the n-th name.
+                let emptied = parents.iter().take(index + 2);
+                let emptied: Vec<_> = emptied.skip(op.known_names as usize + 1).collect();
+                hide(txn, emptied.into_iter().rev().copied())?;
+            }
             break;
         }
         let done = unlink(txn, *parent, name, inode.is_directory())?;
         reply.get_or_insert(done);
     }
     Ok(reply.unwrap_or_default())
+}
+
+/// Takes an emptied directory and those above it out of listings, except those that were put.
+/// Clients delete a tree by deleting the keys that they listed, and expect no new keys from that.
+fn hide<V: View>(txn: &mut Txn<V>, upwards: impl Iterator<Item = Ino>) -> OpResult<()> {
+    for ino in upwards {
+        match object::read(txn, ino)? {
+            Some(record) if record != object::MADE && record != object::DELETED => {}
+            _ => {
+                let mut inode = txn.named_inode(ino)?;
+                object::write(txn, ino, &mut inode, Bytes::from_static(object::KEPT))?;
+            }
+        }
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
-use super::{dir, trash};
+use super::{dir, trash, upload};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::limits::ENTRIES_PER_STEP;
@@ -24,7 +24,8 @@ pub(crate) fn begin<V: View>(txn: &mut Txn<V>, op: &v1::RemoveTree) -> OpResult 
     txn.put_inode(parent, &dir)?;
     let mut reply = v1::Reply::default();
     let full = inode.is_directory() && inode.size > 0;
-    if full && !inode.is_snapshot() && trash::keeps(txn, parent)? {
+    let is_upload = upload::is_upload(txn, entry.ino, &inode)?;
+    if full && !is_upload && !inode.is_snapshot() && trash::keeps(txn, parent)? {
         // As it is: nothing needs to be taken apart before it expires.
         trash::take(txn, (parent, &op.name), entry.ino, &mut inode, &mut reply)?;
         reply.done = true;
@@ -33,6 +34,9 @@ pub(crate) fn begin<V: View>(txn: &mut Txn<V>, op: &v1::RemoveTree) -> OpResult 
         reply.value = counters.next_intent;
         counters.next_intent += 1;
         detach(txn, reply.value, entry.ino, &mut inode)?;
+    } else if is_upload {
+        reply.orphaned = dir::lose_name(txn, entry.ino, &mut inode)?;
+        reply.done = true;
     } else {
         let name = (parent, &op.name);
         dir::lose_name_or_keep(txn, name, entry.ino, &mut inode, &mut reply)?;

@@ -204,7 +204,8 @@ impl Balance {
         };
         if self.bytes > (self.deferred_bytes + self.reserved) as i64 {
             let capacity = txn.settings()?.capacity_bytes_max;
-            let used = used.saturating_sub(self.deferred_bytes);
+            let capacity = txn.charges.limit(capacity);
+            let used = used.saturating_sub(self.deferred_bytes + txn.charges.replaced_bytes);
             if reserve::exceeds(txn, None, Resource::Bytes, used, capacity)? {
                 return Err(FsError::NoSpace.into());
             }

@@ -11,7 +11,7 @@ use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::reserve::{self, Resource};
-use super::{create, dir};
+use super::{create, dir, upload};
 use crate::keys;
 use crate::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_TRASH, TRASH_DEPTH_MAX, TRASH_NAMES_MAX};
 use crate::records::InodeRecord;
@@ -45,7 +45,9 @@ pub(crate) fn keeps<V: View>(txn: &mut Txn<V>, parent: Ino) -> OpResult<bool> {
     if settings.trash_days == 0 {
         return Ok(false);
     }
-    if txn.named_inode(parent)?.enclosure != Ino(0) {
+    let directory = txn.named_inode(parent)?;
+    // Parts of an upload were never objects, and would be charged beside the one that they became.
+    if directory.enclosure != Ino(0) || upload::is_upload(txn, parent, &directory)? {
         return Ok(false);
     }
     let used = txn.counters()?.used_inodes + 2;

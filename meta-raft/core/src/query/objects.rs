@@ -11,7 +11,7 @@ use heliofs_proto::v1::{self, AttrFlag, FileKind};
 use super::{QueryError, directory, get, get_extents, named_inode, walk_below};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
-use crate::ops::object;
+use crate::ops::{object, upload};
 use crate::records::{InodeRecord, NameRecord, Record};
 use crate::view::View;
 
@@ -23,6 +23,9 @@ const ENTRIES_MAX: usize = 16_384;
 
 /// Names read at once.
 const NAMES: usize = 256;
+
+/// Names read at once to learn whether a directory holds any object.
+const NAMES_PROBED: usize = 8;
 
 /// So many records of a scan cost as much as one that is looked up.
 const SCANNED_PER_GET: usize = 4;
@@ -56,7 +59,10 @@ pub fn find(view: &impl View, volume: VolumeId, ask: &v1::Find) -> Result<v1::Fo
         for (key, value) in view.scan(&from, &to, crate::limits::XATTRS_PER_INODE_MAX)? {
             let name = keys::name_of(&key);
             bytes += name.len() + value.len();
-            if name == object::NAME {
+            if name == object::NAME && inode.is_directory() && value == upload::COMPLETED {
+                // A directory has no ETag, so the field is free to tell that its upload has ended.
+                found.etag = value;
+            } else if name == object::NAME {
                 found.etag = object::etag(&inode, &value);
             } else if name.starts_with(b"user.") && bytes <= XATTR_BYTES_MAX {
                 found.xattrs.push(v1::Xattr { name, value });
@@ -324,7 +330,7 @@ impl<V: View> Lister<'_, V> {
             waiting.pop();
             let after = after.filter(|after| *after >= &path[..]);
             let full = if self.ask.grouped {
-                after.is_none() && self.add(path, ino)
+                after.is_none() && self.shows_a_key(ino)? && self.add(path, ino)
             } else if path.len() > KEY_BYTES_MAX {
                 false
             } else {
@@ -339,17 +345,58 @@ impl<V: View> Lister<'_, V> {
         Ok(false)
     }
 
+    /// Whether a listing without groups would show a key of this directory. It says yes once it has
+    /// looked at too many entries.
+    fn shows_a_key(&mut self, top: Ino) -> Result<bool, Corruption> {
+        let (mut pending, entries_max) = (vec![top], self.entries + ENTRIES_MAX);
+        while let Some(ino) = pending.pop() {
+            let record = self
+                .view
+                .get(&keys::xattr(self.volume, ino, object::NAME))?;
+            let Some(record) = record.filter(|it| object::is_implicit(it)) else {
+                return Ok(true);
+            };
+            let inode = named_inode(self.view, self.volume, ino)?;
+            self.listed.looked_at.push(ino);
+            if inode.size == 0 && record == object::KEPT {
+                continue;
+            }
+            // Without subdirectories, it is empty or has files.
+            if inode.nlink <= 2 {
+                return Ok(true);
+            }
+            let (mut from, to) = keys::number_range(self.volume, Tag::Name, ino.0);
+            loop {
+                let names = self.view.scan(&from, &to, NAMES_PROBED)?;
+                self.entries += names.len();
+                for (key, value) in &names {
+                    let entry = NameRecord::decode(key, value)?;
+                    if entry.kind != FileKind::Directory || self.entries > entries_max {
+                        return Ok(true);
+                    }
+                    pending.push(entry.ino);
+                }
+                match names.last() {
+                    Some((last, _)) if names.len() == NAMES_PROBED => from = keys::after(last),
+                    _ => break,
+                }
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether a directory is an object of its own: it was put, or there is nothing else that shows it.
     fn stands_for_itself(&self, ino: Ino, inode: &InodeRecord) -> Result<bool, Corruption> {
-        if inode.size == 0 {
-            return Ok(true);
-        }
         if !inode.has(AttrFlag::Xattr) {
-            return Ok(false);
+            return Ok(inode.size == 0);
         }
         let record = self
             .view
             .get(&keys::xattr(self.volume, ino, object::NAME))?;
-        Ok(record.is_some_and(|record| record == object::PUT))
+        Ok(match record.as_deref() {
+            Some(object::PUT) => true,
+            Some(object::KEPT) => false,
+            _ => inode.size == 0,
+        })
     }
 }

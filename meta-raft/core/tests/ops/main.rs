@@ -16,6 +16,7 @@ mod remove_tree;
 mod reservations;
 mod terms;
 mod tmpfile;
+mod uploads;
 mod versions;
 
 use std::collections::BTreeMap;

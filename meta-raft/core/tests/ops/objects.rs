@@ -8,7 +8,7 @@ use meta_core::limits::CORE_LEVEL_OBJECTS;
 use meta_core::query;
 use proptest::prelude::*;
 
-fn volume(core_level: u32) -> Volume {
+pub(super) fn volume(core_level: u32) -> Volume {
     let mut volume = Volume::new();
     let settings = v1::VolumeSettings {
         core_level,
@@ -20,7 +20,7 @@ fn volume(core_level: u32) -> Volume {
     volume
 }
 
-fn put(path: &str, content: &'static str) -> v1::Put {
+pub(super) fn put(path: &str, content: &'static str) -> v1::Put {
     let extent = v1::Extent {
         length: content.len() as u64,
         inline_bytes: content.into(),
@@ -39,7 +39,7 @@ fn put(path: &str, content: &'static str) -> v1::Put {
     }
 }
 
-fn put_directory(path: &str) -> v1::Put {
+pub(super) fn put_directory(path: &str) -> v1::Put {
     v1::Put {
         kind: FileKind::Directory as i32,
         etag: Bytes::new(),
@@ -47,7 +47,7 @@ fn put_directory(path: &str) -> v1::Put {
     }
 }
 
-fn find(volume: &Volume, path: &str) -> v1::Found {
+pub(super) fn find(volume: &Volume, path: &str) -> v1::Found {
     let ask = v1::Find {
         directory: ROOT,
         path: path.to_owned().into(),
@@ -425,4 +425,24 @@ fn a_listing_says_of_each_key_what_a_look_at_it_says() {
             (found.attrs.last(), found.etag)
         );
     }
+}
+
+#[test]
+fn a_deleted_directory_marker_goes_with_the_last_object_despite_its_metadata() {
+    let mut volume = volume(meta_core::limits::CORE_LEVEL_FAST_PATHS);
+    let mut marker = put_directory("d");
+    marker.xattrs.push(v1::Xattr {
+        name: "user.mime_type".into(),
+        value: "application/x-directory".into(),
+    });
+    let both = [marker, put("d/file", "one")];
+    for op in both.clone() {
+        volume.run(Op::Put(op)).unwrap();
+    }
+    for mut op in both {
+        op.remove = true;
+        volume.run(Op::Put(op)).unwrap();
+    }
+    assert_eq!(find(&volume, "d").attrs.len(), 1);
+    volume.check();
 }
