@@ -1,7 +1,12 @@
 //! Files as objects, and objects as files, through clients that we did not write.
 
 mod beside_programs;
+mod browsers;
+mod directories;
+mod multipart;
+mod requests;
 pub(crate) mod served;
+mod slow_clients;
 mod transfers;
 mod unsupported;
 
@@ -31,6 +36,15 @@ fn volume() -> (Cluster, Mount) {
     let mount = cluster.mount(VOLUME);
     fs::create_dir(mount.join("bucket")).unwrap();
     (cluster, mount)
+}
+
+/// A gateway with the bucket `bucket`, and no mount.
+fn gateway_alone(flags: &[&str]) -> (Cluster, Gateway) {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &[]);
+    let gateway = Gateway::of(&cluster, VOLUME, flags);
+    assert_eq!(gateway.ask("PUT", "bucket", &[]).0, 200);
+    (cluster, gateway)
 }
 
 /// In one part, so that it is joined.

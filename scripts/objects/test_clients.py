@@ -173,6 +173,23 @@ def test_a_browser_uploads_by_form_and_by_script(bucket):
     assert {path.name: path.read_bytes() for path in (MOUNT / bucket).iterdir()} == {"form": b"hello", "script": b"world"}
 
 
+def test_a_form_with_default_settings_names_its_object_after_its_file(bucket: str) -> None:
+    fields = {"success_action_status": "201", "x-amz-meta-name": "${filename}"}
+    conditions = [{"success_action_status": "201"}, ["starts-with", "$x-amz-meta-name", ""]]
+    form = boto3.client("s3").generate_presigned_post(bucket, "in/${filename}", fields, conditions)
+    response = requests.post(form["url"], data=form["fields"], files={"file": ("a.csv", b"1,2\r\n")})
+    assert response.status_code == 201 and "<Key>in/a.csv</Key>" in response.text
+    assert S3.head_object(Bucket=bucket, Key="in/a.csv")["Metadata"] == {"name": "a.csv"}
+
+
+def test_a_file_name_in_utf8_survives_a_body_with_a_trailer(bucket: str) -> None:
+    data, disposition = os.urandom(3 << 20), 'attachment; filename="Grüße.txt"'
+    S3.put_object(Bucket=bucket, Key="named", Body=data, ContentDisposition=disposition)
+    stored = S3.get_object(Bucket=bucket, Key="named")
+    assert stored["Body"].read() == data and "ChecksumCRC32" in stored
+    assert stored["ContentDisposition"].encode("latin-1").decode() == disposition
+
+
 def test_an_upload_in_parts_is_checked_as_a_whole(bucket):
     def crc(data):
         return base64.b64encode(zlib.crc32(data).to_bytes(4, "big")).decode()

@@ -20,6 +20,7 @@ use heliofs_proxy::swift::Swift;
 use heliofs_sdk::internal::health;
 use meta_client::Session;
 use meta_core::limits::CORE_LEVEL_OBJECTS;
+use meta_transport::accept::Accepted;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -36,6 +37,7 @@ use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::buckets::BucketAccess;
 use crate::target::connect::Access;
+use crate::target::passphrase::PassphraseSource;
 use crate::target::regions;
 
 /// How long answers under way may take when it is told to stop.
@@ -66,11 +68,11 @@ pub(crate) struct Options {
     #[arg(long, value_name = "DOMAIN")]
     domain: Vec<String>,
     /// Allow cross-origin requests (CORS) from this origin, such as https://app.example.com, or *
-    /// for any.
+    /// for any. This applies in addition to the CORS rules of buckets.
     #[arg(long, value_name = "ORIGIN")]
     allow_origin: Vec<axum::http::HeaderValue>,
-    /// Maximum number of concurrent uploads and downloads larger than 1 MiB. Each uses about 16 MiB
-    /// of memory. Further requests wait for 10 s and then get status 503.
+    /// Maximum number of concurrent uploads and downloads larger than 1 MiB. Further requests wait
+    /// for 10 s and then get status 503. Transfers share half of -o buffer-size (300M) as memory.
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..))]
     max_transfers: u32,
     /// Append one line of JSON per request to this file.
@@ -82,6 +84,8 @@ pub(crate) struct Options {
     options: Vec<String>,
     #[command(flatten)]
     buckets: BucketAccess,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
     #[command(flatten)]
     https: https::Options,
 }
@@ -113,6 +117,18 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let mut access = options.access.clone();
     let mut serving = Serving::with_options(options.options);
     serving.take_options(&mut access)?;
+    if options.passphrase.is_given() {
+        if serving.passphrase.is_given() {
+            return Err(Failure::usage(
+                "the passphrase or key is given both as a flag and with -o",
+            )
+            .hint("leave one of them out"));
+        }
+        serving.passphrase = options.passphrase;
+    }
+    // One setting bounds the gateway: transfers get one half, and the block cache the other.
+    let transfer_memory = serving.buffer_size / 2;
+    serving.buffer_size -= transfer_memory;
     if serving.segment_size.is_some() {
         return Err(Failure::usage(
             "-o segment-size: a gateway always writes the volume's block size",
@@ -146,12 +162,9 @@ async fn serve(options: Options, json: bool) -> Outcome {
         nix::unistd::getegid().as_raw(),
     );
     let shares: BTreeMap<String, String> = options.share.into_iter().collect();
-    let objects = Arc::new(Objects::new(
-        Arc::clone(&fs),
-        shares,
-        options.owner.unwrap_or(user),
-        options.max_transfers,
-    ));
+    let owner = options.owner.unwrap_or(user);
+    let objects = Objects::new(Arc::clone(&fs), shares, owner, options.max_transfers);
+    let objects = Arc::new(objects.with_memory(transfer_memory));
     let swift = Swift::new(Arc::clone(&objects), keys.keys(), &volume, scheme);
     let s3 = s3::service(objects, keys.keys(), &options.domain).map_err(Failure::usage)?;
     let log = options.access_log.as_deref().map(access_log).transpose()?;
@@ -178,10 +191,15 @@ async fn serve(options: Options, json: bool) -> Outcome {
     let entry = Door::new(listener, tls).while_("get the listening address")?;
     let routes =
         door::routes_with_readiness(s3, swift, observer, options.allow_origin, Some(open.health));
-    let mut serving = tokio::spawn(door::serve(routes, entry, stop.clone()));
+    let mut serving = tokio::spawn(door::serve_mixed(
+        routes,
+        entry,
+        Accepted::is_tls,
+        stop.clone(),
+    ));
     let signal = tokio::select! {
         ended = &mut serving => {
-            return ended.map_err(std::io::Error::other).flatten().while_("serve");
+            return ended.map_err(std::io::Error::other).while_("serve");
         }
         signal = signals.wait() => signal,
     };

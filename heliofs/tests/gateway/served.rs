@@ -13,7 +13,7 @@ use crate::support::{Cluster, Process, free_ports, scratch, wait_for};
 pub(crate) struct Gateway {
     pub(crate) url: String,
     pub(crate) process: Process,
-    secret: String,
+    pub(crate) secret: String,
     _scratch: tempfile::TempDir,
 }
 
@@ -22,6 +22,33 @@ pub(crate) fn secret_key(token_file: &Path) -> String {
     let script = "printf %s \"$(cat \"$0\")\" | sha256sum | cut -d' ' -f1";
     let ran = run(Command::new("sh").args(["-c", script]).arg(token_file));
     ran.success().out.trim().to_owned()
+}
+
+/// The status, and the whole response.
+pub(crate) fn curl(arguments: &[&str]) -> (u16, String) {
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "-i"]).args(arguments);
+    let response = run(&mut curl).success().out;
+    (
+        response.split(' ').nth(1).unwrap().parse().unwrap(),
+        response,
+    )
+}
+
+/// Asserts the status of a response, and texts that it contains.
+#[track_caller]
+pub(crate) fn expect((status, response): (u16, String), wanted: u16, texts: &[&str]) {
+    assert_eq!(status, wanted, "{response}");
+    for text in texts {
+        assert!(response.contains(text), "no {text:?} in {response}");
+    }
+}
+
+/// The value of a response's header.
+pub(crate) fn header<'a>(response: &'a str, name: &str) -> &'a str {
+    let value = |line: &'a str| line.strip_prefix(name)?.strip_prefix(": ");
+    let found = response.lines().find_map(value);
+    found.unwrap_or_else(|| panic!("no {name} in {response}"))
 }
 
 impl Gateway {
@@ -58,18 +85,27 @@ impl Gateway {
 
     /// A signed request that no library makes so: the status, and the whole answer.
     pub(crate) fn ask(&self, method: &str, path: &str, headers: &[&str]) -> (u16, String) {
-        let mut curl = Command::new("curl");
-        curl.args(["-s", "-i", "-X", method, &format!("{}/{path}", self.url)])
-            .args([
-                "--aws-sigv4",
-                "aws:amz:us-east-1:s3",
-                "--user",
-                &format!("heliofs:{}", self.secret),
-            ])
-            .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-            .args(headers.iter().flat_map(|header| ["-H", header]));
-        let answer = run(&mut curl).success().out;
-        (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
+        let headers: Vec<_> = headers.iter().flat_map(|header| ["-H", header]).collect();
+        self.ask_with(method, path, &headers)
+    }
+
+    /// The same, with any arguments of curl.
+    pub(crate) fn ask_with(&self, method: &str, path: &str, arguments: &[&str]) -> (u16, String) {
+        let (url, user) = (
+            format!("{}/{path}", self.url),
+            format!("heliofs:{}", self.secret),
+        );
+        let signed = [
+            "-X",
+            method,
+            &url,
+            "--aws-sigv4",
+            "aws:amz:us-east-1:s3",
+            "--user",
+            &user,
+        ];
+        let payload = ["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"];
+        curl(&[&signed[..], &payload, arguments].concat())
     }
 
     /// A client of one bucket, with the key of the cluster's token.

@@ -247,6 +247,11 @@ impl Accepted {
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
+
+    /// Whether the connection uses TLS.
+    pub fn is_tls(&self) -> bool {
+        matches!(self.io, Either::Right(_))
+    }
 }
 
 impl Connected for Accepted {

@@ -1,5 +1,8 @@
 //! The way into a gateway: one port for both protocols and `/healthz`, which counts what is asked, and writes a line of each request.
 
+mod connections;
+mod linger;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -7,26 +10,43 @@ use std::time::Instant;
 
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, EXPECT, RETRY_AFTER};
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::serve::{Listener, ListenerExt};
+use axum::serve::Listener;
 use heliofs_cache::readiness::{self, Readiness};
 use prometheus::{HistogramOpts, HistogramVec, Registry};
 use s3s::service::S3Service;
 use tokio_util::sync::CancellationToken;
 use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, Any, CorsLayer};
 
+use self::connections::{Authenticated, Limits};
 use crate::swift::Swift;
+
+/// The names and values of a request's headers. S3 and Swift allow about half of it.
+const HEADER_BYTES_MAX: usize = 16 << 10;
+
+/// `http` or `https`, if the request's connection tells.
+#[derive(Clone, Copy)]
+pub(crate) struct Scheme(pub(crate) Option<&'static str>);
 
 /// Which operation a request turned out to be, and whose key it has.
 #[derive(Clone, Default)]
-pub(crate) struct Asked(Arc<OnceLock<(String, String)>>);
+pub(crate) struct Asked {
+    /// Clients show it to their operators, and the log has it, too.
+    pub(crate) id: String,
+    what: Arc<OnceLock<(String, String)>>,
+    connection: Authenticated,
+}
 
 impl Asked {
+    /// `key`: the access key that the request has proven; empty if there is none.
     pub(crate) fn set(&self, operation: String, key: String) {
-        self.0.get_or_init(|| (operation, key));
+        if !key.is_empty() {
+            self.connection.0.cancel();
+        }
+        self.what.get_or_init(|| (operation, key));
     }
 }
 
@@ -80,15 +100,24 @@ async fn observe(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let (begun, asked) = (Instant::now(), Asked::default());
+    let (begun, id) = (Instant::now(), format!("{:016X}", rand::random::<u64>()));
+    let asked = Asked {
+        id: id.clone(),
+        what: Arc::default(),
+        connection: request.extensions().get().cloned().unwrap_or_default(),
+    };
     request.extensions_mut().insert(asked.clone());
     let (method, path) = (
         request.method().to_string(),
         request.uri().path().to_owned(),
     );
+    let awaits_continue = request.headers().contains_key(EXPECT);
     let mut response = next.run(request).await;
-    // Clients show it to their operators, and the log has it, too.
-    let id = format!("{:016X}", rand::random::<u64>());
+    // Such a client may not have sent its body, and its next request would be taken for that.
+    if awaits_continue && !response.status().is_success() {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(CONNECTION, close);
+    }
     if let Ok(value) = HeaderValue::from_str(&id) {
         response
             .headers_mut()
@@ -96,7 +125,7 @@ async fn observe(
         response.headers_mut().insert("x-amz-id-2", value.clone());
         response.headers_mut().insert("x-trans-id", value);
     }
-    let (operation, key) = asked.0.get().cloned().unwrap_or_default();
+    let (operation, key) = asked.what.get().cloned().unwrap_or_default();
     let (status, seconds) = (response.status(), begun.elapsed().as_secs_f64());
     observer
         .seconds
@@ -146,10 +175,12 @@ async fn health(
 }
 
 /// Tells a client to retry, which a load balancer may route to another gateway.
-fn superseded() -> Response {
-    let body = "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>ServiceUnavailable</Code>\
-                <Message>The volume has moved to a cluster that this gateway does not use.\
-                </Message></Error>";
+fn superseded(id: &str) -> Response {
+    let body = format!(
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Error><Code>ServiceUnavailable</Code>\
+         <Message>The volume has moved to a cluster that this gateway does not use.</Message>\
+         <RequestId>{id}</RequestId></Error>"
+    );
     let headers = [(CONTENT_TYPE, "application/xml"), (RETRY_AFTER, "1")];
     (StatusCode::SERVICE_UNAVAILABLE, headers, body).into_response()
 }
@@ -173,19 +204,30 @@ pub fn routes_with_readiness(
     readiness: Option<Arc<dyn Readiness>>,
 ) -> Router {
     let state = readiness.clone();
+    let bucket_cors = from_fn_with_state(s3.clone(), crate::s3::cors::apply);
     let answer = move |request: Request| async move {
         let is_superseded = || state.as_ref().is_some_and(|state| state.is_superseded());
+        let asked = request.extensions().get::<Asked>();
+        let id = asked.map(|asked| asked.id.clone()).unwrap_or_default();
         if is_superseded() {
-            return superseded();
+            return superseded(&id);
         }
         let is_read = request.method().is_safe();
-        let response = match Swift::is_asked(&request) {
-            true => swift.answer(request).await,
-            false => crate::s3::answer(&s3, request).await,
+        let headers = request.headers().iter();
+        let bytes: usize = headers
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
+        let too_long =
+            || format!("the headers of a request can have at most {HEADER_BYTES_MAX} bytes");
+        let response = match (Swift::is_asked(&request), bytes > HEADER_BYTES_MAX) {
+            (true, false) => swift.answer(request).await,
+            (true, true) => (StatusCode::BAD_REQUEST, too_long()).into_response(),
+            (false, false) => crate::s3::answer(&s3, request, &id).await,
+            (false, true) => crate::s3::reject_headers(too_long(), &id),
         };
         // The request may have waited through a handover. A write that succeeded stays valid.
         match (is_read || !response.status().is_success()) && is_superseded() {
-            true => superseded(),
+            true => superseded(&id),
             false => response,
         }
     };
@@ -194,6 +236,7 @@ pub fn routes_with_readiness(
         router = router.layer(browsers(origins));
     }
     router
+        .layer(bucket_cors)
         .layer(from_fn_with_state(observer, observe))
         .layer(from_fn_with_state(readiness, health))
 }
@@ -204,11 +247,18 @@ pub async fn serve(
     listener: impl Listener<Addr = SocketAddr>,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    // The library tells the client's address only for a listener that is tapped.
-    axum::serve(
-        listener.tap_io(|_| {}),
-        router.into_make_service_with_connect_info::<SocketAddr>(),
-    )
-    .with_graceful_shutdown(stop.cancelled_owned())
-    .await
+    connections::serve(router, listener, |_| None, Limits::default(), stop).await;
+    Ok(())
+}
+
+/// Like [`serve`], for a listener that accepts both TLS and plaintext. URLs in responses get the
+/// scheme of their connection.
+pub async fn serve_mixed<L: Listener<Addr = SocketAddr>>(
+    router: Router,
+    listener: L,
+    is_tls: fn(&L::Io) -> bool,
+    stop: CancellationToken,
+) {
+    let scheme = move |io: &L::Io| Some(if is_tls(io) { "https" } else { "http" });
+    connections::serve(router, listener, scheme, Limits::default(), stop).await;
 }

@@ -4,10 +4,12 @@
 //!
 //! - [`name`]: keys and the names that they are made of
 //! - [`body`]: bytes that come in; [`put`]: what becomes of them, copies, removals
+//! - `budget`: the memory that bodies may take
 //! - [`find`]: one object; [`read`]: its bytes; [`list`]: many
 //! - [`parts`]: uploads in parts; `join`: one file of several, without moving a byte
 
 pub mod body;
+pub(crate) mod budget;
 pub mod error;
 pub mod find;
 mod join;
@@ -17,7 +19,7 @@ pub mod parts;
 pub mod put;
 pub mod read;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,7 @@ use meta_client::{ClientError, Session};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub use self::body::Written;
+use self::budget::{Budget, Lease};
 pub use self::error::Error;
 pub use self::find::Object;
 pub use self::list::{Ask, Page};
@@ -39,14 +42,18 @@ pub use self::put::{Condition, New};
 /// Entries of the root in one answer.
 const ENTRIES: u32 = 1024;
 
-/// A longer body is a transfer: it takes some 16 MiB of memory, so that there is a limit on their number.
+/// A longer body is a transfer, of which there is a limited number.
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// How long a transfer waits for its turn. SDKs wait for 30 s and more.
 const TURN_WITHIN: Duration = Duration::from_secs(10);
 
 /// A client that sends or takes nothing for so long loses its turn.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
+
+/// The pauses between attempts of a write that finds no free space. Together they outlast the two
+/// seconds for which a new leader frees nothing.
+const ROOM_PAUSES_MS: [u64; 6] = [50, 100, 250, 600, 1000, 1000];
 
 /// A volume's objects. Cheap to share.
 pub struct Objects {
@@ -55,6 +62,7 @@ pub struct Objects {
     shares: BTreeMap<String, Vec<Bytes>>,
     owner: v1::Caller,
     transfers: Arc<Semaphore>,
+    budget: Arc<Budget>,
 }
 
 /// A bucket as listings show it.
@@ -92,6 +100,7 @@ impl Objects {
         Self {
             fs,
             transfers: Arc::new(Semaphore::new(transfers_max as usize)),
+            budget: Arc::new(Budget::new(budget::DEFAULT_BYTES)),
             shares: shares
                 .into_iter()
                 .map(|(name, path)| (name, names(path)))
@@ -102,6 +111,23 @@ impl Objects {
                 pid: std::process::id(),
                 snapshot: false,
             },
+        }
+    }
+
+    /// Sets how many bytes of memory all uploads and downloads share. The default is 150 MiB, and
+    /// the minimum is 16 MiB.
+    #[must_use]
+    pub fn with_memory(self, bytes: u64) -> Self {
+        let budget = Arc::new(Budget::new(bytes));
+        Self { budget, ..self }
+    }
+
+    /// Memory for a document that a protocol reads whole. Errors: `Busy`.
+    pub(crate) async fn document_memory(&self, bytes: u64) -> Result<Option<Lease>, Error> {
+        match bytes > budget::FREE_BYTES {
+            // Its pieces, their concatenation, and what it is parsed into.
+            true => self.budget.lease_firmly(3 * bytes).await.map(Some),
+            false => Ok(None),
         }
     }
 
@@ -120,6 +146,20 @@ impl Objects {
 
     async fn change(&self, op: Op) -> Result<v1::Reply, ClientError> {
         self.session().mutate(self.owner, op).await
+    }
+
+    /// Like `change`, for a command that needs free space. The cluster frees replaced files and the
+    /// parts of completed uploads in the background, a moment after it has acknowledged their end.
+    async fn grow(&self, op: Op) -> Result<v1::Reply, ClientError> {
+        for pause in ROOM_PAUSES_MS.map(Duration::from_millis) {
+            match self.change(op.clone()).await {
+                Err(ClientError::Verdict(FsError::QuotaExceeded | FsError::NoSpace)) => {
+                    tokio::time::sleep(pause).await;
+                }
+                changed => return changed,
+            }
+        }
+        self.change(op).await
     }
 
     /// The names on the way to a bucket.
@@ -199,34 +239,47 @@ impl Objects {
         }
     }
 
-    /// Removes the directories of a bucket that has no files. Those of programs appear in listings only when a client has deleted all
-    /// that it saw.
+    /// Removes the directories of a bucket that has no files, also those that no listing shows.
     ///
     /// Errors: `BucketNotEmpty`.
-    async fn remove_directories(&self, bucket: &str) -> Result<(), Error> {
-        let mut ask = Ask {
-            max: ENTRIES as usize,
-            ..Ask::default()
-        };
-        let mut directories = BTreeSet::new();
-        loop {
-            let page = self.list(bucket, &ask).await?;
-            for list::Entry { key, .. } in page.objects {
-                if !key.ends_with('/') {
-                    return Err(Error::BucketNotEmpty);
+    async fn remove_directories(&self, top: Ino) -> Result<(), Error> {
+        let (mut pending, mut directories) = (vec![top], Vec::new());
+        while let Some(parent) = pending.pop() {
+            let mut after = 0;
+            loop {
+                let page = match self.session().read_dir(parent, after, ENTRIES, false).await {
+                    Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => break,
+                    page => page?.0,
+                };
+                for entry in &page.entries {
+                    let is_uploads = parent == top && entry.name == name::UPLOADS;
+                    if is_uploads || matches!(&entry.name[..], b"." | b"..") {
+                        continue;
+                    }
+                    if entry.kind() != FileKind::Directory {
+                        return Err(Error::BucketNotEmpty);
+                    }
+                    pending.push(Ino(entry.ino));
+                    directories.push(v1::Unlink {
+                        parent: parent.0,
+                        name: entry.name.clone(),
+                        directory: true,
+                    });
                 }
-                directories.extend(key.match_indices('/').map(|(at, _)| key[..=at].to_owned()));
-            }
-            match page.next {
-                Some(next) => ask.after = next,
-                None => break,
+                match page.entries.last() {
+                    Some(last) if !page.end => after = last.cookie,
+                    _ => break,
+                }
             }
         }
-        // The deepest first. One that has got a file meanwhile stays.
-        for key in directories.iter().rev() {
-            match self.remove(bucket, key, None).await {
-                Ok(()) | Err(Error::NotFound) => {}
-                Err(error) => return Err(error),
+        // Each one was found after its parent.
+        for unlink in directories.into_iter().rev() {
+            match self.change(Op::Unlink(unlink)).await {
+                Ok(_) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => {}
+                Err(ClientError::Verdict(FsError::NotEmpty | FsError::NotDirectory)) => {
+                    return Err(Error::BucketNotEmpty);
+                }
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
@@ -241,7 +294,7 @@ impl Objects {
                 "this bucket is the root directory and cannot be deleted",
             ));
         };
-        self.remove_directories(bucket).await?;
+        self.remove_directories(top).await?;
         self.remove_uploads(top).await?;
         let above = self
             .session()
@@ -264,6 +317,7 @@ impl Objects {
     async fn place_of(
         &self,
         bucket: Option<&str>,
+        prefix: &str,
     ) -> Result<(Ino, BTreeMap<String, String>), Error> {
         let base = match bucket {
             Some(bucket) => self.base(bucket)?,
@@ -281,7 +335,7 @@ impl Objects {
         let meta = found.xattrs.iter().filter_map(|xattr| {
             let name = std::str::from_utf8(&xattr.name)
                 .ok()?
-                .strip_prefix("user.meta.")?;
+                .strip_prefix(prefix)?;
             Some((
                 name.to_owned(),
                 String::from_utf8(xattr.value.to_vec()).ok()?,
@@ -292,7 +346,24 @@ impl Objects {
 
     /// What was said of a bucket, or of all together. Errors: `NoBucket`.
     pub async fn meta_of(&self, bucket: Option<&str>) -> Result<BTreeMap<String, String>, Error> {
-        Ok(self.place_of(bucket).await?.1)
+        Ok(self.place_of(bucket, "user.meta.").await?.1)
+    }
+
+    /// A protocol's setting for a bucket. Errors: `NoBucket`.
+    pub(crate) async fn setting(&self, bucket: &str, name: &str) -> Result<Option<String>, Error> {
+        let (_, mut settings) = self.place_of(Some(bucket), "user.bucket.").await?;
+        Ok(settings.remove(name))
+    }
+
+    /// Changes such a setting. An empty value removes it. Errors: `NoBucket`.
+    pub(crate) async fn set_setting(
+        &self,
+        bucket: &str,
+        name: &str,
+        value: Bytes,
+    ) -> Result<(), Error> {
+        let top = Ino(self.bucket(bucket).await?.ino);
+        self.set_xattr(top, &format!("bucket.{name}"), value).await
     }
 
     /// Says something of a bucket, or of all together. An empty value takes it back.
@@ -301,7 +372,7 @@ impl Objects {
         bucket: Option<&str>,
         meta: Vec<(String, String)>,
     ) -> Result<(), Error> {
-        let (ino, _) = self.place_of(bucket).await?;
+        let (ino, _) = self.place_of(bucket, "user.meta.").await?;
         for (name, value) in meta {
             self.set_xattr(ino, &format!("meta.{name}"), value.into())
                 .await?;

@@ -1,36 +1,47 @@
 //! S3 over [`crate::objects`].
 //!
-//! - `keys`: who may ask; `signed_headers`, `operations`: requests that are rejected before they run
+//! - `keys`: who may ask; `signatures`, `signed_headers`, `operations`: requests that are rejected before they run
 //! - `buckets`, `content`, `listing`, `uploads`: what is answered; what the volume has no such thing of is refused, never ignored
+//! - `hosts`, `detour`, `form`, `chunks`, `xml`: what s3s would reject, or keep in memory; `cors`: browsers
 //! - `body`, `conditions`, `headers`, `sums`: what requests say besides; `errors`: refusals by their S3 names
 
 mod body;
 mod buckets;
+mod chunks;
 mod conditions;
 mod content;
+pub(crate) mod cors;
+mod detour;
 mod errors;
+mod form;
 mod headers;
+mod hosts;
 mod keys;
 mod listing;
+mod object_parts;
 mod operations;
+mod signatures;
 mod signed_headers;
 mod sums;
 mod uploads;
+mod xml;
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::Request;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::dto::*;
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{S3, S3Request, S3Response, S3Result, s3_error};
 
+use self::detour::{Detour, restore, restore_source};
+pub(crate) use self::signatures::is_signed;
+use self::xml::Document;
 use crate::keys::Keys;
 use crate::objects::Objects;
 
-/// Longest file of a browser's form, which the library keeps in memory. A presigned PUT takes longer ones.
+/// The largest file of a form that s3s keeps in memory, if a program calls the service itself.
 const FORM_BYTES_MAX: u64 = 256 << 20;
 
 /// Answers S3 requests.
@@ -47,40 +58,71 @@ pub fn service(
     keys: &Arc<Keys>,
     domains: &[String],
 ) -> Result<S3Service, String> {
-    let mut builder = S3ServiceBuilder::new(Answers { objects });
-    let mut config = S3Config::default();
-    config.post_object_max_file_size = FORM_BYTES_MAX;
-    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-    builder.set_auth(keys::Guard(Arc::clone(keys)));
-    builder.set_access(keys::Guard(Arc::clone(keys)));
-    if !domains.is_empty() {
-        let host = s3s::host::MultiDomain::new(domains.iter().cloned());
-        builder.set_host(host.map_err(|error| error.to_string())?);
-    }
-    Ok(builder.build())
+    let (answers, hosts) = (Answers { objects }, hosts::Hosts::new(domains)?);
+    let builder = || {
+        let mut builder = S3ServiceBuilder::new(answers.clone());
+        let mut config = S3Config::default();
+        config.post_object_max_file_size = FORM_BYTES_MAX;
+        config.xml_max_body_size = xml::BYTES_MAX;
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        let guard = keys::Guard {
+            keys: Arc::clone(keys),
+            objects: Arc::clone(&answers.objects),
+        };
+        builder.set_auth(guard.clone());
+        builder.set_access(guard);
+        builder.set_validation(hosts::Directories);
+        // Without a parser, s3s explains what is wrong with a virtual-hosted-style request.
+        if !domains.is_empty() {
+            builder.set_host(hosts.clone());
+        }
+        builder
+    };
+    let (mut first_pass, second_pass) = (builder(), builder().build());
+    first_pass.set_route(Detour {
+        answers,
+        keys: Arc::clone(keys),
+        hosts,
+        second_pass,
+    });
+    Ok(first_pass.build())
 }
 
-/// Answers a request, with what the library leaves undone.
-pub(crate) async fn answer(service: &S3Service, request: Request) -> Response {
-    let answered = match body::check_deletion(request).await {
-        Ok(request) => service.call(request.map(s3s::Body::http_body_unsync)).await,
-        Err(refusal) => refusal
-            .to_http_response()
-            .map_err(|error| s3s::HttpError::new(error.into())),
-    };
-    match answered {
-        Ok(mut response) => {
-            // The library says 200 to a HEAD of a part.
-            if response.headers().contains_key("content-range") && response.status() == 200 {
-                *response.status_mut() = http_status(206);
-            }
-            response.map(|body| Body::new(errors::explained(body)))
-        }
+/// Answers the request `id`, with what the library leaves undone.
+pub(crate) async fn answer(service: &S3Service, mut request: Request, id: &str) -> Response {
+    form::mark(&mut request);
+    if let Err(error) = signatures::check(&request) {
+        return errors::respond(error, id);
+    }
+    let payload = request.headers().get("x-amz-content-sha256");
+    if payload.is_some_and(|it| it.as_bytes().starts_with(b"STREAMING-")) {
+        request = request.map(chunks::bound);
+    }
+    let document = Document::default();
+    request.extensions_mut().insert(document.clone());
+    let request = request.map(|body| s3s::Body::http_body_unsync(document.watch(body)));
+    let mut response = match service.call(request).await {
+        Ok(response) => response,
         Err(error) => {
             tracing::warn!(error = %s3s::StdError::from(error), "cannot respond to a request");
-            http_status(500).into_response()
+            return errors::respond(s3_error!(InternalError), id);
         }
+    };
+    if response.status() == 500
+        && let Some(error) = document.failure()
+    {
+        return errors::respond(error, id);
     }
+    // The library says 200 to a HEAD of a part.
+    if response.headers().contains_key("content-range") && response.status() == 200 {
+        *response.status_mut() = http_status(206);
+    }
+    errors::finish(response, id)
+}
+
+/// The response to the request `id`, whose headers are too long.
+pub(crate) fn reject_headers(why: String, id: &str) -> Response {
+    errors::respond(s3_error!(RequestHeaderSectionTooLarge, "{why}"), id)
 }
 
 type Answer<T> = S3Result<S3Response<T>>;
@@ -180,11 +222,11 @@ impl S3 for Answers {
     }
 
     async fn get_object(&self, request: S3Request<GetObjectInput>) -> Answer<GetObjectOutput> {
-        self.get(request.input).await
+        self.get(request.input, &request.headers).await
     }
 
     async fn head_object(&self, request: S3Request<HeadObjectInput>) -> Answer<HeadObjectOutput> {
-        self.head(request.input).await
+        self.head(request.input, &request.headers).await
     }
 
     async fn get_object_attributes(
@@ -195,11 +237,15 @@ impl S3 for Answers {
     }
 
     async fn put_object(&self, request: S3Request<PutObjectInput>) -> Answer<PutObjectOutput> {
-        self.put(request).await
+        self.put(restore(request)).await
     }
 
-    async fn copy_object(&self, request: S3Request<CopyObjectInput>) -> Answer<CopyObjectOutput> {
-        self.copy(request).await
+    async fn copy_object(
+        &self,
+        mut request: S3Request<CopyObjectInput>,
+    ) -> Answer<CopyObjectOutput> {
+        restore_source(&mut request.input.copy_source, &request.extensions);
+        self.copy(restore(request)).await
     }
 
     async fn delete_object(
@@ -213,6 +259,7 @@ impl S3 for Answers {
         &self,
         request: S3Request<DeleteObjectsInput>,
     ) -> Answer<DeleteObjectsOutput> {
+        Document::check(&request.extensions, &request.headers)?;
         self.delete_many(request.input).await
     }
 
@@ -260,17 +307,18 @@ impl S3 for Answers {
         &self,
         request: S3Request<CreateMultipartUploadInput>,
     ) -> Answer<CreateMultipartUploadOutput> {
-        self.begin(request.input).await
+        self.begin(restore(request)).await
     }
 
     async fn upload_part(&self, request: S3Request<UploadPartInput>) -> Answer<UploadPartOutput> {
-        self.part(request).await
+        self.part(restore(request)).await
     }
 
     async fn upload_part_copy(
         &self,
-        request: S3Request<UploadPartCopyInput>,
+        mut request: S3Request<UploadPartCopyInput>,
     ) -> Answer<UploadPartCopyOutput> {
+        restore_source(&mut request.input.copy_source, &request.extensions);
         self.part_copy(request.input).await
     }
 
@@ -299,15 +347,37 @@ impl S3 for Answers {
         self.uploads(request.input).await
     }
 
-    // What is refused because nobody has set it, which is always so.
-
     async fn get_bucket_cors(
         &self,
         request: S3Request<GetBucketCorsInput>,
     ) -> Answer<GetBucketCorsOutput> {
-        self.look_at_bucket(&request.input.bucket).await?;
-        Err(s3_error!(NoSuchCORSConfiguration))
+        let rules = self.cors(&request.input.bucket).await;
+        match rules.map_err(errors::refusal)? {
+            None => Err(s3_error!(NoSuchCORSConfiguration)),
+            cors_rules => Ok(S3Response::new(GetBucketCorsOutput { cors_rules })),
+        }
     }
+
+    async fn put_bucket_cors(
+        &self,
+        request: S3Request<PutBucketCorsInput>,
+    ) -> Answer<PutBucketCorsOutput> {
+        Document::check(&request.extensions, &request.headers)?;
+        let input = request.input;
+        self.set_cors(&input.bucket, Some(input.cors_configuration))
+            .await?;
+        Ok(S3Response::new(PutBucketCorsOutput::default()))
+    }
+
+    async fn delete_bucket_cors(
+        &self,
+        request: S3Request<DeleteBucketCorsInput>,
+    ) -> Answer<DeleteBucketCorsOutput> {
+        self.set_cors(&request.input.bucket, None).await?;
+        Ok(S3Response::new(DeleteBucketCorsOutput::default()))
+    }
+
+    // What is refused because nobody has set it, which is always so.
 
     async fn get_bucket_encryption(
         &self,

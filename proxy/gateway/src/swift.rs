@@ -23,7 +23,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use crate::door::Asked;
+use crate::door::{Asked, Scheme};
 use crate::keys::Keys;
 use crate::objects::name::{parameters, unescape};
 use crate::objects::{Error, Objects, body, parts};
@@ -42,7 +42,7 @@ pub struct Swift {
     objects: Arc<Objects>,
     keys: Arc<Keys>,
     account: String,
-    /// `http` or `https`.
+    /// `http` or `https`, unless the connection tells.
     scheme: &'static str,
 }
 
@@ -154,10 +154,14 @@ impl Swift {
         })
     }
 
-    /// Whether a request speaks this protocol. (No bucket of S3 is called `v1`.)
+    /// Whether a request speaks this protocol.
     pub(crate) fn is_asked(request: &Request) -> bool {
         let path = request.uri().path();
         let says = |name: &str| request.headers().contains_key(name);
+        // With a virtual host, the path is an S3 key and can begin with anything.
+        if crate::s3::is_signed(request) {
+            return false;
+        }
         match path {
             "/v1" => true,
             "/auth/v1.0" | "/auth/v1.0/" => says("x-auth-user") || says("x-storage-user"),
@@ -198,7 +202,8 @@ impl Swift {
             return Ok(info());
         }
         if path.starts_with("/auth/") {
-            return self.login(&asking, &parts.uri);
+            let scheme = parts.extensions.get::<Scheme>().and_then(|it| it.0);
+            return self.login(&asking, &parts.uri, scheme.unwrap_or(self.scheme));
         }
         let key = self.admit(&asking)?;
         // Metrics have a label for each.

@@ -23,7 +23,7 @@ pub enum Error {
     #[error("{0}")]
     BadName(&'static str),
     /// `a/b` can't be where `a` is an object.
-    #[error("a parent directory of the key is an existing object")]
+    #[error("a parent directory of the key is an existing object or a symbolic link")]
     ParentIsObject,
     /// `a` can't be where `a/b` is.
     #[error("there are objects below this key")]
@@ -74,6 +74,9 @@ impl From<FsError> for Error {
             FsError::IsDirectory => Self::IsDirectory,
             FsError::Exists | FsError::Changed => Self::NotAsExpected,
             FsError::NameTooLong => Self::BadName("a part of the key is longer than 255 bytes"),
+            FsError::TooBig | FsError::Range => {
+                Self::BadName("a metadata name or value is too long")
+            }
             FsError::ReadOnly | FsError::NotPermitted => Self::ReadOnly,
             FsError::NoSpace => Self::NoRoom("the volume is full"),
             FsError::QuotaExceeded => Self::NoRoom("a quota is exceeded"),

@@ -66,6 +66,18 @@ impl Object {
         !self.etag.contains('-')
     }
 
+    /// Whether an `If-Range` header names this content, which is shown as `modified` at that time.
+    pub(crate) fn is_resumable(&self, if_range: &[u8], modified: i64) -> bool {
+        let text = String::from_utf8_lossy(if_range);
+        match httpdate::parse_http_date(&text) {
+            Ok(time) => time
+                .duration_since(std::time::UNIX_EPOCH)
+                .is_ok_and(|since| since.as_secs().cast_signed() == modified),
+            // A weak ETag keeps its prefix, and so never matches.
+            Err(_) => text.trim().trim_matches('"') == self.etag,
+        }
+    }
+
     /// Names just this content of just this file.
     pub(super) fn version(&self) -> v1::Expected {
         v1::Expected {
@@ -108,6 +120,9 @@ impl Objects {
             if there < base.len() + names.len() || last.kind() != expected {
                 return Err(Error::NotFound);
             }
+            if key.is_directory && self.is_emptied(&last, &names).await? {
+                return Err(Error::NotFound);
+            }
             self.fs.store().note_elsewhere(match &found.extents {
                 Some(extents) => &extents.elsewhere,
                 None => &[],
@@ -123,6 +138,21 @@ impl Objects {
             });
         }
         Err(Error::NotFound)
+    }
+
+    /// Whether listings leave out the directory at `names`, because its objects were deleted.
+    async fn is_emptied(&self, directory: &v1::Attr, names: &[Bytes]) -> Result<bool, Error> {
+        let Some(name) = names.last() else {
+            return Ok(false);
+        };
+        let ask = v1::ListKeys {
+            directory: directory.parent,
+            prefix: [name, &b"/"[..]].concat().into(),
+            grouped: true,
+            keys_max: 1,
+            ..v1::ListKeys::default()
+        };
+        Ok(self.session().list_keys(ask).await?.keys.is_empty())
     }
 }
 

@@ -44,14 +44,32 @@ impl Objects {
         etag: String,
         new: &New<'_>,
     ) -> Result<Object, Error> {
-        let joined = self.joined(directory, sources).await?;
+        // The cluster knows by this prefix that the file takes the place of the upload's parts.
+        let joined = self.joined(directory, "whole", sources).await?;
         let put = v1::Put {
             from_parent: directory.0,
-            from_name: joined,
+            from_name: joined.clone(),
             etag: new.record(&etag),
             ..v1::Put::default()
         };
-        Ok(self.place(bucket, key, put, new).await?)
+        let placed = self.place(bucket, key, put, new).await;
+        if placed.is_err() {
+            self.discard(directory, joined).await;
+        }
+        Ok(placed?)
+    }
+
+    /// Removes a joined file that got no key, which would be charged beside the parts.
+    async fn discard(&self, directory: Ino, name: Bytes) {
+        let unlink = Op::Unlink(v1::Unlink {
+            parent: directory.0,
+            name,
+            directory: false,
+        });
+        match self.change(unlink).await.map_err(no_upload) {
+            Ok(_) | Err(Error::NoUpload) => {}
+            Err(error) => tracing::warn!(%error, "a joined file stays until its upload ends"),
+        }
     }
 
     /// Makes a file in `directory` that has these bytes, one after the other; returns its name.
@@ -60,9 +78,10 @@ impl Objects {
     pub(super) async fn joined(
         &self,
         directory: Ino,
+        prefix: &str,
         sources: &[(v1::Attr, Range<u64>)],
     ) -> Result<Bytes, Error> {
-        let name = Bytes::from(format!("joined-{}", random_name()));
+        let name = Bytes::from(format!("{prefix}-{}", random_name()));
         // Not `Create`: that opens the file, and the data of an open file is never freed.
         let create = Op::Put(v1::Put {
             directory: directory.0,
@@ -79,10 +98,11 @@ impl Objects {
             self.share(*source, range.clone(), target, at)
         });
         let copies: Vec<_> = copies.collect();
-        stream::iter(copies)
-            .buffer_unordered(AT_ONCE)
-            .try_collect::<()>()
-            .await?;
+        let copies = stream::iter(copies).buffer_unordered(AT_ONCE);
+        if let Err(error) = copies.try_collect::<()>().await {
+            self.discard(directory, name).await;
+            return Err(error);
+        }
         Ok(name)
     }
 
@@ -103,7 +123,7 @@ impl Objects {
                 length: range.end - range.start - done,
                 kill_suidgid: false,
             });
-            match self.change(copy).await.map_err(no_upload)?.value {
+            match self.grow(copy).await.map_err(no_upload)?.value {
                 0 => return Err(Error::Unavailable("the source became shorter".to_owned())),
                 copied => done += copied,
             }

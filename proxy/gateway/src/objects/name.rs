@@ -88,6 +88,22 @@ pub fn unescape(text: &str) -> Option<String> {
     Some(percent_decode_str(text).decode_utf8().ok()?.into_owned())
 }
 
+/// Writes the control characters in an XML document as references. A parser would turn a literal
+/// carriage return into a line feed, and the client would then use a key that does not exist.
+pub(crate) fn protect_controls(xml: &[u8]) -> Option<Vec<u8>> {
+    let is_control = |byte: &u8| *byte < b' ' && !matches!(byte, b'\t' | b'\n');
+    xml.iter().any(is_control).then(|| {
+        let mut protected = Vec::with_capacity(xml.len());
+        for byte in xml {
+            match is_control(byte) {
+                true => protected.extend_from_slice(format!("&#x{byte:X};").as_bytes()),
+                false => protected.push(*byte),
+            }
+        }
+        protected
+    })
+}
+
 /// The decoded names and values of a URL's query. A parameter that is not UTF-8 is kept, with
 /// replacement characters, because dropping it would change the meaning of the request.
 pub(crate) fn parameters(query: &str) -> impl Iterator<Item = (String, String)> {

@@ -48,6 +48,13 @@ pub struct Upload {
     meta: BTreeMap<String, Bytes>,
 }
 
+impl Upload {
+    /// Adds an extended attribute, without `user.`, to those that the object is to get.
+    pub(crate) fn describe(&mut self, name: &str, value: Bytes) {
+        self.meta.insert(name.to_owned(), value);
+    }
+}
+
 /// A part that is there.
 #[derive(Clone, Debug)]
 pub struct Part {
@@ -158,6 +165,7 @@ impl Objects {
             known_names: base.len() as u32,
             path: [&base[..], &own].concat(),
             kind: FileKind::Directory as i32,
+            // The cluster knows an upload by this mode and by the name of its parent.
             mode: 0o700,
             xattrs: meta.map(xattr).collect(),
             ..v1::Put::default()
@@ -202,14 +210,23 @@ impl Objects {
         });
         let mut meta: BTreeMap<String, Bytes> = meta.collect();
         let key = meta.remove(KEY).ok_or(Error::NoUpload)?;
-        Ok(Upload {
+        let upload = Upload {
             id: id.to_owned(),
             key: String::from_utf8_lossy(&key).into_owned(),
             begun: attr.btime,
             sum: String::from_utf8_lossy(&meta.remove(SUM).unwrap_or_default()).into_owned(),
             ino: Ino(attr.ino),
             meta,
-        })
+        };
+        // The cluster marks a completed upload so. Its gateway may have died before the cleanup.
+        if found.etag.is_empty() {
+            return Ok(upload);
+        }
+        if let Err(error) = self.remove_upload(bucket, &upload).await {
+            // A read-only gateway cannot, and the next lookup tries again.
+            tracing::debug!(%error, "cannot remove the parts of a completed upload");
+        }
+        Err(Error::NoUpload)
     }
 
     /// Puts a part, in the place of an earlier one of this number. Errors: `NoUpload`.
@@ -247,7 +264,7 @@ impl Objects {
             kind: FileKind::File as i32,
             ..put
         });
-        self.change(put).await
+        self.grow(put).await
     }
 
     /// Puts a part with some of the bytes of an object, none of which is moved; returns its ETag.
@@ -266,7 +283,9 @@ impl Objects {
             range.end,
         );
         let etag = name::hex(&Md5::digest(format!("{of:?}")));
-        let joined = self.joined(upload.ino, &[(source.attr, range)]).await?;
+        let joined = self
+            .joined(upload.ino, "joined", &[(source.attr, range)])
+            .await?;
         let put = v1::Put {
             from_parent: upload.ino.0,
             from_name: joined,

@@ -138,7 +138,7 @@ impl Objects {
                 expected,
                 ..put.clone()
             });
-            let error = match self.change(op).await {
+            let error = match self.grow(op).await {
                 Ok(reply) => return Ok(Object::of(reply.attr.unwrap_or_default(), &put.etag)),
                 Err(error) => error,
             };
@@ -146,6 +146,9 @@ impl Objects {
                 // Somebody else was faster: what is there now decides.
                 ClientError::Verdict(FsError::Exists | FsError::Changed | FsError::NotFound)
                     if expected.is_some() => {}
+                ClientError::Verdict(FsError::Stale) if put.from_parent != 0 => {
+                    return Err(Error::NoUpload.into());
+                }
                 ClientError::Verdict(FsError::NotFound) => return Err(Error::NoBucket.into()),
                 ClientError::Verdict(FsError::Changed | FsError::Stale) => {
                     return Err(Error::Unavailable(
@@ -246,7 +249,8 @@ impl Objects {
         }
     }
 
-    /// Removes an object, and the directories that were there only for it. Errors: `NoBucket`, `NotFound`, `NotAsExpected`.
+    /// Removes an object, and the directories that were there only for it. Errors: `NoBucket`, `NotFound`, `NotAsExpected`;
+    /// `ParentIsObject` if the key leads through a symbolic link.
     pub async fn remove(
         &self,
         bucket: &str,
@@ -277,9 +281,14 @@ impl Objects {
             }
             // `a` is no object where `a/b` is one, nor `a/b` where `a` is.
             Err(Refused {
-                error: Error::IsDirectory | Error::ParentIsObject,
+                error: Error::IsDirectory,
                 ..
             }) => Err(Error::NotFound),
+            // Reads follow symbolic links and removals do not, so the key may still be there.
+            Err(Refused {
+                error: Error::ParentIsObject,
+                ..
+            }) => self.find(bucket, key).await.and(Err(Error::ParentIsObject)),
             Err(refused) => Err(refused.error),
         }
     }

@@ -1,7 +1,6 @@
 //! Bodies, checked against all that their requests say of them.
 
-use axum::extract::Request;
-use axum::http::{HeaderMap, Method};
+use axum::http::HeaderMap;
 use md5::{Digest, Md5};
 use s3s::dto::{Checksum, StreamingBlob};
 use s3s::{S3Result, TrailingHeaders, s3_error};
@@ -12,13 +11,12 @@ use super::sums::{Sums, unbase64};
 use crate::objects::body::BYTES_MAX;
 use crate::objects::{Error, Written};
 
-/// Longest list of keys to delete: a thousand of the longest, with room for XML.
-const DELETION_BYTES_MAX: usize = 2 << 20;
-
 /// A body, and what is said of it.
 pub(super) struct Sent<'a> {
     pub(super) body: Option<StreamingBlob>,
     pub(super) length: Option<i64>,
+    /// Of a form, whose file has no declared length.
+    pub(super) form_length: Option<u64>,
     pub(super) md5: Option<String>,
     pub(super) sums: Checksum,
     pub(super) headers: &'a HeaderMap,
@@ -31,6 +29,10 @@ macro_rules! sent {
         $crate::s3::body::Sent {
             body: $request.input.body.take(),
             length: $request.input.content_length,
+            form_length: $request
+                .extensions
+                .get::<$crate::s3::form::Length>()
+                .map(|it| it.0),
             md5: $request.input.content_md5.take(),
             sums: $crate::s3::sums::with_sums!(Checksum {}, $request.input),
             headers: &$request.headers,
@@ -51,7 +53,15 @@ impl Answers {
         }
         let mut sums = Sums::of(sent.headers, sent.sums)?;
         let body = sent.body.unwrap_or_else(|| s3s::Body::empty().into());
-        let written = self.objects.write(body, |bytes| sums.update(bytes)).await;
+        // A chunked transfer declares its length only in this header.
+        let decoded = sent.headers.get("x-amz-decoded-content-length");
+        let decoded = || decoded?.to_str().ok()?.parse().ok();
+        let length = sent.length.and_then(|it| u64::try_from(it).ok());
+        let within = length.or(sent.form_length).or_else(decoded);
+        let written = self
+            .objects
+            .write_within(body, within, |bytes| sums.update(bytes))
+            .await;
         let written = written.map_err(refusal)?;
         check_length(sent.length, written.length)?;
         check_md5(sent.md5.as_deref(), written.md5)?;
@@ -59,25 +69,14 @@ impl Answers {
     }
 }
 
-/// Checks a list of keys to delete, which the library does not: a flipped bit would name another object. Other requests pass.
-pub(super) async fn check_deletion(request: Request) -> S3Result<Request> {
-    let mut query = request.uri().query().unwrap_or_default().split('&');
-    if request.method() != Method::POST || !query.any(|it| it.split('=').next() == Some("delete")) {
-        return Ok(request);
-    }
-    let (head, body) = request.into_parts();
-    let keys = axum::body::to_bytes(body, DELETION_BYTES_MAX).await;
-    let keys =
-        keys.map_err(|error| s3_error!(MalformedXML, "cannot read the list of keys: {error}"))?;
-    let md5 = head
-        .headers
-        .get("content-md5")
-        .map(|md5| md5.to_str().unwrap_or_default());
-    check_md5(md5, Md5::digest(&keys).into())?;
-    let mut sums = Sums::of_head(&head.headers)?;
-    sums.update(&keys);
-    sums.check(None)?;
-    Ok(Request::from_parts(head, keys.into()))
+/// Checks an XML body against the checksums in its headers, which the library does not.
+pub(super) fn check_document(headers: &HeaderMap, body: &[u8]) -> S3Result<()> {
+    let md5 = headers.get("content-md5");
+    let md5 = md5.map(|md5| md5.to_str().unwrap_or_default());
+    check_md5(md5, Md5::digest(body).into())?;
+    let mut sums = Sums::of_head(headers)?;
+    sums.update(body);
+    sums.check(None).map(drop)
 }
 
 /// Errors: `IncompleteBody`.

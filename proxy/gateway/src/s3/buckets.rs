@@ -38,14 +38,7 @@ impl Answers {
         let prefix = ask.prefix.clone().unwrap_or_default();
         let after = ask.continuation_token.unwrap_or_default();
         let mut buckets = found;
-        // What S3 could not name nobody could ask for.
-        let validation = s3s::validation::AwsNameValidation::new();
-        buckets.retain(|bucket| {
-            use s3s::validation::NameValidation;
-            bucket.name.starts_with(&prefix)
-                && bucket.name > after
-                && validation.validate_bucket_name(&bucket.name)
-        });
+        buckets.retain(|bucket| bucket.name.starts_with(&prefix) && bucket.name > after);
         let max = ask.max_buckets.and_then(|max| usize::try_from(max).ok());
         let max = max.unwrap_or(usize::MAX);
         let more = buckets.len() > max;

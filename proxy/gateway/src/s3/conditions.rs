@@ -4,9 +4,9 @@ use axum::http::HeaderMap;
 use s3s::dto::{ETagCondition, Timestamp};
 use s3s::{S3Error, S3Result, s3_error};
 
-use super::errors::unsupported;
+use super::errors::{refusal, unsupported};
 use super::headers;
-use crate::objects::Object;
+use crate::objects::{Error, Object, Objects};
 
 /// What a request says of the object that it reads.
 #[derive(Default)]
@@ -48,6 +48,14 @@ impl Reading {
     }
 }
 
+/// Whether a request's range applies: `If-Range` must name the object as it is now, or the client
+/// would join parts of two versions.
+pub(super) fn is_resumable(headers: &HeaderMap, object: &Object) -> bool {
+    let modified = object.attr.mtime.div_euclid(1_000_000_000).max(0);
+    let if_range = headers.get("if-range");
+    if_range.is_none_or(|it| object.is_resumable(it.as_bytes(), modified))
+}
+
 /// What a request says of the object whose place it takes.
 pub(super) struct Writing {
     if_match: Option<ETagCondition>,
@@ -77,6 +85,23 @@ impl Writing {
     /// Whether it says anything.
     pub(super) fn is_given(&self) -> bool {
         self.if_match.is_some() || self.if_none_match.is_some()
+    }
+
+    /// What the client is told of a failed write. S3 has its own code for a missing object.
+    pub(super) async fn refusal(
+        &self,
+        error: Error,
+        objects: &Objects,
+        bucket: &str,
+        key: &str,
+    ) -> S3Error {
+        if error == Error::NotAsExpected
+            && self.if_match.is_some()
+            && let Err(missing @ Error::NotFound) = objects.find(bucket, key).await
+        {
+            return refusal(missing);
+        }
+        refusal(error)
     }
 
     /// Whether it may be put there.

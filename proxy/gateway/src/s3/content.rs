@@ -1,15 +1,16 @@
 //! Objects: get, put, copy, delete.
 
+use axum::http::HeaderMap;
 use futures::StreamExt;
 use s3s::dto::*;
 use s3s::{S3Error, S3Request, S3Response, S3Result, s3_error};
 
 use super::body::sent;
-use super::conditions::{Reading, Writing, names};
+use super::conditions::{Reading, Writing, is_resumable, names};
 use super::errors::{refusal, unsupported};
 use super::headers::{self, Shown, etag, given, time};
 use super::sums::{self, with_sums};
-use super::{Answer, Answers, http_status};
+use super::{Answer, Answers, http_status, object_parts};
 use crate::objects::parts::PARTS_MAX;
 use crate::objects::{Error, Key, New, Object};
 
@@ -19,7 +20,7 @@ const DELETED_AT_ONCE: usize = 64;
 /// 304, with what says which object it is.
 fn not_modified(object: &Object) -> S3Error {
     let mut error = s3_error!(NotModified);
-    let mut headers = axum::http::HeaderMap::new();
+    let mut headers = HeaderMap::new();
     if let Ok(etag) = format!("\"{}\"", object.etag).parse() {
         headers.insert("etag", etag);
     }
@@ -73,7 +74,6 @@ macro_rules! described {
                 content_type: shown.content_type(),
                 checksum_type: sums.checksum_type.clone(),
                 e_tag: etag(&object.etag),
-                expires: shown.expires(),
                 last_modified: Some(time(object.attr.mtime)),
                 metadata: shown.metadata(),
             },
@@ -136,7 +136,11 @@ impl Answers {
         self.objects.find(bucket, key).await.map_err(refusal)
     }
 
-    pub(super) async fn get(&self, mut ask: GetObjectInput) -> Answer<GetObjectOutput> {
+    pub(super) async fn get(
+        &self,
+        mut ask: GetObjectInput,
+        headers: &HeaderMap,
+    ) -> Answer<GetObjectOutput> {
         check_version(ask.version_id.as_deref())?;
         let object = self.find(&ask.bucket, &ask.key).await?;
         let reading = Reading {
@@ -147,7 +151,11 @@ impl Answers {
         };
         reading.check(&object, not_modified)?;
         let size = object.attr.size;
-        let (range, parts) = wanted(&object, ask.range, ask.part_number)?;
+        let (range, parts) = wanted(
+            &object,
+            ask.range.filter(|_| is_resumable(headers, &object)),
+            ask.part_number,
+        )?;
         let mut output = described!(
             GetObjectOutput,
             &object,
@@ -159,6 +167,11 @@ impl Answers {
             .ok()
             .filter(|tags| *tags > 0);
         let status = range.is_some().then(|| http_status(206));
+        // These would replace the `response-expires` of the request.
+        let untyped = ask
+            .response_expires
+            .is_none()
+            .then(|| Shown(&object).untyped());
         let wanted = range.unwrap_or(0..size);
         if !wanted.is_empty() {
             let bytes = self.objects.read(object, wanted).await.map_err(refusal)?;
@@ -166,10 +179,15 @@ impl Answers {
         }
         let mut response = S3Response::new(output);
         response.status = status;
+        response.headers = untyped.unwrap_or_default();
         Ok(response)
     }
 
-    pub(super) async fn head(&self, mut ask: HeadObjectInput) -> Answer<HeadObjectOutput> {
+    pub(super) async fn head(
+        &self,
+        mut ask: HeadObjectInput,
+        headers: &HeaderMap,
+    ) -> Answer<HeadObjectOutput> {
         check_version(ask.version_id.as_deref())?;
         let object = self.find(&ask.bucket, &ask.key).await?;
         let reading = Reading {
@@ -179,7 +197,11 @@ impl Answers {
             if_unmodified_since: ask.if_unmodified_since.take(),
         };
         reading.check(&object, not_modified)?;
-        let (range, parts) = wanted(&object, ask.range, ask.part_number)?;
+        let (range, parts) = wanted(
+            &object,
+            ask.range.filter(|_| is_resumable(headers, &object)),
+            ask.part_number,
+        )?;
         let mut output = described!(
             HeadObjectOutput,
             &object,
@@ -189,6 +211,7 @@ impl Answers {
         output.parts_count = parts;
         let mut response = S3Response::new(output);
         response.status = range.is_some().then(|| http_status(206));
+        response.headers = Shown(&object).untyped();
         Ok(response)
     }
 
@@ -211,6 +234,8 @@ impl Answers {
                 .then_some(sums),
             e_tag: etag(&object.etag).filter(|_| wants(ObjectAttributes::ETAG)),
             last_modified: Some(time(object.attr.mtime)),
+            object_parts: object_parts::describe(&object, ask.part_number_marker, ask.max_parts)
+                .filter(|_| wants(ObjectAttributes::OBJECT_PARTS)),
             object_size: i64::try_from(object.attr.size)
                 .ok()
                 .filter(|_| wants(ObjectAttributes::OBJECT_SIZE)),
@@ -231,7 +256,7 @@ impl Answers {
         }
         // What can't be put is refused before its body comes.
         Key::parse(&input.key).map_err(refusal)?;
-        let meta = given!(input).keep()?;
+        let meta = given!(input, &request.headers).keep()?;
         let writing = Writing::of(&request.headers)?;
         let (written, sums) = self.receive(sent).await?;
         let allows = |there: Option<&Object>| writing.allows(there);
@@ -241,7 +266,14 @@ impl Answers {
             only_if: writing.is_given().then_some(&allows),
         };
         let put = self.objects.put(&input.bucket, &input.key, &written, &new);
-        let put = put.await.map_err(refusal)?;
+        let put = match put.await {
+            Ok(put) => put,
+            Err(error) => {
+                return Err(writing
+                    .refusal(error, &self.objects, &input.bucket, &input.key)
+                    .await);
+            }
+        };
         Ok(S3Response::new(with_sums!(
             PutObjectOutput {
                 checksum_type: sums::from_line(&new.sums).checksum_type,
@@ -293,7 +325,7 @@ impl Answers {
         };
         let replaces = is_replaced(ask.metadata_directive.as_ref().map(|it| it.as_str()))?;
         let retags = is_replaced(ask.tagging_directive.as_ref().map(|it| it.as_str()))?;
-        let given = given!(ask).keep()?;
+        let given = given!(ask, &request.headers).keep()?;
         let (source, from) = self.source(&ask.copy_source, reading).await?;
         let is_itself = from == format!("{}/{}", ask.bucket, ask.key);
         if is_itself && !replaces {
@@ -323,13 +355,20 @@ impl Answers {
             true => self.objects.describe(&source, bucket, key, &new).await,
             false => self.objects.copy(&source, bucket, key, &new).await,
         };
-        let copied = copied.map_err(refusal)?;
+        let copied = match copied {
+            Ok(copied) => copied,
+            Err(error) => return Err(writing.refusal(error, &self.objects, bucket, key).await),
+        };
+        let sums = sums::from_line(&copied.sums);
         Ok(S3Response::new(CopyObjectOutput {
-            copy_object_result: Some(CopyObjectResult {
-                e_tag: etag(&copied.etag),
-                last_modified: Some(time(copied.attr.mtime)),
-                ..CopyObjectResult::default()
-            }),
+            copy_object_result: Some(with_sums!(
+                CopyObjectResult {
+                    checksum_type: sums.checksum_type.clone(),
+                    e_tag: etag(&copied.etag),
+                    last_modified: Some(time(copied.attr.mtime)),
+                },
+                sums
+            )),
             ..CopyObjectOutput::default()
         }))
     }

@@ -1,22 +1,30 @@
 //! Refusals by the names that S3 has for them.
 
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
 use s3s::{S3Error, S3ErrorCode, s3_error};
 
 use super::http_status;
 use crate::objects::Error;
+use crate::objects::body::TOO_SLOW;
+use crate::objects::name::protect_controls;
+
+/// An error whose code s3s does not know.
+pub(super) fn custom(name: &str, status: u16, message: String) -> S3Error {
+    let Ok(code) = name.parse::<S3ErrorCode>();
+    let mut error = S3Error::with_message(code, message);
+    error.set_status_code(http_status(status));
+    error
+}
 
 /// One that S3 has no name for.
 fn named(name: &str, status: u16, error: &Error) -> S3Error {
-    let Ok(code) = name.parse::<S3ErrorCode>();
-    let mut refusal = S3Error::with_message(
-        code,
-        match error {
-            Error::Broken(why) => why.clone(),
-            error => error.to_string(),
-        },
-    );
-    refusal.set_status_code(http_status(status));
-    refusal
+    custom(name, status, error.to_string())
+}
+
+pub(super) fn sha256_mismatch() -> S3Error {
+    let why = "The provided 'x-amz-content-sha256' header does not match what was computed.";
+    custom("XAmzContentSHA256Mismatch", 400, why.to_owned())
 }
 
 /// What a client is told.
@@ -38,16 +46,8 @@ pub(super) fn refusal(error: Error) -> S3Error {
             );
         }
         // What the library says of bodies that don't have the sum or the signature that they were sent with.
-        Error::Broken(why) if why.contains("Sha256Mismatch") => {
-            return named(
-                "XAmzContentSHA256Mismatch",
-                400,
-                &Error::Broken(
-                    "The provided 'x-amz-content-sha256' header does not match what was computed."
-                        .to_owned(),
-                ),
-            );
-        }
+        Error::Broken(why) if why.contains("Sha256Mismatch") => return sha256_mismatch(),
+        Error::Broken(why) if why == TOO_SLOW => S3ErrorCode::RequestTimeout,
         Error::Broken(why) if why.contains("SignatureMismatch") => {
             S3ErrorCode::SignatureDoesNotMatch
         }
@@ -71,18 +71,42 @@ pub(super) fn unsupported(what: &str) -> S3Error {
     s3_error!(NotImplemented, "this gateway does not support {what}")
 }
 
-/// Gives a refusal of the library that has only a code a message: clients show "Unknown" otherwise.
-pub(super) fn explained(body: s3s::Body) -> s3s::Body {
-    let bytes = body.bytes().unwrap_or_default();
-    let Some(start) = bytes.strip_suffix(b"</Code></Error>") else {
-        return body;
-    };
-    let start = String::from_utf8_lossy(start);
-    let message = match start.rsplit('>').next().unwrap_or_default() {
+/// The response with an error that was found outside of s3s.
+pub(super) fn respond(error: S3Error, id: &str) -> Response {
+    match error.to_http_response() {
+        Ok(response) => finish(response, id),
+        Err(error) => {
+            tracing::warn!(%error, "cannot respond to a request");
+            http_status(500).into_response()
+        }
+    }
+}
+
+/// Completes the XML of a response. The bytes of an object are a stream, and stay as they are.
+pub(super) fn finish(response: s3s::HttpResponse, id: &str) -> Response {
+    let is_error = response.status().as_u16() >= 400;
+    response.map(|body| {
+        let Some(mut xml) = body.bytes().filter(|xml| !xml.is_empty()) else {
+            return Body::new(body);
+        };
+        if let Some(start) = xml.strip_suffix(b"</Error>").filter(|_| is_error) {
+            let start = String::from_utf8_lossy(start);
+            let message = missing_message(&start).unwrap_or_default();
+            xml =
+                format!("{start}{message}<RequestId>{id}</RequestId><HostId>{id}</HostId></Error>")
+                    .into();
+        }
+        protect_controls(&xml).map_or_else(|| xml.into(), Body::from)
+    })
+}
+
+/// A message for an error of the library that has only a code: clients show "Unknown" otherwise.
+fn missing_message(xml: &str) -> Option<String> {
+    let message = match xml.strip_suffix("</Code>")?.rsplit('>').next()? {
         "SignatureDoesNotMatch" => {
             "the signature is wrong: the secret key is the SHA-256 of the token"
         }
         code => code,
     };
-    format!("{start}</Code><Message>{message}</Message></Error>").into()
+    Some(format!("<Message>{message}</Message>"))
 }

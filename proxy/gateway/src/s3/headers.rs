@@ -3,7 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::http::{HeaderName, HeaderValue};
+use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
 use s3s::dto::*;
 use s3s::{S3Result, s3_error};
@@ -17,6 +17,19 @@ const TYPE: &str = "binary/octet-stream";
 
 /// Most bytes of `x-amz-meta-` headers. Source: the limit of S3.
 const METADATA_BYTES_MAX: usize = 2048;
+
+/// The standard headers that an object keeps.
+pub(super) const STORED: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+
+/// Their values together. It is what one request can carry, but a form could carry more.
+const STORED_BYTES_MAX: usize = 16 << 10;
 
 const MIME_TYPE: &str = "mime_type";
 const TAGS: &str = "tags";
@@ -40,7 +53,7 @@ pub(super) struct Given {
     pub(super) content_encoding: Option<String>,
     pub(super) content_language: Option<String>,
     pub(super) content_type: Option<String>,
-    pub(super) expires: Option<Timestamp>,
+    pub(super) expires: Option<String>,
     pub(super) metadata: Option<Metadata>,
     pub(super) tagging: Option<String>,
     pub(super) acl: Option<ObjectCannedACL>,
@@ -49,16 +62,23 @@ pub(super) struct Given {
     pub(super) refused: Option<&'static str>,
 }
 
-/// Takes what a request says out of its input.
+/// A stored header as it was sent. Bytes that are not UTF-8 are read as Latin-1, as browsers do.
+pub(super) fn verbatim(headers: &HeaderMap, name: &str) -> Option<String> {
+    let bytes = headers.get(name)?.as_bytes();
+    let latin1 = |_| bytes.iter().copied().map(char::from).collect();
+    Some(String::from_utf8(bytes.to_vec()).unwrap_or_else(latin1))
+}
+
+/// Takes what a request says out of its input and its headers.
 macro_rules! given {
-    ($input:expr) => {
+    ($input:expr, $headers:expr) => {
         $crate::s3::headers::Given {
-            cache_control: $input.cache_control.take(),
-            content_disposition: $input.content_disposition.take(),
-            content_encoding: $input.content_encoding.take(),
-            content_language: $input.content_language.take(),
-            content_type: $input.content_type.take(),
-            expires: $input.expires.take(),
+            cache_control: $crate::s3::headers::verbatim($headers, "cache-control"),
+            content_disposition: $crate::s3::headers::verbatim($headers, "content-disposition"),
+            content_encoding: $crate::s3::headers::verbatim($headers, "content-encoding"),
+            content_language: $crate::s3::headers::verbatim($headers, "content-language"),
+            content_type: $crate::s3::headers::verbatim($headers, "content-type"),
+            expires: $crate::s3::headers::verbatim($headers, "expires"),
             metadata: $input.metadata.take(),
             tagging: $input.tagging.take(),
             acl: $input.acl.take(),
@@ -135,14 +155,14 @@ impl Given {
         keep("http.content-disposition", self.content_disposition);
         keep("http.content-encoding", encoding);
         keep("http.content-language", self.content_language);
-        keep(
-            "http.expires",
-            self.expires.map(|expires| http_date(&expires)),
-        );
+        keep("http.expires", self.expires);
         if let Some(tagging) = &self.tagging {
             parse_tags(tagging)?;
         }
         keep(TAGS, self.tagging);
+        if kept.iter().map(|(_, value)| value.len()).sum::<usize>() > STORED_BYTES_MAX {
+            return Err(s3_error!(RequestHeaderSectionTooLarge));
+        }
         let metadata = self.metadata.unwrap_or_default();
         let bytes: usize = metadata
             .iter()
@@ -159,16 +179,6 @@ impl Given {
         }
         Ok(kept)
     }
-}
-
-fn http_date(time: &Timestamp) -> String {
-    let mut text = Vec::new();
-    // Writing to memory fails only for years that HTTP has no form for.
-    let formatted = time.format(TimestampFormat::HttpDate, &mut text);
-    formatted.map_or_else(
-        |_| String::new(),
-        |()| String::from_utf8_lossy(&text).into_owned(),
-    )
 }
 
 /// What an object says of itself.
@@ -190,8 +200,11 @@ impl Shown<'_> {
         self.text(&format!("http.{name}"))
     }
 
-    pub(super) fn expires(&self) -> Option<Timestamp> {
-        Timestamp::parse(TimestampFormat::HttpDate, &self.header("expires")?).ok()
+    /// The headers that s3s has no field for: it takes only dates as `Expires`.
+    pub(super) fn untyped(&self) -> HeaderMap {
+        let expires = self.header("expires").and_then(|it| it.parse().ok());
+        let expires = expires.map(|value| (axum::http::header::EXPIRES, value));
+        expires.into_iter().collect()
     }
 
     pub(super) fn metadata(&self) -> Option<Metadata> {

@@ -5,7 +5,7 @@ use s3s::{S3Response, S3Result, s3_error};
 
 use super::errors::refusal;
 use super::headers::{etag, time};
-use super::{Answer, Answers, buckets};
+use super::{Answer, Answers, buckets, sums};
 use crate::objects::list::Entry;
 use crate::objects::name::{escape, unescape};
 use crate::objects::{Ask, Page};
@@ -50,6 +50,8 @@ impl Encoding {
 
     fn object(&self, entry: Entry, with_owner: bool) -> Object {
         Object {
+            checksum_algorithm: sums::algorithms(&entry.sums),
+            checksum_type: sums::from_line(&entry.sums).checksum_type,
             e_tag: etag(&entry.etag),
             last_modified: Some(time(entry.attr.mtime)),
             size: Some(size(&entry)),
@@ -153,6 +155,8 @@ impl Answers {
         let which = (&ask.prefix, &ask.delimiter, &ask.key_marker);
         let page = self.page(&ask.bucket, which, max).await?;
         let version = |entry: Entry| ObjectVersion {
+            checksum_algorithm: sums::algorithms(&entry.sums),
+            checksum_type: sums::from_line(&entry.sums).checksum_type,
             e_tag: etag(&entry.etag),
             is_latest: Some(true),
             last_modified: Some(time(entry.attr.mtime)),

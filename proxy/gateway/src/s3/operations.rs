@@ -73,6 +73,11 @@ pub(super) fn is_read(operation: &str) -> bool {
         .any(|verb| operation.starts_with(verb))
 }
 
+/// Whether s3s may read the whole body of the operation as XML.
+pub(super) fn has_document(operation: &str) -> bool {
+    !is_read(operation) && !matches!(operation, "PostObject" | "PutObject" | "UploadPart")
+}
+
 /// The parameters that belong to an operation, apart from [`READ_ARGUMENTS`].
 fn parameters_of(operation: &str) -> &'static [&'static str] {
     match operation {
@@ -82,7 +87,7 @@ fn parameters_of(operation: &str) -> &'static [&'static str] {
         "DeleteObjects" => &["delete"],
         "DeleteObjectTagging" | "PutObjectTagging" => &["tagging", "versionId"],
         "GetBucketAcl" | "GetObjectAcl" => &["acl"],
-        "GetBucketCors" => &["cors"],
+        "DeleteBucketCors" | "GetBucketCors" | "PutBucketCors" => &["cors"],
         "GetBucketEncryption" => &["encryption"],
         "GetBucketLifecycleConfiguration" => &["lifecycle"],
         "GetBucketLocation" => &["location"],

@@ -6,7 +6,7 @@ use axum::http::HeaderMap;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::Checksum as _;
-use s3s::dto::{Checksum, ChecksumType};
+use s3s::dto::{Checksum, ChecksumAlgorithm, ChecksumType};
 use s3s::{S3Error, S3ErrorCode, S3Result, TrailingHeaders, s3_error};
 
 use super::http_status;
@@ -224,6 +224,15 @@ pub(super) fn from_line(line: &str) -> Checksum {
         }
     }
     sums
+}
+
+/// The algorithm of the checksum in such a line, as listings show it.
+pub(super) fn algorithms(line: &str) -> Option<Vec<ChecksumAlgorithm>> {
+    let mut names = line
+        .split(' ')
+        .filter_map(|sum| Some(sum.split_once(':')?.0));
+    let name = names.find(|name| NAMES.contains(name))?;
+    Some(vec![name.to_uppercase().into()])
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Uploads in parts.
 
 use s3s::dto::*;
-use s3s::{S3Request, S3Response, S3Result, s3_error};
+use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 use super::body::sent;
 use super::conditions::{Reading, Writing};
@@ -9,7 +9,7 @@ use super::content::number;
 use super::errors::refusal;
 use super::headers::{etag, given, time};
 use super::sums::{self, joined, with_sums};
-use super::{Answer, Answers, buckets, http_status};
+use super::{Answer, Answers, buckets, http_status, object_parts};
 use crate::objects::name::escape;
 use crate::objects::parts::{self, Part as Stored, Upload};
 use crate::objects::{Error, Object};
@@ -20,10 +20,12 @@ const COUNT_MAX: i32 = 1000;
 impl Answers {
     pub(super) async fn begin(
         &self,
-        mut ask: CreateMultipartUploadInput,
+        request: S3Request<CreateMultipartUploadInput>,
     ) -> Answer<CreateMultipartUploadOutput> {
-        let meta = given!(ask).keep()?;
+        let mut ask = request.input;
+        let meta = given!(ask, &request.headers).keep()?;
         let sum = joined::wanted(ask.checksum_algorithm.as_ref(), ask.checksum_type.as_ref())?;
+        let (checksum_algorithm, checksum_type) = joined::shown(&sum);
         let id = self
             .objects
             .begin_upload(&ask.bucket, &ask.key, meta, sum)
@@ -31,8 +33,8 @@ impl Answers {
             .map_err(refusal)?;
         Ok(S3Response::new(CreateMultipartUploadOutput {
             bucket: Some(ask.bucket),
-            checksum_algorithm: ask.checksum_algorithm,
-            checksum_type: ask.checksum_type,
+            checksum_algorithm,
+            checksum_type,
             key: Some(ask.key),
             upload_id: Some(id),
             ..CreateMultipartUploadOutput::default()
@@ -129,7 +131,10 @@ impl Answers {
                 sums
             )
         };
+        let (checksum_algorithm, checksum_type) = joined::shown(&upload.sum);
         Ok(S3Response::new(ListPartsOutput {
+            checksum_algorithm,
+            checksum_type,
             bucket: Some(ask.bucket),
             initiator: Some(initiator()),
             is_truncated: Some(more),
@@ -173,28 +178,52 @@ impl Answers {
         if wanted.windows(2).any(|two| two[0].0 >= two[1].0) {
             return Err(s3_error!(InvalidPartOrder));
         }
-        let upload = match self
+        let error = match self.join_parts(&ask, &wanted, of_each, &writing).await {
+            Ok(made) => return Ok(completed(ask, &made)),
+            Err(error) => error,
+        };
+        // Another request may have completed the upload, before or during this one. Whatever that
+        // made this one fail with, the two agree if they name the same parts.
+        match self
             .objects
             .upload(&ask.bucket, &ask.key, &ask.upload_id)
             .await
         {
-            // Its answer was lost, perhaps.
-            Err(Error::NoUpload) => {
-                let there = self.objects.find(&ask.bucket, &ask.key).await;
-                let etag = parts::joined_etag(wanted.iter().map(|(_, etag)| &etag[..]));
-                return match there {
-                    Ok(there) if there.etag == etag => Ok(completed(ask, &there)),
-                    Ok(_) | Err(Error::NotFound) => Err(refusal(Error::NoUpload)),
-                    Err(error) => Err(refusal(error)),
-                };
+            Err(Error::NoUpload) => {}
+            Ok(_) if *error.code() == S3ErrorCode::NoSuchUpload => {
+                let why = "a part was replaced during the completion".to_owned();
+                return Err(refusal(Error::Unavailable(why)));
             }
-            upload => upload.map_err(refusal)?,
-        };
-        let parts = self
-            .objects
-            .named_parts(&upload, &wanted)
-            .await
-            .map_err(refusal)?;
+            _ => return Err(error),
+        }
+        let etag = parts::joined_etag(wanted.iter().map(|(_, etag)| &etag[..]));
+        match self.objects.find(&ask.bucket, &ask.key).await {
+            Ok(there) if there.etag == etag => Ok(completed(ask, &there)),
+            Ok(_) | Err(Error::NotFound) => Err(refusal(Error::NoUpload)),
+            Err(error) => Err(refusal(error)),
+        }
+    }
+
+    /// Makes the object of the `wanted` parts, of which the client says the checksums `of_each`.
+    async fn join_parts(
+        &self,
+        ask: &CompleteMultipartUploadInput,
+        wanted: &[(u32, String)],
+        of_each: Vec<Checksum>,
+        writing: &Writing,
+    ) -> S3Result<Object> {
+        let mut upload = self.upload(&ask.bucket, &ask.key, &ask.upload_id).await?;
+        if let (Some(said), (_, Some(kind))) = (&ask.checksum_type, joined::shown(&upload.sum))
+            && *said != kind
+        {
+            return Err(s3_error!(
+                InvalidRequest,
+                "The upload was created using the {} checksum mode. The complete request must use the same checksum mode.",
+                kind.as_str()
+            ));
+        }
+        let parts = self.objects.named_parts(&upload, wanted).await;
+        let parts = parts.map_err(refusal)?;
         let sums = joined::check(&upload.sum, &parts, of_each, with_sums!(Checksum {}, ask))?;
         let size: u64 = parts.iter().map(|part| part.attr.size).sum();
         if ask
@@ -206,13 +235,21 @@ impl Answers {
                 "the parts total {size} bytes, but the request declares a different size"
             ));
         }
+        if let Some(checksums) = object_parts::checksums(&sums, &parts) {
+            upload.describe(object_parts::CHECKSUMS, checksums);
+        }
         let allows = |there: Option<&Object>| writing.allows(there);
         let only_if: Option<crate::objects::Condition<'_>> = writing.is_given().then_some(&allows);
         let made = self
             .objects
             .complete_upload(&ask.bucket, &upload, &parts, &sums, only_if)
             .await;
-        Ok(completed(ask, &made.map_err(refusal)?))
+        match made {
+            Ok(made) => Ok(made),
+            Err(error) => Err(writing
+                .refusal(error, &self.objects, &ask.bucket, &ask.key)
+                .await),
+        }
     }
 
     pub(super) async fn abort(
@@ -278,16 +315,18 @@ impl Answers {
                 break;
             }
             next = (upload.key.clone(), upload.id.clone());
+            let (checksum_algorithm, checksum_type) = joined::shown(&upload.sum);
             match group {
                 Some(group) => prefixes.push(group),
                 None => uploads.push(MultipartUpload {
+                    checksum_algorithm,
+                    checksum_type,
                     initiated: Some(time(upload.begun)),
                     initiator: Some(initiator()),
                     key: Some(write(upload.key)),
                     owner: Some(buckets::owner()),
                     storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
                     upload_id: Some(upload.id),
-                    ..MultipartUpload::default()
                 }),
             }
         }

@@ -218,8 +218,10 @@ impl Swift {
         } else {
             StatusCode::OK
         };
+        let if_range = asking.headers.get("if-range");
+        let is_resumable = if_range.is_none_or(|it| object.is_resumable(it.as_bytes(), changed));
         let range = match status {
-            StatusCode::OK => range(asking.header("range"), size),
+            StatusCode::OK if is_resumable => range(asking.header("range"), size),
             _ => Ok(None),
         };
         let (status, body, length) = match (status, range) {
@@ -275,7 +277,10 @@ impl Swift {
         let only_if = condition(asking)?;
         // Before its body comes.
         self.objects.bucket(container).await?;
-        let written = self.objects.write(body.into_data_stream(), |_| {}).await?;
+        let written = self
+            .objects
+            .write_within(body.into_data_stream(), length, |_| {})
+            .await?;
         if length.is_some_and(|length| length != written.length) {
             return refused(StatusCode::REQUEST_TIMEOUT, "the body ended early");
         }

@@ -10,6 +10,7 @@ use quick_xml::events::{BytesDecl, BytesText, Event};
 use serde_json::{Map, Value};
 
 use super::{Asking, Refusal, put};
+use crate::objects::name::protect_controls;
 
 /// How a list is written.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +102,8 @@ fn xml((root, root_name): (&str, &str), entries: &[Map<String, Value>]) -> Strin
         .map(drop)
     };
     write().expect("writing to a vector cannot fail");
-    String::from_utf8(writer.into_inner()).expect("only strings were written")
+    let xml = writer.into_inner();
+    String::from_utf8(protect_controls(&xml).unwrap_or(xml)).expect("only strings were written")
 }
 
 fn write_entry(

@@ -35,7 +35,7 @@ fn token(name: &str, holder: &Holder, until: u64) -> String {
 }
 
 impl Swift {
-    pub(super) fn login(&self, asking: &Asking, uri: &Uri) -> Answer {
+    pub(super) fn login(&self, asking: &Asking, uri: &Uri, scheme: &str) -> Answer {
         let either = |one, other| asking.header(one).or(asking.header(other));
         let user = either("x-auth-user", "x-storage-user").unwrap_or_default();
         let password = either("x-auth-key", "x-storage-pass").unwrap_or_default();
@@ -57,7 +57,14 @@ impl Swift {
         let host = asking
             .header("host")
             .or(uri.authority().map(|it| it.as_str()));
-        let scheme = asking.header("x-forwarded-proto").unwrap_or(self.scheme);
+        // Each proxy on the way appends its own, so the first one is the client's.
+        let forwarded = asking
+            .header("x-forwarded-proto")
+            .and_then(|it| it.split(',').next());
+        let scheme = forwarded
+            .map(str::trim)
+            .filter(|it| matches!(*it, "http" | "https"))
+            .unwrap_or(scheme);
         let mut response = StatusCode::OK.into_response();
         let url = format!(
             "{scheme}://{}/v1/{}",

@@ -12,8 +12,9 @@ use serde::Deserialize;
 
 use super::content::{condition, created, kept, plain, typed};
 use super::{Answer, Asking, Refusal, Swift};
+use crate::objects::body::TOO_SLOW;
 use crate::objects::name::hex;
-use crate::objects::{Error, New, Object};
+use crate::objects::{Error, New, Object, SILENCE_MAX};
 
 /// As `/info` says them.
 pub(super) const SEGMENTS_MAX: usize = 1000;
@@ -58,7 +59,13 @@ impl Swift {
         name: &str,
     ) -> Answer {
         let meta = kept(asking)?;
-        let body = axum::body::to_bytes(body, BYTES_MAX).await;
+        let length = asking
+            .header("content-length")
+            .and_then(|it| it.parse().ok());
+        let length = length.unwrap_or(BYTES_MAX).min(BYTES_MAX);
+        let _memory = self.objects.document_memory(length as u64).await?;
+        let body = tokio::time::timeout(SILENCE_MAX, axum::body::to_bytes(body, BYTES_MAX)).await;
+        let body = body.map_err(|_| Refusal(StatusCode::REQUEST_TIMEOUT, TOO_SLOW.to_owned()))?;
         let body = body.map_err(|error| wrong(format!("cannot read the manifest: {error}")))?;
         let segments: Vec<Segment> = serde_json::from_slice(&body)
             .map_err(|error| wrong(format!("the manifest is not a list of segments: {error}")))?;

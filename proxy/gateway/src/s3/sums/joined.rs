@@ -23,7 +23,13 @@ pub(crate) fn wanted(
     kind: Option<&ChecksumType>,
 ) -> S3Result<String> {
     let Some(name) = algorithm.map(|it| it.as_str().to_lowercase()) else {
-        return Ok(String::new());
+        return match kind {
+            None => Ok(String::new()),
+            Some(_) => Err(s3_error!(
+                InvalidRequest,
+                "The x-amz-checksum-type header can only be used with the x-amz-checksum-algorithm header."
+            )),
+        };
     };
     if !NAMES.contains(&&name[..]) {
         return Err(unknown(&name));
@@ -39,6 +45,13 @@ pub(crate) fn wanted(
         }
     };
     Ok(format!("{name} {kind}"))
+}
+
+/// What [`wanted`] was made of, with the default type filled in.
+pub(crate) fn shown(wanted: &str) -> (Option<ChecksumAlgorithm>, Option<ChecksumType>) {
+    let both = wanted.split_once(' ');
+    both.map(|(name, kind)| (name.to_uppercase().into(), kind.to_owned().into()))
+        .unzip()
 }
 
 /// That sum, as a line. `None`: none is wanted, or a part came without it.
