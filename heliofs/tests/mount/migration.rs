@@ -91,6 +91,9 @@ fn a_tree_migrates_into_a_volume_durably_and_back_out_unchanged() {
     // The mode of another system's trash must not open the volume's trash to everybody.
     script(old.path(), "bash", "mkdir -m 755 .trash");
     sync(old.path(), &mount.path, &[]).failure(1, "--exclude /.trash");
+    script(old.path(), "bash", "rmdir .trash; ln -s x .trash");
+    sync(old.path(), &mount.path, &["--delete-dst"]).failure(1, "--exclude /.trash");
+    assert!(script(&mount.path, "bash", "find .trash").contains("sparse"));
     mount.unmount();
 }
 

@@ -14,6 +14,7 @@ mod node;
 mod tests;
 mod walk;
 
+use std::ffi::OsString;
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -60,6 +61,10 @@ impl Default for Preserve {
         }
     }
 }
+
+/// ext4, heliofs and JuiceFS show these names even when they hold no files.
+const IN_A_NEW_FILE_SYSTEM: [&str; 5] =
+    ["lost+found", ".trash", ".snapshots", ".stats", ".accesslog"];
 
 /// What a [`PreservingJob`] does with an entry of the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,9 +125,13 @@ impl PreservingJob {
         let source =
             Node::root(from_path).while_(format_args!("open the directory {}", from.url))?;
         let entries = source.list().while_(format_args!("read {}", from.url))?;
-        if entries.is_empty() && options.rules.delete_dst {
+        let is_content = |(name, is_directory): (&OsString, &bool)| {
+            let name = name.to_string_lossy();
+            !IN_A_NEW_FILE_SYSTEM.contains(&&*name) && filters.keeps_level(&name, *is_directory)
+        };
+        if options.rules.delete_dst && !entries.iter().any(is_content) {
             return Err(Error::new(format!(
-                "{} is empty, and --delete-dst would delete everything in {}",
+                "{} is empty or wholly excluded, and --delete-dst would delete everything in {}",
                 from.url, to.url
             ))
             .hint("check that SRC is correct and mounted"));
@@ -322,6 +331,13 @@ impl Run {
             true => Err(io::ErrorKind::Interrupted.into()),
             false => Ok(()),
         }
+    }
+
+    /// Whether the rules forbid replacing `existing` by a copy of `source`.
+    fn protects(&self, existing: &Node, source: &Node) -> bool {
+        let rules = &self.options.rules;
+        let is_newer = node::modified(&existing.stat) > node::modified(&source.stat);
+        rules.ignore_existing || (rules.update && !rules.force_update && is_newer)
     }
 
     fn keeps(&self, path: &Path, is_directory: bool) -> bool {

@@ -18,10 +18,15 @@ const XATTR_BYTES_MAX: usize = 64 << 10;
 
 type Xattrs = BTreeMap<Vec<u8>, Vec<u8>>;
 
+/// An extended attribute to set or, without a value, to remove.
+type XattrChange<'a> = (Vec<u8>, Option<&'a [u8]>);
+
 /// The attributes of a source file.
 pub(super) struct Attributes {
     stat: Metadata,
     xattrs: Xattrs,
+    /// Group bits of the mode that only an ACL's mask needs, if that ACL is not copied.
+    mask_bits: u32,
     preserve: Preserve,
 }
 
@@ -31,8 +36,18 @@ impl Attributes {
         Ok(Self {
             stat: source.stat.clone(),
             xattrs: xattrs.map_err(doing("read its extended attributes"))?,
+            mask_bits: match preserve.xattrs {
+                true => 0,
+                false => mask_bits(source).map_err(doing("read its ACL"))?,
+            },
             preserve,
         })
+    }
+
+    /// Whether these attributes let a program run with more rights than its user has.
+    pub(super) fn are_privileged(&self) -> bool {
+        let has_capabilities = self.xattrs.contains_key(&b"security.capability"[..]);
+        self.stat.is_file() && (self.stat.mode() & 0o6000 != 0 || has_capabilities)
     }
 
     /// Whether `copy` has these attributes. The access time does not count, because reading a file
@@ -96,7 +111,7 @@ impl Attributes {
         if copy.is_symlink() {
             return copy.mode() & 0o7777;
         }
-        let mut mode = self.stat.mode() & 0o7777;
+        let mut mode = self.stat.mode() & 0o7777 & !self.mask_bits;
         if !copy.is_dir() && copy.uid() != self.stat.uid() {
             mode &= !0o4000;
         }
@@ -126,8 +141,7 @@ impl Attributes {
         took_effect(copy.now()?.mtime() == self.stat.mtime())
     }
 
-    /// The extended attributes to set or, without a value, to remove.
-    fn xattr_changes(&self, copy: &Node) -> io::Result<Vec<(Vec<u8>, Option<&[u8]>)>> {
+    fn xattr_changes(&self, copy: &Node) -> io::Result<Vec<XattrChange<'_>>> {
         let present = read_xattrs(copy, self.preserve);
         let present = present.map_err(doing("read the extended attributes of its copy"))?;
         let removed = present
@@ -144,6 +158,19 @@ impl Attributes {
         changes.sort_by_key(|(name, _)| name == ACCESS_ACL);
         Ok(changes)
     }
+}
+
+/// The group bits that the access ACL of `node` denies to the owning group.
+fn mask_bits(node: &Node) -> io::Result<u32> {
+    const OWNING_GROUP: [u8; 2] = 4_u16.to_le_bytes();
+    let acl = match read_sized(|buffer| rustix::fs::getxattr(node.path(), ACCESS_ACL, buffer)) {
+        Err(Errno::NOTSUP | Errno::NODATA) => return Ok(0),
+        acl => acl?,
+    };
+    // A version is followed by entries of a tag, the permissions and an id.
+    let mut entries = acl.get(4..).unwrap_or_default().chunks_exact(8);
+    let group = entries.find(|entry| entry[..2] == OWNING_GROUP);
+    Ok(group.map_or(0, |entry| u32::from(!entry[2] & 7) << 3))
 }
 
 fn set_mode(copy: &Node, mode: u32) -> io::Result<()> {

@@ -9,7 +9,7 @@ use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use super::attributes::Attributes;
 use super::directory::Directory;
 use super::links::FirstName;
-use super::node::{Identity, Node, modified, same_version};
+use super::node::{Identity, Node, same_version};
 use super::{Change, Outcome, Run, content, doing, show};
 
 /// How often a file is copied before it counts as failed because it keeps changing.
@@ -77,10 +77,8 @@ impl Entry<'_> {
     }
 
     fn is_left_alone(&self, source: &Node, existing: Option<&Node>) -> bool {
-        let rules = &self.run.options.rules;
-        existing.map_or(rules.existing, |existing| {
-            let is_newer = modified(&existing.stat) > modified(&source.stat);
-            rules.ignore_existing || (rules.update && !rules.force_update && is_newer)
+        existing.map_or(self.run.options.rules.existing, |existing| {
+            self.run.protects(existing, source)
         })
     }
 
@@ -132,9 +130,7 @@ impl Entry<'_> {
             if attributes.are_on(&copy)? {
                 return Ok((outcome, Some(copy.identity())));
             }
-            // A copy with more names than its source may share its inode with a file outside the
-            // tree, such as a backup, whose attributes must not change.
-            if copy.stat.nlink() <= source.stat.nlink() {
+            if self.may_update(source, &attributes, &copy)? {
                 if !self.run.options.dry_run {
                     self.directory.begin_change();
                     outcome.problems = attributes.apply(&copy)?;
@@ -162,6 +158,24 @@ impl Entry<'_> {
         Ok((outcome, Some(copy.identity())))
     }
 
+    /// Whether `copy` may get the attributes of `source` in place.
+    fn may_update(&self, source: &Node, attributes: &Attributes, copy: &Node) -> io::Result<bool> {
+        // Another name may be outside the tree, such as in a backup. And whoever has the old copy
+        // open for writing must not end up with a privileged program.
+        if copy.stat.nlink() > 1 || attributes.are_privileged() {
+            return Ok(false);
+        }
+        // Any user can imitate a size and a time, so they must not decide who owns which content.
+        Ok(!source.stat.is_file() || self.compare(source, copy)?)
+    }
+
+    fn compare(&self, source: &Node, copy: &Node) -> io::Result<bool> {
+        let ours = source.open().map_err(doing("read it"))?;
+        let theirs = copy.open().map_err(doing("read its copy"))?;
+        let admit = |bytes| self.run.admit(bytes);
+        content::equal(&ours, &theirs, source.stat.len(), &admit)
+    }
+
     /// Whether `copy` differs from `source` at most in its attributes.
     fn has_content(&self, source: &Node, copy: &Node, outcome: &mut Outcome) -> io::Result<bool> {
         let rules = &self.run.options.rules;
@@ -173,10 +187,7 @@ impl Entry<'_> {
             FileType::RegularFile if !same_version(&source.stat, &copy.stat) => Ok(false),
             FileType::RegularFile if rules.check_all => {
                 outcome.checked = true;
-                let ours = source.open().map_err(doing("read it"))?;
-                let theirs = copy.open().map_err(doing("read its copy"))?;
-                let admit = |bytes| self.run.admit(bytes);
-                content::equal(&ours, &theirs, source.stat.len(), &admit)
+                self.compare(source, copy)
             }
             _ => Ok(source.stat.rdev() == copy.stat.rdev()),
         }

@@ -377,6 +377,61 @@ async fn the_rules_select_what_is_replaced() {
 }
 
 #[tokio::test]
+async fn a_file_with_the_same_size_and_time_does_not_lend_its_attributes_to_other_content() {
+    for mode in [0o4755, 0o600] {
+        let trees = Trees::with(&["x"]);
+        touch(trees.from.join("x"), 1);
+        trees.mirror().await;
+        fs::write(trees.from.join("x"), "y").unwrap();
+        chmod(trees.from.join("x"), mode);
+        touch(trees.from.join("x"), 1);
+        assert_eq!(trees.mirror().await.copied, 1);
+    }
+}
+
+#[tokio::test]
+async fn a_backup_of_hard_links_keeps_its_attributes_when_the_source_has_other_names_too() {
+    let trees = Trees::with(&["x"]);
+    let outside = |name: &str| trees.root.path().join(name);
+    fs::hard_link(trees.from.join("x"), outside("other name")).unwrap();
+    chmod(trees.from.join("x"), 0o644);
+    trees.mirror().await;
+    fs::hard_link(trees.to.join("x"), outside("backup")).unwrap();
+    chmod(trees.from.join("x"), 0o600);
+    trees.mirror().await;
+    assert_eq!(outside("backup").metadata().unwrap().mode() & 0o777, 0o644);
+}
+
+#[tokio::test]
+async fn a_directory_does_not_replace_a_file_that_is_newer_or_excluded() {
+    let trees = Trees::with(&["x/"]);
+    add(&trees.to, &["x"]);
+    touch(trees.from.join("x"), 1);
+    let update = Rules {
+        update: true,
+        ..Rules::default()
+    };
+    assert_eq!(trees.sync(update).await.failed, 0);
+    let mut only_directories = options(Rules::default());
+    only_directories.patterns = vec![(true, "*/".to_owned()), (false, "*".to_owned())];
+    let (summary, _) = trees.run(only_directories, Preserve::default()).await;
+    assert!(summary.failed == 1 && trees.to.join("x").is_file());
+}
+
+#[tokio::test]
+async fn the_mask_of_an_acl_that_is_left_behind_does_not_admit_the_group() {
+    let trees = Trees::with(&["x"]);
+    set_xattr(trees.from.join("x"), "system.posix_acl_access", &acl());
+    let without = Preserve {
+        xattrs: false,
+        ..Preserve::default()
+    };
+    trees.run(options(Rules::default()), without).await;
+    let mode = |root: &Path| root.join("x").metadata().unwrap().mode() & 0o777;
+    assert_eq!((mode(&trees.from), mode(&trees.to)), (0o540, 0o500));
+}
+
+#[tokio::test]
 async fn holes_and_long_runs_of_zeros_take_no_space() {
     let trees = Trees::with(&[]);
     let file = File::create(trees.from.join("sparse")).unwrap();
@@ -471,7 +526,7 @@ async fn root_preserves_owners_and_another_user_is_told_what_was_not_preserved()
 
 #[tokio::test]
 async fn a_job_that_cannot_be_meant_is_rejected_before_anything_is_created() {
-    let mut trees = Trees::with(&[]);
+    let mut trees = Trees::with(&["lost+found/"]);
     let rejects = async |trees: &Trees, options, message: &str| {
         let error = trees.prepare(options, Preserve::default()).await.err();
         let error = error.unwrap().to_string();

@@ -104,6 +104,10 @@ impl Run {
                 continue;
             }
             self.tally.one_found();
+            if let Err(error) = reject_reserved(&directory, &name) {
+                self.record(&path, Outcome::failed(error));
+                continue;
+            }
             if !is_directory {
                 send((Arc::clone(&directory), Some(name)));
                 continue;
@@ -133,20 +137,15 @@ impl Run {
         if self.destination.as_ref().map(Node::identity) == Some(source.identity()) {
             return Err(io::Error::other("it is the destination itself"));
         }
-        if let Some(above) = &parent.copy
-            && is_of_the_volume(above, name)?
-        {
-            return Err(io::Error::other(format!(
-                "the volume reserves this name; add --exclude /{}, and copy it elsewhere if you need it",
-                name.display()
-            )));
-        }
         let rules = &self.options.rules;
         let mut copy = parent.existing(name)?;
-        let in_the_way = copy.take_if(|copy| !copy.stat.is_dir()).is_some();
-        let is_left_alone = match in_the_way {
-            true => rules.ignore_existing,
-            false => rules.existing && copy.is_none(),
+        let in_the_way = copy.take_if(|copy| !copy.stat.is_dir());
+        if in_the_way.is_some() && !self.keeps(&parent.path.join(name), false) {
+            return Err(io::Error::other("DST has an excluded file with this name"));
+        }
+        let is_left_alone = match &in_the_way {
+            Some(file) => self.protects(file, &source),
+            None => rules.existing && copy.is_none(),
         };
         if is_left_alone {
             return Ok(Err(Outcome::default()));
@@ -154,7 +153,8 @@ impl Run {
         let change = copy.is_none().then_some(Change::Copy);
         if copy.is_none() && !self.options.dry_run {
             let above = parent.for_change();
-            if in_the_way {
+            // NFS would only rename a file that is still in use.
+            if in_the_way.map(drop).is_some() {
                 let removed = rustix::fs::unlinkat(above, name, AtFlags::empty());
                 removed.map_err(doing("remove the file that has its name"))?;
             }
@@ -270,6 +270,16 @@ impl Run {
 
 fn is_temporary(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(TEMPORARY.as_bytes())
+}
+
+fn reject_reserved(directory: &Directory, name: &OsStr) -> io::Result<()> {
+    match &directory.copy {
+        Some(copy) if is_of_the_volume(copy, name)? => Err(io::Error::other(format!(
+            "the volume reserves this name; add --exclude /{}, and copy it elsewhere if you need it",
+            name.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn is_of_the_volume(directory: &Node, name: &OsStr) -> io::Result<bool> {
