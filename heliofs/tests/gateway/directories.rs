@@ -107,7 +107,7 @@ fn any_top_level_directory_is_a_bucket_and_a_link_in_it_deletes_nothing() {
     let (cluster, mount) = volume();
     let gateway = Gateway::of(&cluster, VOLUME, &[]);
     for name in ["Photos", "my_data", "v1", "a%20b"] {
-        let top = mount.join(&name.replace("%20", " "));
+        let top = mount.join(name.replace("%20", " "));
         fs::create_dir_all(top.join("real")).unwrap();
         fs::write(top.join("real/file"), "bytes").unwrap();
         symlink("real", top.join("link")).unwrap();

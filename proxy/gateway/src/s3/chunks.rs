@@ -33,7 +33,7 @@ impl State {
             // The trailer follows, which s3s limits.
             0 => Self::Pass(u64::MAX),
             _ if &line[digits..] == b"\r\n" => return Ok(Self::Cut(size)),
-            ..=SIGNED_BYTES_MAX => Self::Pass(size + 2),
+            1..=SIGNED_BYTES_MAX => Self::Pass(size + 2),
             _ => return Err(io::Error::other("a signed chunk can have at most 16 MiB")),
         };
         out.push(line.into());
