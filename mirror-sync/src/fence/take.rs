@@ -177,6 +177,8 @@ pub async fn take_over(
             Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
                 tracing::debug!(%error, "it is unknown whether the fence marker was taken over");
                 failures += 1;
+                // GCS accepts only one write per second to an object.
+                tokio::time::sleep(longest / LOOKS_PER_LEASE).await;
             }
             Err(error) => return Err(error.into()),
         }
@@ -261,6 +263,8 @@ pub async fn give_up(register: &Register, me: Me) -> Result<(), TakeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Read, Write};
+    use std::net::TcpListener;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -387,5 +391,56 @@ mod tests {
         take_over(&register, me(2, 1), "", LEASE, How::LeaseOut)
             .await
             .unwrap();
+    }
+
+    /// The port of a server that has `marker`, and throttles writes for `busy` after the first one.
+    fn throttling_store(marker: &Marker, busy: Duration) -> u16 {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let marker = String::from_utf8(marker.encode().to_vec()).unwrap();
+        let mut first_write = None;
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let mut stream = BufReader::new(stream.unwrap());
+                let lines = stream.by_ref().lines().map(Result::unwrap);
+                let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+                let length = head
+                    .iter()
+                    .find_map(|it| it.strip_prefix("content-length: "));
+                let mut sent = vec![0; length.map_or(0, |it| it.parse().unwrap())];
+                stream.read_exact(&mut sent).unwrap();
+                let (status, body) = if head[0].starts_with("GET") {
+                    (200, marker.as_str())
+                } else if first_write.get_or_insert_with(Instant::now).elapsed() < busy {
+                    (429, "")
+                } else {
+                    (200, "")
+                };
+                let response = format!(
+                    "HTTP/1.1 {status} X\r\netag: \"1\"\r\nconnection: close\r\n\
+                     last-modified: Thu, 01 Jan 1970 00:00:00 GMT\r\n\
+                     content-length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+                stream.get_mut().write_all(response.as_bytes()).unwrap();
+            }
+        });
+        port
+    }
+
+    #[tokio::test]
+    async fn a_takeover_outlasts_a_store_that_throttles_writes() {
+        let lease = Duration::from_secs(2);
+        let port = throttling_store(&Marker::new(me(1, 0), "", lease), lease / 4);
+        let config = StorageConfig {
+            storage: "s3".to_owned(),
+            bucket: format!("http://127.0.0.1:{port}/fence"),
+            access_key: "key".to_owned(),
+            secret_key: "secret".to_owned(),
+            ..StorageConfig::default()
+        };
+        let register = Register::open(&config, "vol", "marker", lease).unwrap();
+        let taken = take_over(&register, me(2, 1), "", lease, How::Demoted).await;
+        assert_eq!(taken.unwrap().before.unwrap().cluster, 1);
     }
 }
