@@ -17,6 +17,7 @@ use object_store::memory::InMemory;
 use object_store::{ObjectStore, PutMode, PutPayload, PutResult, path::Path};
 use parking_lot::Mutex;
 
+pub use self::azure::is_sas_token;
 pub use self::gcs::service_account;
 use super::s3;
 use super::storage_class::for_segments;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 
 use super::flow::Connector;
@@ -17,6 +18,30 @@ pub(crate) struct Http {
     pub(super) client: ClientOptions,
     pub(super) connector: Connector,
     pub(super) retry: RetryConfig,
+}
+
+impl Http {
+    /// A connector for a metadata service. It ignores `HTTP_PROXY`, because a proxy cannot reach
+    /// this machine's service, and must not see its secrets.
+    pub(super) fn without_proxy(&self) -> object_store::Result<Shared> {
+        let builder = self.connector.trust.for_reqwest().no_proxy();
+        let client = builder.connect_timeout(CONNECT_TIMEOUT).build();
+        let client = client.map_err(|error| object_store::Error::Generic {
+            store: "HTTP",
+            source: Box::new(error),
+        })?;
+        Ok(Shared(HttpClient::new(client)))
+    }
+}
+
+/// Hands out one HTTP client again, because building another would load the CA store again.
+#[derive(Debug)]
+pub(super) struct Shared(pub(super) HttpClient);
+
+impl HttpConnector for Shared {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(self.0.clone())
+    }
 }
 
 /// The settings for `bucket`, whose endpoint has the scheme `https` if `uses_tls` is set.

@@ -192,7 +192,13 @@ impl Keys {
         };
         // A service account's key names its owner, and a variable may be meant for another bucket.
         let account = secret.as_deref().and_then(service_account);
-        let access = self.access_key.clone().or(account).or(access);
+        let named = self.access_key.clone().filter(|key| !key.is_empty());
+        // On S3, an empty access key is a way to ignore the AWS_* variables.
+        let is_meant =
+            kind != StorageKind::S3 || self.secret_key.is_some() || self.secret_key_file.is_some();
+        let needs_access = is_meant && secret.as_ref().is_some_and(|it| !it.is_empty());
+        let access = named.or(account).or(access);
+        let access = access.filter(|key| !key.is_empty() || !needs_access);
         match (access, secret) {
             (Some(access), Some(_)) if is_temporary(&access) => Err(Failure::new(
                 "these credentials are temporary: they expire, but the cluster would store them for all mounts",

@@ -118,9 +118,7 @@ impl Chain {
     /// `aws-config` supports only IMDSv2.
     async fn ask_with_v1_fallback(&self, instance: &Instance) -> object_store::Result<Credentials> {
         let Http {
-            client,
-            connector,
-            mut retry,
+            client, mut retry, ..
         } = self.http.clone();
         // `aws-config` also makes several attempts, because the service throttles.
         retry.max_retries = 3;
@@ -128,7 +126,7 @@ impl Chain {
             .with_bucket_name("unused")
             .with_imdsv1_fallback()
             .with_client_options(client)
-            .with_http_connector(connector)
+            .with_http_connector(self.http.without_proxy()?)
             .with_retry(retry);
         if let Some(endpoint) = &instance.endpoint {
             builder = builder.with_metadata_endpoint(endpoint);

@@ -81,9 +81,16 @@ impl Place {
 /// The name of a source of credentials, and the settings that select it.
 type Source = (&'static str, Vec<(Key, String)>);
 
-/// An account key is Base64, which has no `&`. A SAS token has several parameters.
+const MANAGED_IDENTITY: &str = "the managed identity (metadata service)";
+
+/// Whether a secret key for Azure is a SAS token, which has several parameters. An account key is
+/// Base64, which has no `&`.
+pub fn is_sas_token(secret: &str) -> bool {
+    secret.contains('&') && secret.contains("sig=")
+}
+
 fn from_secret(name: &'static str, secret: String) -> Result<Source, &'static str> {
-    if secret.contains('&') && secret.contains("sig=") {
+    if is_sas_token(&secret) {
         return Ok((name, vec![(Key::SasKey, secret)]));
     }
     // The decoder's error would quote a part of the secret.
@@ -96,7 +103,7 @@ fn from_secret(name: &'static str, secret: String) -> Result<Source, &'static st
 /// Sends nothing. `object_store` asks the metadata service whenever it has no other credentials,
 /// but that address may be anybody's on a machine outside Azure.
 fn find_credentials(config: &StorageConfig, machine: &dyn Machine) -> Result<Source, &'static str> {
-    if !config.access_key.is_empty() {
+    if !config.access_key.is_empty() || !config.secret_key.is_empty() {
         return from_secret("the secret key", config.secret_key.clone());
     }
     for name in [
@@ -127,10 +134,7 @@ fn find_credentials(config: &StorageConfig, machine: &dyn Machine) -> Result<Sou
     } else if has(Key::ClientSecret) {
         ("the service principal", "client_secret")
     } else if has(Key::MsiEndpoint) || tag.is_some_and(|tag| tag.trim() == ASSET_TAG) {
-        (
-            "the managed identity (metadata service)",
-            "managed_identity",
-        )
+        (MANAGED_IDENTITY, "managed_identity")
     } else {
         return Err(
             "no secret key was given, and neither the AZURE_* variables nor a managed identity \
@@ -165,6 +169,10 @@ pub(in crate::object) fn open(
     let invalid = |error| StoreError::Invalid(format!("container `{shown}`: {error}"));
     let http = http::settings(shown, place.endpoint.starts_with("https:"), options)?;
     let client = http.connector.connect(&http.client).map_err(invalid)?;
+    let for_tokens = match source {
+        MANAGED_IDENTITY => http.without_proxy().map_err(invalid)?,
+        _ => http::Shared(client.clone()),
+    };
     let builder = MicrosoftAzureBuilder::new()
         .with_account(&place.account)
         .with_container_name(&place.container)
@@ -176,7 +184,7 @@ pub(in crate::object) fn open(
         .fold(builder.clone(), |it, (key, value)| {
             it.with_config(key, value)
         })
-        .with_http_connector(cloud::Shared(client.clone()))
+        .with_http_connector(for_tokens)
         .build()
         .map_err(invalid)?;
     let credentials = Named::new(asking.credentials(), source);
@@ -290,5 +298,16 @@ mod tests {
         ] {
             assert_eq!(kind(&[machine]).as_deref(), Some(expected));
         }
+    }
+
+    #[test]
+    fn a_secret_key_without_an_access_key_is_preferred_to_the_managed_identity() {
+        let config = StorageConfig {
+            secret_key: "a2V5".to_owned(),
+            ..StorageConfig::default()
+        };
+        let machine: &[(&str, &str)] = &[("IDENTITY_ENDPOINT", "url")];
+        let (_, settings) = find_credentials(&config, &machine).unwrap();
+        assert_eq!(settings, [(Key::AccessKey, config.secret_key)]);
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
-use object_store::client::{CredentialProvider, HttpClient, HttpConnector, HttpRequest};
-use object_store::{ClientOptions, Error};
+use object_store::Error;
+use object_store::client::{CredentialProvider, HttpClient, HttpError, HttpRequest};
 use reqwest::Method;
 
 use crate::metrics::Metrics;
@@ -144,28 +144,24 @@ impl<T: Send + Sync> CredentialProvider for Named<T> {
         let is_busy = ["429", "500", "502", "503", "504"]
             .iter()
             .any(|status| reason.contains(&format!("responded with {status}")));
+        let first: &(dyn std::error::Error + 'static) = &error;
+        let mut causes = std::iter::successors(Some(first), |cause| cause.source());
+        // A timeout or a lost connection says nothing about the identity.
+        let is_transient = is_busy || causes.any(|cause| cause.is::<HttpError>());
         let source = format!("{} provided no credentials ({reason})", self.source).into();
-        Err(match is_busy || self.has_worked.load(Ordering::Relaxed) {
-            // The request is retried until its deadline.
-            true => Error::Generic {
-                store: "credentials",
-                source,
+        Err(
+            match is_transient || self.has_worked.load(Ordering::Relaxed) {
+                // The request is retried until its deadline.
+                true => Error::Generic {
+                    store: "credentials",
+                    source,
+                },
+                false => Error::Unauthenticated {
+                    path: String::new(),
+                    source,
+                },
             },
-            false => Error::Unauthenticated {
-                path: String::new(),
-                source,
-            },
-        })
-    }
-}
-
-/// Hands out one HTTP client again, because building another would load the CA store again.
-#[derive(Debug)]
-pub(super) struct Shared(pub(super) HttpClient);
-
-impl HttpConnector for Shared {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(self.0.clone())
+        )
     }
 }
 

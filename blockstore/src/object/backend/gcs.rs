@@ -58,7 +58,7 @@ enum Source {
 /// Sends nothing. `object_store` asks the metadata service whenever it has no other credentials,
 /// but that address may be anybody's on a machine outside Google's cloud.
 fn find_credentials(config: &StorageConfig, machine: &dyn Machine) -> Option<Source> {
-    if !config.access_key.is_empty() {
+    if !config.access_key.is_empty() || !config.secret_key.is_empty() {
         return Some(Source::Key(config.secret_key.clone()));
     }
     let of_gcloud = || {
@@ -156,14 +156,16 @@ pub(in crate::object) fn open(
     let invalid = |error| StoreError::Invalid(format!("bucket `{shown}`: {error}"));
     let http = http::settings(shown, place.endpoint.starts_with("https:"), options)?;
     let client = http.connector.connect(&http.client).map_err(invalid)?;
+    let for_tokens = match source {
+        Source::MetadataService => http.without_proxy().map_err(invalid)?,
+        Source::Key(_) | Source::File(_) => http::Shared(client.clone()),
+    };
     let builder = GoogleCloudStorageBuilder::new()
         .with_base_url(&place.endpoint)
         .with_bucket_name(&place.bucket)
         .with_client_options(http.client)
         .with_retry(http.retry);
-    let asking = builder
-        .clone()
-        .with_http_connector(cloud::Shared(client.clone()));
+    let asking = builder.clone().with_http_connector(for_tokens);
     // The errors of the JSON parser quote what it read, so they are replaced.
     let (name, key, asking) = match source {
         Source::Key(key) => {
@@ -325,5 +327,15 @@ mod tests {
         let error = open(&config, &StoreOptions::default()).err().unwrap();
         let text = error.to_string();
         assert!(text.contains("HMAC") && !text.contains("hidden"), "{text}");
+    }
+
+    #[test]
+    fn a_secret_key_without_an_access_key_is_preferred_to_the_metadata_service() {
+        let config = StorageConfig {
+            secret_key: "{}".to_owned(),
+            ..StorageConfig::default()
+        };
+        let machine: &[(&str, &str)] = &[("GCE_METADATA_HOST", "a"), ("GCE_METADATA_IP", "b")];
+        assert!(find_credentials(&config, &machine) == Some(Source::Key("{}".to_owned())));
     }
 }
