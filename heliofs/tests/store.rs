@@ -2,6 +2,7 @@
 
 mod block_stores;
 mod churn;
+mod cloud_credentials;
 mod clouds;
 mod codecs;
 mod conformance;

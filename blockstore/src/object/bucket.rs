@@ -242,6 +242,26 @@ impl Bucket {
         })
     }
 
+    /// Opens one of [`Bucket::shards`], which works even if another one is lost. Shard 0 stores the
+    /// epoch, and is the whole bucket of a volume without shards. Sends nothing.
+    ///
+    /// Errors: `Invalid`.
+    pub fn open_shard(
+        config: &StorageConfig,
+        index: usize,
+        volume_name: &str,
+        options: &StoreOptions,
+    ) -> Result<Self, StoreError> {
+        let shards = layout::shards(config)?;
+        let count = shards.len();
+        let missing = || StoreError::Invalid(format!("the volume has no shard {index}"));
+        let shard = shards.get(index).ok_or_else(missing)?;
+        Ok(Self {
+            position: (count > 1).then_some(ShardPosition { index, count }),
+            ..Self::open(shard, volume_name, options)?
+        })
+    }
+
     /// As [`Bucket::open`], of another region: counted apart from the volume's own.
     pub fn open_second(
         config: &StorageConfig,

@@ -134,6 +134,15 @@ impl Bucket {
         })
     }
 
+    /// [`Bucket::check_owner`] of the shard that stores the epoch. The epoch must keep protecting
+    /// the other shards while one of them is unreachable.
+    async fn check_epoch_owner(&self) -> Result<(), StoreError> {
+        match self.is_sharded() {
+            true => self.shards().swap_remove(0).check_owner().await,
+            false => self.check_owner().await,
+        }
+    }
+
     /// [`Bucket::owner`] of one shard.
     async fn own_owner(&self) -> Result<Option<String>, StoreError> {
         match self.get_about(MARKER_NAME, MARKER_BYTES).await {
@@ -152,7 +161,7 @@ impl Bucket {
     /// Tells whoever still believes in an earlier epoch that what it holds for dead may live in this one: see
     /// [`Bucket::check_epoch`]. A later one that is there stays.
     pub async fn raise_epoch(&self, epoch: u32) -> Result<(), StoreError> {
-        self.check_owner().await?;
+        self.check_epoch_owner().await?;
         match self.epoch().await? {
             earlier if earlier < epoch => self.write_epoch(epoch).await,
             _ => Ok(()),
@@ -172,7 +181,7 @@ impl Bucket {
     /// Errors: `Invalid` when a later epoch is written in another region, which may refer to what is dead here; those of
     /// [`Bucket::check_owner`].
     pub async fn check_epoch(&self, epoch: u32) -> Result<(), StoreError> {
-        self.check_owner().await?;
+        self.check_epoch_owner().await?;
         match self.epoch().await? {
             later if later > epoch && !Bug::IgnoredEpoch.is_planted() => {
                 Err(StoreError::Invalid(format!(
@@ -183,6 +192,11 @@ impl Bucket {
             }
             earlier if earlier < epoch => self.write_epoch(epoch).await,
             _ => Ok(()),
+        }?;
+        // The caller may go on to delete from any shard.
+        match self.is_sharded() {
+            true => self.check_owner().await,
+            false => Ok(()),
         }
     }
 

@@ -46,7 +46,8 @@ pub(crate) struct Options {
     /// to a new bucket or new credentials within seconds.
     #[arg(long)]
     bucket: Option<String>,
-    /// Switch to --bucket although the current bucket cannot be read. Nothing is copied.
+    /// Switch to --bucket although the current bucket cannot be read. Only shards that can be read
+    /// are copied.
     #[arg(long, requires = "bucket")]
     abandon_bucket: bool,
     /// The bucket's region, if its URL does not include one.

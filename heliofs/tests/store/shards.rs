@@ -2,8 +2,11 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
+use crate::support::cluster::run;
+use crate::support::mirror::{catch_up, mirror_of};
 use crate::support::{Cluster, Ran, noise, scratch, wait_for};
 
 fn format(cluster: &Cluster, bucket: &Path, flags: &[&str]) -> Ran {
@@ -141,4 +144,92 @@ fn a_sharded_volume_is_checked_collected_loaded_and_destroyed() {
     assert_eq!(segments(), [] as [PathBuf; 0]);
     other.run(&["destroy", &url, "--yes"]).success();
     assert_eq!(files(&root), [] as [PathBuf; 0]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lost_shard_is_created_again_or_left_behind_and_the_others_keep_their_data() {
+    let (cluster, scratch) = (Cluster::with_dirs(1, |_, _| None, &[]), scratch());
+    let (root, url) = (scratch.path(), cluster.volume_url("vol"));
+    let flags = ["--shards", "3", "--block-size", "64K"];
+    format(&cluster, &root.join("old/b%d"), &flags).success();
+    let (mount, data) = (cluster.mount("vol"), noise(2 << 20, 1));
+    fs::write(mount.join("file"), &data).unwrap();
+    mount.unmount();
+    run(Command::new("cp")
+        .current_dir(root)
+        .args(["-a", "old", "copy"]))
+    .success();
+    let [copy, new] = ["copy/b%d", "new/b%d"].map(|it| root.join(it).display().to_string());
+    let count = |shard: &str| files(&root.join(shard)).len();
+    let repair = ["fsck", &url, "--level", "data", "--repair"];
+    let restore = [&repair[..], &["--bucket2", &copy]].concat();
+
+    // Without any marker, nothing shows that the address is right.
+    fs::rename(root.join("old"), root.join("aside")).unwrap();
+    cluster.run(&repair).failure(1, "cannot be used");
+    fs::rename(root.join("aside"), root.join("old")).unwrap();
+
+    fs::remove_dir_all(root.join("old/b0")).unwrap();
+    let repaired = cluster.run(&repair);
+    assert_eq!(repaired.code, 4, "{repaired:?}");
+    cluster.mount("vol").unmount();
+    cluster.run(&restore).success();
+
+    // An interrupted move has left its markers in the new buckets.
+    for shard in ["b0/vol", "b1/vol", "b2/vol"] {
+        let [from, to] = ["old", "new"].map(|it| root.join(it).join(shard));
+        fs::create_dir_all(&to).unwrap();
+        fs::copy(from.join(".heliofs-volume"), to.join(".heliofs-volume")).unwrap();
+    }
+    fs::remove_dir_all(root.join("old/b1")).unwrap();
+    let config = ["config", &url, "--bucket", &new];
+    cluster.run(&config).failure(1, "one of the current shards");
+    cluster
+        .run(&[&config[..], &["--abandon-bucket"]].concat())
+        .success();
+    assert_eq!(
+        ["new/b0", "new/b1", "new/b2"].map(count),
+        [count("old/b0"), 1, count("old/b2")]
+    );
+
+    // The copy has lost a shard too, whose segments stay missing.
+    fs::remove_dir_all(root.join("copy/b0")).unwrap();
+    let (segment, aside) = (
+        files(&root.join("new/b0")).pop().unwrap(),
+        root.join("aside"),
+    );
+    fs::rename(&segment, &aside).unwrap();
+    let restored = cluster.run(&restore);
+    assert_eq!(restored.code, 4, "{restored:?}");
+    fs::rename(&aside, &segment).unwrap();
+    let mount = cluster.mount("vol");
+    assert!(fs::read(mount.join("file")).unwrap() == data);
+    mount.unmount();
+}
+
+#[test]
+fn a_promotion_reads_and_raises_the_epoch_although_another_shard_is_lost() {
+    let (source, scratch) = (Cluster::with_dirs(1, |_, _| None, &[]), scratch());
+    let root = scratch.path();
+    format(&source, &root.join("b%d"), &["--shards", "2"]).success();
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "vol");
+    drop(source);
+    fs::remove_dir_all(root.join("b1")).unwrap();
+    let (epoch, url) = (root.join("b0/vol/.heliofs-epoch"), mirror.volume_url("vol"));
+    fs::write(&epoch, r#"{"format":1,"epoch":5}"#).unwrap();
+    let promote = [
+        "mirror",
+        "promote",
+        &url,
+        "--force",
+        "--i-know-the-source-is-dead",
+    ];
+    mirror.run(&promote).failure(1, "in epoch 5");
+    mirror
+        .run(&[&promote[..], &["--even-if-superseded"]].concat())
+        .success();
+    let written: serde_json::Value = fs::read_to_string(&epoch).unwrap().parse().unwrap();
+    assert_eq!(written["epoch"], 6);
 }

@@ -117,7 +117,7 @@ pub fn lacks_directory(config: &StorageConfig) -> bool {
 ///
 /// Objects at the top of the prefix describe the volume and belong to the first shard. The others
 /// are hashed, because segment ids are handed out in ranges whose first ids are used most.
-pub(in crate::object) fn shard_of(name: &str, shards: usize) -> usize {
+pub fn shard_of(name: &str, shards: usize) -> usize {
     match shards > 1 && name.contains('/') {
         true => crc32fast::hash(name.as_bytes()) as usize % shards,
         false => 0,

@@ -209,4 +209,22 @@ mod tests {
         assert_eq!(sharded.list("").await.unwrap(), []);
         assert_eq!(sharded.delete_all().await.unwrap(), 1);
     }
+
+    #[tokio::test]
+    async fn a_lost_shard_stops_deletions_but_not_the_epoch() {
+        let config = StorageConfig {
+            storage: "memory+shards=2".to_owned(),
+            bucket: "epoch-%d".to_owned(),
+            uuid: "u".to_owned(),
+            ..StorageConfig::default()
+        };
+        let sharded = Bucket::open(&config, "vol", &StoreOptions::default()).unwrap();
+        sharded.claim_marker("u").await.unwrap();
+        open("memory", "epoch-1").delete_all().await.unwrap();
+        sharded.raise_epoch(1).await.unwrap();
+        assert_eq!(kind(sharded.check_epoch(2).await), Kind::NotFound);
+        assert_eq!(sharded.epoch().await.unwrap(), 2);
+        open("memory", "epoch-0").delete_all().await.unwrap();
+        assert_eq!(kind(sharded.raise_epoch(3).await), Kind::NotFound);
+    }
 }

@@ -16,6 +16,7 @@ mod promoted;
 
 use std::time::{Duration, Instant};
 
+use blockstore::object::backend::layout::Layout;
 use blockstore::{Bucket, StoreError, StoreOptions};
 use futures::future::join_all;
 use heliofs_proto::ids::Position;
@@ -206,6 +207,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let (fence, writable, buckets);
     if forced {
         fence = checks::forced(options, &here)?;
+        checks::opens_fence(&target.cluster, fence.as_ref()).await?;
         writable = credentials::choose(options, &here, None)?;
         // What is dead takes its time to be found so. Nothing is told before the source is.
         let (dead, reached) = tokio::join!(
@@ -227,7 +229,8 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         }));
     } else {
         let theirs = checks::planned(&source, &here).await?;
-        options.fence.or_known(theirs.fence.clone())?;
+        let store = options.fence.or_known(theirs.fence.clone())?;
+        checks::opens_fence(&target.cluster, store.as_ref()).await?;
         writable = credentials::choose(options, &here, Some(&theirs))?;
         buckets = reach_buckets(&writable).await;
         checks::own_bucket(options, &buckets)?;
@@ -369,8 +372,14 @@ async fn promoted_to(target: &Target, epoch: u32) -> Option<Position> {
     (volume.mirror.is_none() && first.epoch.0 >= epoch).then_some(first)
 }
 
-/// A bucket that holds objects of the volume, if it answers.
-type Reached = (String, Result<Bucket, StoreError>);
+/// A bucket that holds objects of the volume.
+struct Reached {
+    name: String,
+    /// All shards, if each has the volume's marker.
+    whole: Result<Bucket, StoreError>,
+    /// The shard that stores the epoch, if it has the volume's marker.
+    first_shard: Result<Bucket, StoreError>,
+}
 
 /// Opens the buckets that hold the volume's objects, all at once; one that is dead takes [`BUCKET_WITHIN`].
 async fn reach_buckets(volume: &v1::Volume) -> Vec<Reached> {
@@ -382,12 +391,29 @@ async fn reach_buckets(volume: &v1::Volume) -> Vec<Reached> {
     let options = &options;
     let each = volume.storage.iter().chain(&volume.second);
     let each = each.map(|storage| async move {
-        let reached = async {
-            let bucket = Bucket::open(storage, lookup::prefix(volume), options)?;
+        let prefix = lookup::prefix(volume);
+        let marked = |opened: Result<Bucket, StoreError>| async move {
+            let bucket = opened?;
             bucket.check_marker(&storage.uuid).await?;
-            Ok(bucket)
+            Ok::<_, StoreError>(bucket)
         };
-        (storage.bucket.clone(), reached.await)
+        let whole = marked(Bucket::open(storage, prefix, options));
+        let (whole, first_shard) = if Layout::of(&storage.storage).shards > 1 {
+            tokio::join!(
+                whole,
+                marked(Bucket::open_shard(storage, 0, prefix, options))
+            )
+        } else {
+            let whole = whole.await;
+            let only = whole.as_ref().map(|it| it.shards().swap_remove(0));
+            let only = only.map_err(Clone::clone);
+            (whole, only)
+        };
+        Reached {
+            name: storage.bucket.clone(),
+            whole,
+            first_shard,
+        }
     });
     join_all(each).await
 }
@@ -395,14 +421,14 @@ async fn reach_buckets(volume: &v1::Volume) -> Vec<Reached> {
 /// Tells the buckets that hold the volume's objects of the new epoch, so that nobody of the old one deletes what lives in the new
 /// one. Without it, only a source that is alive in spite of everything could; so a bucket that can't be told is no reason to stop.
 async fn tell(buckets: Vec<Reached>, epoch: u32) {
-    let each = buckets.into_iter().map(|(name, reached)| async move {
-        let told = match reached {
+    let each = buckets.into_iter().map(|reached| async move {
+        let told = match reached.first_shard {
             Ok(bucket) => bucket.raise_epoch(epoch).await,
             Err(error) => Err(error),
         };
         if let Err(error) = told {
             tracing::warn!(
-                bucket = name, %error,
+                bucket = reached.name, %error,
                 "cannot record the new epoch in the bucket; if the former source is still running, it may delete objects from it"
             );
         }

@@ -34,7 +34,8 @@ pub struct ConfigOptions {
     /// A new address of the bucket, or another bucket, to which the objects are copied. The region
     /// is reset unless `region` is set too.
     pub bucket: Option<String>,
-    /// Switches to `bucket` without copying if the current bucket cannot be read.
+    /// Switches to `bucket` without copying if the current bucket cannot be read. Shards that can
+    /// be read are still copied.
     pub abandon_bucket: bool,
     /// The bucket's region.
     pub region: Option<String>,
@@ -113,7 +114,12 @@ pub async fn configure(
         guard::not_a_drill(&volume)?;
     }
     if let Some(store) = &fence {
-        fencing::prepare(&target.cluster, &volume, store).await?;
+        // The same command may raise the feature version.
+        let raised = Volume {
+            settings: Some(settings),
+            ..volume.clone()
+        };
+        fencing::prepare(&target.cluster, &raised, store).await?;
     } else if options.fence.is_none() {
         fencing::written_here(&volume)?;
     }
@@ -150,6 +156,11 @@ pub async fn configure(
         WriteSettings::expect_supported_at(settings.core_level, &storage)?;
     }
     let reader = options.read_only_credentials.as_ref();
+    if let (None, Some(kept)) = (reader, &storage.read_only_credentials)
+        && options.credentials.is_some()
+    {
+        read_only_credentials::expect_not_writing(&storage, &kept.secret_key)?;
+    }
     let reader = reader.map(|reader| reader.resolve(&storage)).transpose()?;
     let affects_readers = reader.is_some() || options.bucket.is_some();
     storage.read_only_credentials = reader.or(storage.read_only_credentials);

@@ -205,16 +205,17 @@ async fn make(
     };
     heliofs_proto::input::check_storage(&storage, None).map_err(Error::usage)?;
     heliofs_proto::input::check_settings(&settings, None).map_err(Error::usage)?;
+    let fence = options.fence.resolve()?;
+    if let Some(fence) = &fence {
+        fencing::known_by_all(cluster, fence).await?;
+        settings.core_level = settings.core_level.max(fencing::feature_version(fence));
+    }
     let volume = VolumeCreate {
         name: name.to_owned(),
         block_store,
         storage: Some(storage),
         settings: Some(settings),
     };
-    let fence = options.fence.resolve()?;
-    if let Some(fence) = &fence {
-        fencing::known_by_all(cluster, fence).await?;
-    }
     let mut created = create_in(first, cluster, volume, options.force).await?;
     if options.meta_store.is_some() {
         deployment::placed(first).await?;

@@ -21,7 +21,7 @@ use meta_client::Session;
 use tokio::sync::Notify;
 
 use self::findings::Findings;
-use self::repair::{claim_emptied, second, settle_dirty};
+use self::repair::{Second, claim_emptied, lacks_shard, second, settle_dirty};
 use crate::progress::Progress;
 use crate::volume::paths::Place;
 use crate::volume::{Lazy, guard, lookup, segments};
@@ -135,7 +135,7 @@ pub struct Check<'a> {
     options: &'a FsckOptions,
     bucket: Bucket,
     /// Where whole objects may be had.
-    second: Option<Bucket>,
+    second: Option<Second>,
     storage: v1::StorageConfig,
     prefix: String,
     session: Session,
@@ -164,7 +164,7 @@ impl<'a> Check<'a> {
             Some(repair) => second(repair, &storage, prefix).await?,
             None => None,
         };
-        if second.is_some() {
+        if second.is_some() || is_repair && lacks_shard(&storage, prefix).await {
             claim_emptied(&storage, prefix, volume.position.unwrap_or_default().epoch).await?;
         }
         let bucket = segments::bucket(&storage, prefix).await?;
@@ -216,7 +216,7 @@ struct Run<'a> {
     progress: &'a dyn Progress,
     interrupt: &'a Interrupt,
     bucket: &'a Bucket,
-    second: Option<&'a Bucket>,
+    second: Option<&'a Second>,
     storage: &'a v1::StorageConfig,
     prefix: &'a str,
     session: &'a Session,

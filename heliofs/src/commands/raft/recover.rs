@@ -212,7 +212,8 @@ async fn expect_not_superseded(survivor: &Survivor) -> Outcome<Vec<String>> {
     let each = written.map(|volume| async move {
         let storage = volume.record.storage.clone().unwrap_or_default();
         let epoch = async {
-            let bucket = Bucket::open(&storage, lookup::prefix(&volume.record), &store_options())?;
+            let prefix = lookup::prefix(&volume.record);
+            let bucket = Bucket::open_shard(&storage, 0, prefix, &store_options())?;
             bucket.check_owner().await?;
             bucket.epoch().await
         };

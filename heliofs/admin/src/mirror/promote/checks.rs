@@ -11,6 +11,7 @@ use mirror_sync::fence;
 
 use super::handover::other_side;
 use super::{Options, Reached};
+use crate::volume::fencing;
 use crate::volume::guard::{self, Presence};
 
 /// A source that does not answer within this time counts as dead, if that is what was said.
@@ -100,6 +101,24 @@ pub(super) fn forced(options: &Options, here: &v1::Volume) -> Result<Option<v1::
     Ok(fence)
 }
 
+/// Fails if a node of the mirror could not open the fence store, and so would never accept writes.
+/// A node that is down must not delay a failover, so only those that respond count.
+pub(super) async fn opens_fence(mirror: &Cluster, store: Option<&v1::FenceStore>) -> Result<()> {
+    let needed = store.map_or(0, fencing::feature_version);
+    if needed == 0 {
+        return Ok(());
+    }
+    for (peer, status) in mirror.status_all().await {
+        if status.is_ok_and(|status| status.core_level_max < needed) {
+            return Err(Error::new(format!(
+                "the mirror's node {peer} runs a release without fence stores on Azure or GCS"
+            ))
+            .hint("nothing was changed; upgrade the mirror's nodes first"));
+        }
+    }
+    Ok(())
+}
+
 /// The first epoch that neither the mirror nor a reachable bucket has heard of. Two regions in one
 /// epoch would both delete.
 ///
@@ -120,7 +139,7 @@ pub(super) async fn free_epoch(
     let mut latest = status.successor_epoch;
     for bucket in buckets
         .iter()
-        .filter_map(|(_, reached)| reached.as_ref().ok())
+        .filter_map(|reached| reached.first_shard.as_ref().ok())
     {
         match bucket.epoch().await {
             Ok(epoch) => latest = latest.max(epoch),
@@ -160,10 +179,11 @@ async fn fenced_epoch(store: Option<&v1::FenceStore>, here: &v1::Volume) -> Resu
 /// Fails if the mirror's own bucket, the first of `buckets`, is known not to hold the volume.
 pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Result<()> {
     match buckets.first().filter(|_| !options.even_if_incomplete) {
-        Some((
+        Some(Reached {
             name,
-            Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. })),
-        )) => {
+            whole: Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. })),
+            ..
+        }) => {
             let why = format!("the bucket {name} no longer holds the volume: {error}");
             Err(Error::new(why).hint(
                 "nothing was changed; fill it again with `heliofs mirror bucket`, or use \
@@ -181,8 +201,11 @@ pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> 
         return Ok(());
     }
     let current = theirs.position.unwrap_or_default().epoch;
-    for (name, reached) in buckets {
-        let Ok(bucket) = reached else { continue };
+    for Reached {
+        name, first_shard, ..
+    } in buckets
+    {
+        let Ok(bucket) = first_shard else { continue };
         let epoch = bucket.epoch().await?;
         if epoch > current {
             let why = format!(

@@ -72,10 +72,10 @@ pub(super) async fn verify(here: &Volume, chosen: &Volume, buckets: &[Reached]) 
         .storage
         .as_ref()
         .is_some_and(|it| !it.access_key.is_empty());
-    let Some((name, reached)) = buckets.first().filter(|_| has_credentials) else {
+    let Some(Reached { name, whole, .. }) = buckets.first().filter(|_| has_credentials) else {
         return Ok(());
     };
-    let probed = match reached {
+    let probed = match whole {
         Ok(bucket) => bucket.check_writes().await,
         Err(error) => Err(error.clone()),
     };

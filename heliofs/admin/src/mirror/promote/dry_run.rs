@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::handover::{expect_close, expect_dead, expect_not_promoted};
 pub use super::impact::{Finding, Impact};
 use super::{
-    Incomplete, LOOK_WITHIN, Loss, Options, checks, credentials, incomplete, mirrors,
+    Incomplete, LOOK_WITHIN, Loss, Options, Reached, checks, credentials, incomplete, mirrors,
     reach_buckets, status_of,
 };
 
@@ -164,13 +164,14 @@ impl Report {
         };
         let fence = self.require(fence).flatten();
         if let Some(store) = &fence {
+            self.require(checks::opens_fence(&target.cluster, Some(store)).await);
             self.require(read_fence_marker(store, here).await);
         }
         let chosen = self.require(credentials::choose(options, here, theirs.as_ref()));
         let buckets = reach_buckets(chosen.as_ref().unwrap_or(here)).await;
         self.require(checks::own_bucket(options, &buckets));
-        for (name, reached) in &buckets {
-            if let Err(error) = reached {
+        for Reached { name, whole, .. } in &buckets {
+            if let Err(error) = whole {
                 self.impact
                     .add("bucket", name, format!("cannot be read from here: {error}"));
             }

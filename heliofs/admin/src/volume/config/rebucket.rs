@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use blockstore::object::create_bucket;
 use blockstore::object::marker::is_about_the_bucket;
 use blockstore::{Bucket, Kind, StoreError, StoreOptions};
+use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_proto::v1::{StorageConfig, Volume};
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
@@ -15,7 +16,7 @@ use object_store::PutPayload;
 
 use crate::progress::{Progress, Silent, Unit};
 use crate::volume::guard::{self, Authority};
-use crate::volume::lookup;
+use crate::volume::{lookup, segments};
 
 /// Objects under way at once.
 const PARALLEL: usize = 16;
@@ -25,9 +26,8 @@ const HEARD_WITHIN: Duration = LOOK_EVERY.saturating_mul(2);
 
 /// The bucket that a volume leaves, and the one that it comes to.
 pub(super) struct Move {
-    /// `None`: it can't be read.
-    old: Option<Bucket>,
-    new: Bucket,
+    /// Each old shard that is copied, and the new one that replaces it.
+    pairs: Vec<(Bucket, Bucket)>,
     storage: StorageConfig,
 }
 
@@ -49,15 +49,14 @@ impl Move {
             bucket.check_owner().await?;
             Ok::<_, StoreError>(bucket)
         };
-        let without_copy = |bucket| Self {
-            old: None,
-            new: bucket,
+        let mut moving = Self {
+            pairs: Vec::new(),
             storage: new.clone(),
         };
         let marked = open_marked(new).await;
         if volume.mirror.is_some() && volume.second.is_none() {
             // The objects are the source's, so only the address by which they are read may change.
-            return marked.map(without_copy).map_err(|error| {
+            return marked.map(|_| moving).map_err(|error| {
                 Error::new(format!(
                     "{} does not own its objects and cannot move them: {error}",
                     volume.name
@@ -65,17 +64,27 @@ impl Move {
                 .hint("give another address of the same bucket, or use `heliofs mirror bucket`")
             });
         }
-        let from = open_marked(&volume.storage.clone().unwrap_or_default()).await;
-        for bucket in from.iter().chain(&marked) {
+        let current = volume.storage.clone().unwrap_or_default();
+        let from = segments::marked_shards(&current, prefix, &options).await;
+        for bucket in from.iter().flatten().chain(&marked) {
             guard::ownership(authority, volume, bucket)
                 .await?
                 .required()?;
         }
+        let lost = from.iter().find_map(|shard| shard.as_ref().err());
+        let lost = lost.filter(|_| !abandon);
+        // The old address still works then, so the new markers may be those of an interrupted move.
+        if let Some(error) = lost.filter(|_| from.iter().any(Result::is_ok)) {
+            return Err(Error::new(format!(
+                "cannot copy from one of the current shards: {error}"
+            ))
+            .hint(
+                "nothing was changed; if that shard is lost, `heliofs fsck --repair` creates it \
+                     again, or --abandon-bucket copies only the other shards",
+            ));
+        }
         // With the marker in place, it is the same bucket at a new address, or a copy of it.
-        if let Err(error) = &from
-            && marked.is_err()
-            && !abandon
-        {
+        if let Some(error) = lost.filter(|_| marked.is_err()) {
             return Err(
                 Error::new(format!("cannot copy from the current bucket: {error}")).hint(
                     "nothing was changed; if it is lost, --abandon-bucket switches without copying",
@@ -83,8 +92,8 @@ impl Move {
             );
         }
         create_bucket(new, &options).await?;
-        let mut buckets = without_copy(Bucket::open(new, prefix, &options)?);
-        match buckets.new.claim_marker(&new.uuid).await {
+        let bucket = Bucket::open(new, prefix, &options)?;
+        match bucket.claim_marker(&new.uuid).await {
             Err(StoreError::AlreadyExists { .. }) => {
                 return Err(Error::new(format!(
                     "{} holds data of another volume `{prefix}`",
@@ -95,43 +104,51 @@ impl Move {
             }
             claimed => claimed?,
         }
-        let from = match from {
-            Ok(from) => from,
-            Err(error) => {
+        let is_sharded = from.len() > 1;
+        for (index, (from, to)) in from.into_iter().zip(bucket.shards()).enumerate() {
+            match from {
+                Ok(from) if to.is_same_as(&from, &new.uuid).await? => {}
+                Ok(from) => {
+                    to.raise_epoch(from.epoch().await?).await?;
+                    copy(&from, &to, progress).await?;
+                    moving.pairs.push((from, to));
+                }
+                Err(error) if is_sharded => progress.note(&format!(
+                    "note: shard {index} is not copied, because it can't be read: {error}"
+                )),
                 // Gone, perhaps: what was copied before is all that there is.
-                progress.note(&format!(
+                Err(error) => progress.note(&format!(
                     "note: nothing is copied, because the previous bucket can't be read: {error}"
-                ));
-                return Ok(buckets);
+                )),
             }
-        };
-        if buckets.new.is_same_as(&from, &new.uuid).await? {
-            return Ok(buckets);
         }
-        buckets.new.raise_epoch(from.epoch().await?).await?;
-        copy(&from, &buckets.new, progress).await?;
-        buckets.old = Some(from);
-        Ok(buckets)
+        Ok(moving)
     }
 
     /// Copies what comes into the old bucket until all mounts use the new one; those that can't reach it store nothing until they can.
     ///
     /// Errors: the buckets'. What mounts have stored meanwhile may lie in the old one alone.
     pub(super) async fn finish(&self) -> Result<()> {
-        let Some(old) = &self.old else {
+        if self.pairs.is_empty() {
             return Ok(());
-        };
+        }
         // The copy may have taken hours.
-        old.check_owner().await?;
-        match old.leave(&self.storage.uuid, &self.storage.bucket).await {
-            // Where nobody may write, nothing more is stored.
-            Err(StoreError::Denied { .. }) => {}
-            left => left?,
+        for (old, _) in &self.pairs {
+            old.check_owner().await?;
+        }
+        for (old, _) in &self.pairs {
+            match old.leave(&self.storage.uuid, &self.storage.bucket).await {
+                // Where nobody may write, nothing more is stored.
+                Err(StoreError::Denied { .. }) => {}
+                left => left?,
+            }
         }
         let until = Instant::now() + HEARD_WITHIN;
         while Instant::now() < until {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            copy(old, &self.new, &Silent).await?;
+            let pairs = self.pairs.iter();
+            let copies: Vec<_> = pairs.map(|(old, new)| copy(old, new, &Silent)).collect();
+            try_join_all(copies).await?;
         }
         Ok(())
     }

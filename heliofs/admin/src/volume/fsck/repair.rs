@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blockstore::cache::slots;
-use blockstore::object::backend::layout::{Layout, PLACEHOLDER};
-use blockstore::{Bucket, DiskCacheOptions, Kind, SegmentStore, StoreOptions};
+use blockstore::object::backend::layout::{Layout, PLACEHOLDER, shard_of};
+use blockstore::{Bucket, DiskCacheOptions, Kind, SegmentStore, StoreError, StoreOptions};
+use futures::future::join_all;
 use heliofs_cache::dirty;
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{self, SegmentState};
@@ -21,14 +22,17 @@ use super::{Repair, Run};
 use crate::progress::Unit;
 use crate::volume::segments;
 use crate::volume::shared::access::key_for;
-use crate::volume::storage::{StorageKind, is_pattern};
+use crate::volume::storage::{StorageKind, is_pattern, store_options};
+
+/// The shards of the bucket that a repair copies from. One that cannot be read is `None`.
+pub(super) struct Second(Vec<Option<Bucket>>);
 
 /// The other bucket, if one is named.
 pub(super) async fn second(
     options: &Repair,
     storage: &v1::StorageConfig,
     prefix: &str,
-) -> Result<Option<Bucket>> {
+) -> Result<Option<Second>> {
     let Some(bucket) = &options.second_bucket else {
         return Ok(None);
     };
@@ -46,7 +50,7 @@ pub(super) async fn second(
         memory_cache_bytes: 0,
         ..StoreOptions::default()
     };
-    let open = |shards, bucket: &str| {
+    let open = |shards, index, bucket: &str| {
         let storage = v1::StorageConfig {
             storage: Layout::new(kind.name(), shards)?.name(),
             bucket: bucket.to_owned(),
@@ -54,16 +58,53 @@ pub(super) async fn second(
             secret_key: secret_key.clone(),
             ..v1::StorageConfig::default()
         };
-        Bucket::open(&storage, prefix, &options)
+        Bucket::open_shard(&storage, index, prefix, &options)
     };
-    let mut shards = 1;
-    if is_pattern(bucket) {
-        // A replica has its own number of shards. A copy without markers has the volume's.
-        let first = open(1, &bucket.replace(PLACEHOLDER, "0"))?;
-        let marked = first.marked_shards().await?;
-        shards = marked.unwrap_or(Layout::of(&storage.storage).shards);
+    if !is_pattern(bucket) {
+        return Ok(Some(Second(vec![Some(open(1, 0, bucket)?)])));
     }
-    Ok(Some(open(shards, bucket)?))
+    // A replica has its own number of shards, which is at least two. A copy without markers has the
+    // volume's.
+    let mut count = Layout::of(&storage.storage).shards;
+    for index in ["0", "1"] {
+        if let Ok(shard) = open(1, 0, &bucket.replace(PLACEHOLDER, index))
+            && let Ok(Some(marked)) = shard.marked_shards().await
+        {
+            count = marked;
+            break;
+        }
+    }
+    let opened = (0..count as usize).map(|index| open(count, index, bucket));
+    let each = opened.map(|shard| async move {
+        let shard = shard?;
+        shard.marked_shards().await?;
+        Ok::<_, StoreError>(shard)
+    });
+    let each: Vec<_> = each.collect();
+    let shards = join_all(each).await;
+    let is_usable = shards.iter().any(Result::is_ok);
+    let mut readable = Vec::new();
+    for (index, shard) in shards.into_iter().enumerate() {
+        match &shard {
+            Ok(_) => {}
+            Err(error) if is_usable => {
+                tracing::warn!(index, %error, "skipping a shard of the other bucket");
+            }
+            Err(error) => return Err(error.clone().into()),
+        }
+        readable.push(shard.ok());
+    }
+    Ok(Some(Second(readable)))
+}
+
+/// Whether some shards have the volume's marker and others do not. The former prove that the
+/// address is right.
+pub(super) async fn lacks_shard(storage: &v1::StorageConfig, prefix: &str) -> bool {
+    if Layout::of(&storage.storage).shards == 1 {
+        return false;
+    }
+    let shards = segments::marked_shards(storage, prefix, &store_options()).await;
+    shards.iter().any(Result::is_ok) && shards.iter().any(Result::is_err)
 }
 
 /// A bucket that was emptied has lost its marker, too. Nothing of another volume is in it then.
@@ -82,7 +123,9 @@ pub(super) async fn claim_emptied(
     match bucket.check_marker(&storage.uuid).await {
         Err(error) if error.kind() == Kind::NotFound && bucket.epoch().await? <= epoch => {
             tracing::warn!("the bucket has no marker, so it is created again");
-            Ok(bucket.claim_marker(&storage.uuid).await?)
+            bucket.claim_marker(&storage.uuid).await?;
+            // The epoch may have been lost with the marker.
+            Ok(bucket.raise_epoch(epoch).await?)
         }
         // What is wrong with it is told by who opens it.
         _ => Ok(()),
@@ -109,7 +152,7 @@ pub(super) async fn settle_dirty(region: &Region, bucket: &Bucket, all: bool) ->
 
 impl Run<'_> {
     /// Puts whole objects back that the other bucket has.
-    pub(super) async fn fetch(&self, second: &Bucket, findings: &mut Findings) -> Result<()> {
+    pub(super) async fn fetch(&self, second: &Second, findings: &mut Findings) -> Result<()> {
         let ids: Vec<u64> = findings.damages.iter().map(|damage| damage.id).collect();
         if ids.is_empty() {
             return Ok(());
@@ -129,7 +172,10 @@ impl Run<'_> {
                 continue;
             };
             let name = SegmentId(segment.id).object_name();
-            let object = match second.get_about(&name, segment.length).await {
+            let Some(shard) = &second.0[shard_of(&name, second.0.len())] else {
+                continue;
+            };
+            let object = match shard.get_about(&name, segment.length).await {
                 Ok(object) => object,
                 Err(error) if error.kind() == Kind::NotFound => continue,
                 Err(error) => return Err(error.into()),

@@ -139,12 +139,32 @@ pub(crate) fn written_here(volume: &Volume) -> Result<()> {
     }
 }
 
-/// Refuses unless every node of the cluster says that it knows fence stores: another one would lead and write without looking.
-pub(crate) async fn known_by_all(cluster: &Cluster, fence: &FenceStore) -> Result<()> {
-    let version = match fence.store.as_ref().and_then(StorageKind::of) {
+/// The feature version of the first release that can open this fence store.
+pub(crate) fn feature_version(fence: &FenceStore) -> u32 {
+    match fence.store.as_ref().and_then(StorageKind::of) {
         Some(StorageKind::Azure | StorageKind::Gcs) => CORE_LEVEL_FAST_PATHS,
         _ => 0,
-    };
+    }
+}
+
+/// Fails if a mirror of `volume` may be unable to open the fence store. Such a mirror could not
+/// write after its promotion. The volume's feature version rises only when all mirrors support it.
+fn known_by_mirrors(volume: &Volume, fence: &FenceStore) -> Result<()> {
+    let found = volume.settings.unwrap_or_default().core_level;
+    let needed = feature_version(fence);
+    if found >= needed {
+        return Ok(());
+    }
+    Err(Error::new(format!(
+        "a fence store on Azure or GCS needs feature version {needed}, but {} has {found}",
+        volume.name
+    ))
+    .hint("upgrade all metadata nodes and mirrors first, or use a fence store on S3"))
+}
+
+/// Refuses unless every node of the cluster says that it knows fence stores: another one would lead and write without looking.
+pub(crate) async fn known_by_all(cluster: &Cluster, fence: &FenceStore) -> Result<()> {
+    let version = feature_version(fence);
     let mut unknowing = Vec::new();
     for (peer, status) in cluster.status_all().await {
         match status {
@@ -167,6 +187,7 @@ pub(crate) async fn known_by_all(cluster: &Cluster, fence: &FenceStore) -> Resul
 pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceStore) -> Result<()> {
     written_here(volume)?;
     known_by_all(cluster, store).await?;
+    known_by_mirrors(volume, store)?;
     let bucket = store.store.clone().unwrap_or_default();
     let options = StoreOptions {
         deadline: Duration::from_secs(10),
@@ -251,4 +272,37 @@ pub(crate) fn url_of(status: &heliofs_proto::v1::StatusResponse) -> String {
         .map(|node| node.address.as_str())
         .collect();
     format!("helio://{}", addresses.join(","))
+}
+
+#[cfg(test)]
+mod tests {
+    use heliofs_proto::v1::VolumeSettings;
+
+    use super::*;
+
+    #[test]
+    fn a_fence_store_on_azure_or_gcs_waits_until_all_mirrors_can_open_it() {
+        let is_accepted = |storage: &str, core_level| {
+            let volume = Volume {
+                settings: Some(VolumeSettings {
+                    core_level,
+                    ..VolumeSettings::default()
+                }),
+                ..Volume::default()
+            };
+            let fence = FenceStore {
+                store: Some(StorageConfig {
+                    storage: storage.to_owned(),
+                    ..StorageConfig::default()
+                }),
+                ..FenceStore::default()
+            };
+            known_by_mirrors(&volume, &fence).is_ok()
+        };
+        assert!(is_accepted("s3", 1));
+        for storage in ["azure", "gcs"] {
+            assert!(!is_accepted(storage, CORE_LEVEL_FAST_PATHS - 1));
+            assert!(is_accepted(storage, CORE_LEVEL_FAST_PATHS));
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Gives a volume separate bucket credentials for read-only tokens and mirrors.
 
 use blockstore::Bucket;
+use blockstore::object::backend::{is_sas_token, service_account};
 use heliofs_proto::v1::{BucketCredentials, StorageConfig, UpdateVolumeRequest, Volume};
 use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
@@ -50,11 +51,43 @@ impl ReadOnlyCredentials {
                 "read-only credentials need an access key and a secret key",
             ));
         }
+        expect_not_writing(storage, &secret_key)?;
         Ok(BucketCredentials {
             access_key: access_key.clone(),
             secret_key,
         })
     }
+}
+
+/// Fails if a reader's secret key is known to allow writes to `storage`. On Azure and GCS the access
+/// key is only a label, so a different one proves nothing.
+pub(crate) fn expect_not_writing(storage: &StorageConfig, secret: &str) -> Result<()> {
+    let writer = Some(storage.secret_key.as_str()).filter(|_| !storage.write_withheld);
+    let why = match StorageKind::of(storage) {
+        Some(StorageKind::Azure | StorageKind::Gcs) if writer == Some(secret) => {
+            "the read-only secret key must differ from the one that writes"
+        }
+        Some(StorageKind::Azure) if !is_sas_token(secret) || permits_writes(secret) => {
+            "the read-only secret key must be a SAS token that only reads and lists (sp=rl)"
+        }
+        Some(StorageKind::Gcs)
+            if writer
+                .and_then(service_account)
+                .is_some_and(|account| Some(account) == service_account(secret)) =>
+        {
+            "the read-only key must belong to another service account than the one that writes"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::usage(why))
+}
+
+/// Whether a SAS token lists a permission to add, create, write or delete. A token that refers to a
+/// stored access policy may list none.
+fn permits_writes(token: &str) -> bool {
+    let mut parameters = token.split(['?', '&']);
+    let permissions = parameters.find_map(|it| it.strip_prefix("sp="));
+    permissions.is_some_and(|it| it.contains(['a', 'c', 'w', 'd', 'x', 'y']))
 }
 
 fn has_reader(storage: &StorageConfig) -> bool {
@@ -111,4 +144,35 @@ pub(crate) async fn add(
     added.await.map_err(|failure| {
         failure.hint("the volume exists without read-only credentials: add them with `heliofs config --read-only-access-key`")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_that_writes_is_not_given_to_readers_under_another_label() {
+        let key = |account: &str, id: u32| {
+            format!(r#"{{"client_email":"{account}","private_key":"{id}"}}"#)
+        };
+        let (writer, same, other) = (key("writer", 1), key("writer", 2), key("reader", 3));
+        for (storage, writes, reads, is_accepted) in [
+            ("azure", "a2V5", "a2V5", false),
+            ("azure+shards=2", "a2V5", "b3RoZXI=", false),
+            ("azure", "", "a2V5", false),
+            ("azure", "si=policy&sig=1", "si=policy&sig=1", false),
+            ("azure", "a2V5", "?sp=rwl&sig=1", false),
+            ("azure", "a2V5", "sp=rl&spr=https&sig=wd", true),
+            ("gcs", writer.as_str(), same.as_str(), false),
+            ("gcs", writer.as_str(), other.as_str(), true),
+        ] {
+            let storage = StorageConfig {
+                storage: storage.to_owned(),
+                secret_key: writes.to_owned(),
+                ..StorageConfig::default()
+            };
+            let outcome = expect_not_writing(&storage, reads);
+            assert_eq!(outcome.is_ok(), is_accepted, "{reads}: {outcome:?}");
+        }
+    }
 }

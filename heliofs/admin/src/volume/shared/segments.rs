@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use blockstore::object::backend::layout::Layout;
 use blockstore::{Bucket, StoreError, StoreOptions};
 use heliofs_proto::ids::SegmentId;
 use heliofs_proto::v1::{self, SegmentState, maintain::Ask, maintained::Answer};
@@ -27,6 +28,21 @@ pub async fn bucket(storage: &v1::StorageConfig, volume: &str) -> Result<Bucket>
     let bucket = Bucket::open(storage, volume, &options)?;
     check_marker(&bucket, storage).await?;
     Ok(bucket)
+}
+
+/// Each shard by itself, or why it cannot be opened or does not have the volume's marker.
+pub(crate) async fn marked_shards(
+    storage: &v1::StorageConfig,
+    volume: &str,
+    options: &StoreOptions,
+) -> Vec<Result<Bucket, StoreError>> {
+    let count = Layout::of(&storage.storage).shards as usize;
+    let each = (0..count).map(|index| async move {
+        let shard = Bucket::open_shard(storage, index, volume, options)?;
+        shard.check_owner().await?;
+        Ok(shard)
+    });
+    futures::future::join_all(each).await
 }
 
 /// Whether the bucket is still this volume's.
