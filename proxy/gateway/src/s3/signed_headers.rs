@@ -1,4 +1,4 @@
-//! Rejects `x-amz-*` headers that the request's signature does not cover.
+//! Rejects headers that the request's signature must cover but does not.
 //!
 //! s3s verifies the headers that a signature lists, but acts on all of them. Without this check,
 //! the holder of a presigned upload URL could add `x-amz-copy-source` and copy any object.
@@ -47,15 +47,16 @@ pub(super) fn check(
     headers: &HeaderMap,
 ) -> S3Result<()> {
     let signed = list(operation, query, headers).unwrap_or_default();
+    let is_listed = |name: &str| signed.split(';').any(|listed| listed == name);
     for (name, value) in headers {
         let name = name.as_str();
-        if !name.starts_with("x-amz-") || EXEMPT.contains(&name) {
-            continue;
-        }
+        let must_be_signed = is_listed(name)
+            || name.starts_with("x-amz-") && !EXEMPT.contains(&name)
+            // It can turn a signed range into the whole object.
+            || name == "if-range" && is_listed("range");
         // s3s leaves a header out of the signature if the list spells its name in another case, or
-        // if its value is not UTF-8.
-        let is_listed = signed.split(';').any(|listed| listed == name);
-        if !is_listed || std::str::from_utf8(value.as_bytes()).is_err() {
+        // if its value is not UTF-8. Such a value could be sent in front of the signed one.
+        if must_be_signed && !(is_listed(name) && std::str::from_utf8(value.as_bytes()).is_ok()) {
             return Err(s3_error!(
                 AccessDenied,
                 "There were headers present in the request which were not signed: {name}"
@@ -63,4 +64,35 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn the_holder_of_a_link_cannot_replace_or_cancel_a_signed_header() {
+        let passes = |signed: &str, sent: &[(&'static str, &[u8])]| {
+            let query = [("X-Amz-Signature", "0"), ("X-Amz-SignedHeaders", signed)];
+            let query = query.map(|(name, value)| (name.to_owned(), value.to_owned()));
+            let mut headers = HeaderMap::new();
+            for (name, value) in sent {
+                headers.append(*name, HeaderValue::from_bytes(value).unwrap());
+            }
+            check("GetObject", &query, &headers).is_ok()
+        };
+        let types: [(_, &[u8]); 2] = [
+            ("content-type", b"text/html;x=\xff"),
+            ("content-type", b"image/png"),
+        ];
+        assert!(!passes("content-type;host", &types));
+        assert!(passes("content-type;host", &types[1..]));
+        assert!(passes("host", &types[..1]));
+        let resumed: [(_, &[u8]); 2] = [("range", b"bytes=0-1"), ("if-range", b"x")];
+        assert!(!passes("host;range", &resumed));
+        assert!(passes("host;if-range;range", &resumed));
+        assert!(passes("host", &resumed));
+    }
 }
