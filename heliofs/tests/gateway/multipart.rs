@@ -58,6 +58,20 @@ fn an_upload_and_its_replacements_need_space_for_one_object() {
 }
 
 #[test]
+fn the_parts_in_a_deleted_bucket_do_not_go_to_the_trash() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, &["--capacity", "1M", "--trash-days", "1"]);
+    let gateway = Gateway::of(&cluster, VOLUME, &[]);
+    let (store, key) = (gateway.bucket("bucket"), "object".into());
+    for seed in 0..2 {
+        expect(gateway.ask("PUT", "bucket", &[]), 200, &[]);
+        let id = wait(store.create_multipart(&key)).unwrap();
+        wait(store.put_part(&key, &id, 0, noise(700_000, seed).into())).unwrap();
+        expect(gateway.ask("DELETE", "bucket", &[]), 204, &[]);
+    }
+}
+
+#[test]
 fn an_object_tells_its_parts_and_the_type_of_its_checksum() {
     let (_cluster, gateway) = gateway_alone(&[]);
     let composite = "<ChecksumType>COMPOSITE<";

@@ -295,7 +295,7 @@ impl Objects {
             ));
         };
         self.remove_directories(top).await?;
-        self.remove_uploads(top).await?;
+        self.remove_uploads(bucket, top).await?;
         let above = self
             .session()
             .find(Ino::ROOT, path.join(&b'/').into(), 0)

@@ -67,8 +67,8 @@ pub(crate) struct Charges {
 }
 
 /// How many times a limit usage may reach while parts are joined. Twice would do for one completion,
-/// but clients also send several at once. Without any bound, a client could evade its quota by
-/// joining one part over and over.
+/// but clients also send several at once. This bounds a client that joins without ever completing,
+/// and `upload::release` lets no more than the size of the parts become an object.
 const JOIN_LIMIT_FACTOR: u64 = 4;
 
 impl Charges {

@@ -13,7 +13,7 @@ use heliofs_proto::v1;
 
 use super::reserve::{self, Resource};
 use super::segments::Balance;
-use super::{extents, privileges};
+use super::{extents, privileges, upload};
 use crate::limits::{CORE_LEVEL_CONDITIONS, CORE_LEVEL_MOUNTS};
 use crate::records::{ExtentData, ExtentRecord, InodeRecord, SegmentBlockRecord, SegmentRecord};
 use crate::txn::{OpError, OpResult, Txn};
@@ -178,6 +178,7 @@ fn check<V: View>(
     let inode = txn.inode(Ino(file.ino))?;
     extents::regular(&inode)?;
     txn.changeable(&inode)?;
+    upload::protect(txn, Ino(file.ino), &inode)?;
     if file.size_min > FILE_BYTES_MAX {
         return Err(FsError::FileTooLarge.into());
     }

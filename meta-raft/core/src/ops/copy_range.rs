@@ -27,6 +27,7 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
     extents::regular(&source)?;
     extents::regular(&inode)?;
     txn.changeable(&inode)?;
+    txn.charges.is_join = upload::is_join(txn, &source, (ino, &inode))?;
 
     let length = op.length.min(source.size.saturating_sub(op.source_offset));
     let target_end = op.target_offset.checked_add(length);
@@ -66,7 +67,6 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
                 extents::write(txn, ino, &mut inode, offset, &shared, &mut balance)?;
             }
         }
-        txn.charges.is_join = upload::is_join(txn, &source, (ino, &inode))?;
         balance.settle(txn)?;
         if copies_inline {
             inline::limit_copy(txn, ino)?;

@@ -6,7 +6,7 @@ use heliofs_proto::limits::FILE_BYTES_MAX;
 use heliofs_proto::v1;
 
 use super::segments::Balance;
-use super::{extents, privileges};
+use super::{extents, privileges, upload};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -22,6 +22,7 @@ pub(crate) fn fallocate<V: View>(txn: &mut Txn<V>, op: &v1::Fallocate) -> OpResu
     let mut inode = txn.inode(ino)?;
     extents::regular(&inode)?;
     txn.changeable(&inode)?;
+    upload::protect(txn, ino, &inode)?;
     if op.punch_hole && op.zero_range {
         return Err(FsError::NotSupported.into());
     }

@@ -4,7 +4,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, AttrFlag};
 
-use super::{dir, quota, trash};
+use super::{dir, quota, trash, upload};
 use crate::keys;
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
@@ -24,6 +24,7 @@ pub(crate) fn link<V: View>(txn: &mut Txn<V>, op: &v1::Link) -> OpResult {
         return Err(FsError::NotPermitted.into());
     }
     txn.changeable(&inode)?;
+    upload::protect(txn, ino, &inode)?;
     let is_first = inode.nlink == 0;
     if is_first {
         if !inode.has(AttrFlag::Linkable) {

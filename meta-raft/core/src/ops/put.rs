@@ -96,6 +96,7 @@ pub(crate) fn put<V: View>(txn: &mut Txn<V>, op: &v1::Put) -> OpResult {
         {
             expect(op.source, Some(&(ino, inode.clone())))?;
             txn.changeable(&inode)?;
+            upload::protect(txn, ino, &inode)?;
             (inode.mtime, inode.ctime) = (txn.time, txn.time);
             txn.put_inode(ino, &inode)?;
             ino
@@ -286,6 +287,7 @@ fn adopt<V: View>(txn: &mut Txn<V>, op: &v1::Put, parent: Ino) -> OpResult<Ino> 
         return Err(FsError::Invalid.into());
     }
     txn.changeable(&inode)?;
+    upload::release(txn, (Ino(op.from_parent), parent), ino, &mut inode)?;
     (inode.enclosure, inode.mode) = (dir.enclosure, mode & 0o7777);
     xattr::erase(txn, ino, &mut inode, posix_acl::ACCESS)?;
     create::inherit_acl(txn, (parent, &dir), ino, &mut inode, umask)?;
@@ -346,6 +348,9 @@ fn share<V: View>(txn: &mut Txn<V>, source: v1::Expected, target: Ino) -> OpResu
 }
 
 /// Removes what is named last in the last of `parents`, and then those of them that nothing needs.
+///
+/// A gateway asks for emptied directories to be kept and hidden with [`object::KEPT`] as the ETag.
+/// Earlier ones do not, and could not remove a bucket with a directory that no listing shows.
 fn remove<V: View>(
     txn: &mut Txn<V>,
     op: &v1::Put,
@@ -366,7 +371,7 @@ fn remove<V: View>(
         };
         unlink::unlink(txn, &unlink)
     };
-    let keeps_settings = txn.core_level >= CORE_LEVEL_FAST_PATHS;
+    let keeps_settings = txn.core_level >= CORE_LEVEL_FAST_PATHS && op.etag == object::KEPT;
     let mut reply = None;
     for (index, (parent, name)) in parents.iter().zip(&op.path).enumerate().rev() {
         let is_last = index + 1 == op.path.len();

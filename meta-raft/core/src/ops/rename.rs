@@ -5,7 +5,7 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
 
-use super::{dir, quota, trash};
+use super::{dir, quota, trash, upload};
 use crate::change::Corruption;
 use crate::keys;
 use crate::records::{InodeRecord, NameRecord};
@@ -95,6 +95,7 @@ fn replace<V: View>(
     let (old, new) = (parents.old, parents.new);
     let mut moved = txn.named_inode(source.ino)?;
     txn.changeable(&moved)?;
+    upload::protect(txn, source.ino, &moved)?;
     if moved.is_directory() && new != old {
         refuse_below_itself(txn, (source.ino, &moved), new)?;
     }
@@ -167,6 +168,8 @@ fn exchange<V: View>(
     let mut second = txn.named_inode(target.ino)?;
     txn.changeable(&first)?;
     txn.changeable(&second)?;
+    upload::protect(txn, source.ino, &first)?;
+    upload::protect(txn, target.ino, &second)?;
     if first.is_directory() && new != old {
         refuse_below_itself(txn, (source.ino, &first), new)?;
     }

@@ -8,9 +8,10 @@ use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, AttrFlag};
 
-use super::object;
+use super::{object, xattr};
+use crate::keys::{self, Tag};
 use crate::limits::CORE_LEVEL_FAST_PATHS;
-use crate::records::InodeRecord;
+use crate::records::{InodeRecord, NameRecord, Record};
 use crate::txn::{OpResult, Txn};
 use crate::view::View;
 
@@ -30,6 +31,9 @@ pub(crate) const COMPLETED: &[u8] = b"completed";
 
 /// The object record of the file that is to become the object. It is too short to hold an ETag.
 const WHOLE: &[u8] = b"whole";
+
+/// The entries of an upload that its completion looks at: twice the most parts that S3 allows.
+const ENTRIES_MAX: usize = 20_000;
 
 /// Whether the new directory of a `Put` is an upload.
 pub(super) fn begins<V: View>(txn: &Txn<V>, op: &v1::Put) -> bool {
@@ -64,7 +68,8 @@ pub(super) fn is_open<V: View>(txn: &Txn<V>, ino: Ino) -> OpResult<bool> {
 /// Whether the new file `name` of an upload is the empty one that is to become the object.
 pub(super) fn makes_whole(op: &v1::Put, name: &[u8]) -> bool {
     let is_empty = op.from_parent == 0 && op.source.is_none() && op.extents.is_empty();
-    is_empty && name.starts_with(WHOLE_PREFIX)
+    // An ETag would take the place of the mark.
+    is_empty && op.etag.is_empty() && name.starts_with(WHOLE_PREFIX)
 }
 
 /// Marks that file.
@@ -73,22 +78,68 @@ pub(super) fn note_whole<V: View>(txn: &mut Txn<V>, ino: Ino) -> OpResult<()> {
     object::write(txn, ino, &mut inode, Bytes::from_static(WHOLE))
 }
 
-/// Whether a copy joins a part to the whole. It may exceed the limits, which the part has passed.
+fn is_whole<V: View>(txn: &Txn<V>, ino: Ino, inode: &InodeRecord) -> OpResult<bool> {
+    Ok(txn.core_level >= CORE_LEVEL_FAST_PATHS
+        && inode.has(AttrFlag::Xattr)
+        && object::read(txn, ino)?.is_some_and(|record| record == WHOLE))
+}
+
+/// Refuses (`NOT_PERMITTED`) to write, rename or link a whole. It may exceed the limits, so it must
+/// neither take other data than that of its parts nor leave except through [`release`].
+pub(super) fn protect<V: View>(txn: &Txn<V>, ino: Ino, inode: &InodeRecord) -> OpResult<()> {
+    match is_whole(txn, ino, inode)? {
+        true => Err(FsError::NotPermitted.into()),
+        false => Ok(()),
+    }
+}
+
+/// Whether a copy joins a part to a whole. It may exceed the limits, which the part has passed, but
+/// still counts as used.
 ///
-/// The copy still counts as used, so it frees no space for other data, and [`complete`] lets only
-/// one file leave the upload.
+/// Refused: `NOT_PERMITTED` for another copy into a whole; `STALE` if the upload has ended.
 pub(super) fn is_join<V: View>(
     txn: &Txn<V>,
     source: &InodeRecord,
     (ino, target): (Ino, &InodeRecord),
 ) -> OpResult<bool> {
-    let is_candidate = txn.core_level >= CORE_LEVEL_FAST_PATHS
-        && target.has(AttrFlag::Xattr)
-        && source.parent == target.parent;
-    if !is_candidate || object::read(txn, ino)?.is_none_or(|record| record != WHOLE) {
+    if !is_whole(txn, ino, target)? {
         return Ok(false);
     }
-    is_open(txn, target.parent)
+    match source.parent == target.parent && is_open(txn, target.parent)? {
+        true => Ok(true),
+        false => Err(FsError::NotPermitted.into()),
+    }
+}
+
+/// Makes an ordinary file of a whole that a `Put` moves between these directories. [`complete`]
+/// lets that happen once for each upload.
+///
+/// Refused: `NOT_PERMITTED` if that is no completion; `STALE` if it is larger than the parts.
+pub(super) fn release<V: View>(
+    txn: &mut Txn<V>,
+    (upload, to): (Ino, Ino),
+    ino: Ino,
+    inode: &mut InodeRecord,
+) -> OpResult<()> {
+    if !is_whole(txn, ino, inode)? {
+        return Ok(());
+    }
+    if upload == to || !is_upload(txn, upload, &txn.inode(upload)?)? {
+        return Err(FsError::NotPermitted.into());
+    }
+    let (from, end) = keys::number_range(txn.volume, Tag::Name, upload.0);
+    let mut parts = 0u64;
+    for (key, value) in txn.scan(&from, &end, ENTRIES_MAX)? {
+        if !keys::name_of(&key).starts_with(WHOLE_PREFIX) {
+            let part = txn.named_inode(NameRecord::decode(&key, &value)?.ino)?;
+            // Each of several names would count.
+            parts = parts.saturating_add(part.allocated / u64::from(part.nlink.max(1)));
+        }
+    }
+    if inode.allocated > parts {
+        return Err(FsError::Stale.into());
+    }
+    Ok(xattr::erase(txn, ino, inode, object::NAME)?)
 }
 
 /// Ends the upload that a file leaves, if `directory` is one. Refused: `STALE` if it has ended.

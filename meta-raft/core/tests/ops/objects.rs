@@ -440,9 +440,28 @@ fn a_deleted_directory_marker_goes_with_the_last_object_despite_its_metadata() {
         volume.run(Op::Put(op)).unwrap();
     }
     for mut op in both {
-        op.remove = true;
+        (op.remove, op.etag) = (true, "kept".into());
         volume.run(Op::Put(op)).unwrap();
     }
     assert_eq!(find(&volume, "d").attrs.len(), 1);
     volume.check();
+}
+
+#[test]
+fn an_emptied_directory_leaves_listings_only_if_the_gateway_asks_for_that() {
+    for (etag, keys) in [("", 1), ("kept", 0)] {
+        let mut volume = volume(meta_core::limits::CORE_LEVEL_FAST_PATHS);
+        volume.run(super::mkdir(ROOT, "d")).unwrap();
+        let mut file = put("d/file", "one");
+        volume.run(Op::Put(file.clone())).unwrap();
+        (file.remove, file.etag) = (true, etag.into());
+        volume.run(Op::Put(file)).unwrap();
+        let ask = v1::ListKeys {
+            directory: ROOT,
+            keys_max: 10,
+            ..v1::ListKeys::default()
+        };
+        let listed = query::list_keys(&volume.records, VOLUME, &ask).unwrap();
+        assert_eq!(listed.page.keys.len(), keys, "{etag:?}");
+    }
 }

@@ -177,13 +177,62 @@ fn a_key_that_looks_like_an_upload_keeps_its_trash() {
 }
 
 #[test]
-fn joining_what_is_no_part_of_the_upload_is_charged() {
+fn a_whole_takes_only_parts_of_its_upload() {
     let mut client = Client::new(CORE_LEVEL_FAST_PATHS, 0);
     let outside = client.put_in(ROOT, "outside", SIX).unwrap();
     let (upload, _) = client.upload();
     assert_eq!(
         client.join(upload, outside, "whole-1"),
-        Err(FsError::QuotaExceeded)
+        Err(FsError::NotPermitted)
+    );
+}
+
+#[test]
+fn a_whole_that_is_larger_than_its_parts_can_neither_be_written_nor_leave() {
+    let mut client = Client::new(CORE_LEVEL_FAST_PATHS, 0);
+    let (upload, part) = client.upload();
+    let whole = client.put_in(upload, "whole-1", "").unwrap();
+    for target_offset in [0, 6] {
+        let copy = v1::CopyRange {
+            source: part,
+            target: whole,
+            target_offset,
+            length: 6,
+            ..v1::CopyRange::default()
+        };
+        client.run(Op::CopyRange(copy)).unwrap();
+    }
+    let file = v1::FileCommit {
+        ino: whole,
+        extents: put("", "x").extents,
+        ..v1::FileCommit::default()
+    };
+    for op in [
+        Op::Commit(v1::Commit {
+            files: vec![file],
+            ..v1::Commit::default()
+        }),
+        Op::Fallocate(v1::Fallocate {
+            ino: whole,
+            length: 1,
+            ..v1::Fallocate::default()
+        }),
+        Op::Rename(v1::Rename {
+            parent: upload,
+            name: "whole-1".into(),
+            new_parent: client.bucket,
+            new_name: "out".into(),
+            ..v1::Rename::default()
+        }),
+        link(whole, client.bucket, "out"),
+    ] {
+        assert_eq!(client.run(op).map(drop), Err(FsError::NotPermitted));
+    }
+    let renamed = client.complete(upload, "whole-1", "b/.heliofs-uploads/id/00002");
+    assert_eq!(renamed, Err(FsError::NotPermitted));
+    assert_eq!(
+        client.complete(upload, "whole-1", "b/out"),
+        Err(FsError::Stale)
     );
 }
 

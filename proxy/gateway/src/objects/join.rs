@@ -28,24 +28,26 @@ impl Objects {
             .await?;
         let upload = self.find_upload(bucket, &id).await?;
         let etag = etag.unwrap_or_default();
-        let put = self
-            .put_joined(bucket, key, upload.ino, sources, etag, new)
-            .await;
+        let put = async {
+            let joined = self.joined(upload.ino, "joined", sources).await?;
+            self.put_joined(bucket, key, upload.ino, joined, etag, new)
+                .await
+        };
+        let put = put.await;
         self.remove_upload(bucket, &upload).await?;
         put
     }
 
+    /// Gives the file `joined` of `directory` its key.
     pub(super) async fn put_joined(
         &self,
         bucket: &str,
         key: &str,
         directory: Ino,
-        sources: &[(v1::Attr, Range<u64>)],
+        joined: Bytes,
         etag: String,
         new: &New<'_>,
     ) -> Result<Object, Error> {
-        // The cluster knows by this prefix that the file takes the place of the upload's parts.
-        let joined = self.joined(directory, "whole", sources).await?;
         let put = v1::Put {
             from_parent: directory.0,
             from_name: joined.clone(),

@@ -376,7 +376,9 @@ impl Objects {
             only_if,
         };
         let etag = joined_etag(parts.iter().map(|part| &part.etag[..]));
-        let put = self.put_joined(bucket, &upload.key, upload.ino, &sources, etag, &new);
+        // The cluster knows by this prefix that the file takes the place of the upload's parts.
+        let whole = self.joined(upload.ino, "whole", &sources).await?;
+        let put = self.put_joined(bucket, &upload.key, upload.ino, whole, etag, &new);
         let object = put.await?;
         self.remove_upload(bucket, upload).await?;
         Ok(object)
@@ -411,7 +413,11 @@ impl Objects {
     }
 
     /// Gives all uploads of a bucket up.
-    pub(super) async fn remove_uploads(&self, top: Ino) -> Result<(), Error> {
+    pub(super) async fn remove_uploads(&self, bucket: &str, top: Ino) -> Result<(), Error> {
+        // One by one, since the directory of all uploads would take their parts to the trash.
+        for upload in self.uploads(bucket).await? {
+            self.remove_upload(bucket, &upload).await?;
+        }
         self.remove_tree(top, name::UPLOADS.into()).await
     }
 

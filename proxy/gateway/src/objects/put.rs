@@ -263,6 +263,8 @@ impl Objects {
         };
         let remove = v1::Put {
             remove: true,
+            // Asks the cluster to keep emptied directories that have settings, and to hide them.
+            etag: Bytes::from_static(b"kept"),
             ..v1::Put::default()
         };
         if Key::parse(key).is_err() {
