@@ -8,8 +8,9 @@ use object_store::signer::Signer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{gateway_alone, wait};
-use crate::support::noise;
+use super::served::{Gateway, expect};
+use super::{VOLUME, gateway_alone, wait};
+use crate::support::{Cluster, free_ports, metric, noise, wait_for};
 
 #[test]
 fn stalled_transfers_make_way_and_then_go_on() {
@@ -59,6 +60,30 @@ fn stalled_transfers_make_way_and_then_go_on() {
             stream.read_exact(&mut status).await.unwrap();
             assert_eq!(&status, b"HTTP/1.1 200");
             assert!(read(key).await.unwrap() == small);
+        }
+    });
+}
+
+#[test]
+fn a_short_download_that_makes_way_keeps_its_file_open() {
+    let metrics = format!("127.0.0.1:{}", free_ports(1)[0]);
+    let cluster = Cluster::with_dirs(1, |_, _| None, &["--metrics", &metrics]);
+    cluster.format_file(VOLUME, &[]);
+    let gateway = Gateway::of(&cluster, VOLUME, &["-o", "buffer-size=32M"]);
+    expect(gateway.ask("PUT", "bucket", &[]), 200, &[]);
+    let (store, key, content) = (gateway.bucket("bucket"), "file".into(), noise(12 << 20, 1));
+    wait(async {
+        store.put(&key, content.clone().into()).await.unwrap();
+        let mut downloads = Vec::new();
+        for _ in 0..3 {
+            downloads.push(store.get(&key).await.unwrap());
+        }
+        wait_for("the file to be open", Duration::from_secs(60), || {
+            (metric(&metrics, "heliofs_meta_opens_count") == 1).then_some(())
+        });
+        store.put(&key, "new".into()).await.unwrap();
+        for download in downloads {
+            assert!(download.bytes().await.unwrap() == content);
         }
     });
 }

@@ -126,7 +126,7 @@ impl Objects {
     pub(crate) async fn document_memory(&self, bytes: u64) -> Result<Option<Lease>, Error> {
         match bytes > budget::FREE_BYTES {
             // Its pieces, their concatenation, and what it is parsed into.
-            true => self.budget.lease_firmly(3 * bytes).await.map(Some),
+            true => self.budget.lease_for_document(3 * bytes).await.map(Some),
             false => Ok(None),
         }
     }

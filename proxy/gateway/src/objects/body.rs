@@ -242,13 +242,13 @@ impl Writer<'_> {
         let Some((_, since)) = &self.frame.lease else {
             return Ok(());
         };
-        if !self.objects.budget.is_contended() {
-            return Ok(());
-        }
+        let budget = &self.objects.budget;
         let earned = Duration::from_secs(self.frame.bytes.len() as u64 / RATE_MIN);
         match self.cutter.spare {
-            0 if since.elapsed() > 5 * PATIENCE + earned => Err(Error::Broken(TOO_SLOW.to_owned())),
-            1.. if since.elapsed() > PATIENCE => self.store_early().await,
+            0 if budget.is_firm_contended() && since.elapsed() > 5 * PATIENCE + earned => {
+                Err(Error::Broken(TOO_SLOW.to_owned()))
+            }
+            1.. if budget.is_contended() && since.elapsed() > PATIENCE => self.store_early().await,
             _ => Ok(()),
         }
     }

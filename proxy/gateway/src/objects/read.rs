@@ -65,6 +65,7 @@ impl Objects {
             sender,
             budget: Arc::clone(&self.budget),
             is_slow: false,
+            is_open: false,
         };
         tokio::spawn(reader.run(object.extents, turn));
         let first = receiver.recv().await.transpose()?;
@@ -81,6 +82,7 @@ struct Reader {
     budget: Arc<Budget>,
     /// The client has kept memory from other requests.
     is_slow: bool,
+    is_open: bool,
 }
 
 /// Why not all was sent.
@@ -114,14 +116,23 @@ impl Reader {
     /// Keeps the file open unless it is read in one go: a client may take longer than a replaced file's data stays.
     async fn hold_and_read(&mut self, known: v1::ExtentPage) -> Result<(), Stop> {
         let is_short = self.left.end - self.left.start <= PIECE_BYTES * AHEAD as u64;
-        if is_short && known.complete_to >= self.left.end {
-            return self.read(known).await;
+        if !is_short || known.complete_to < self.left.end {
+            self.open().await?;
         }
-        let (session, ino) = (self.fs.session(), Ino(self.attr.ino));
-        session.open(ino, 0, false).await.map_err(changed)?;
         let outcome = self.read(known).await;
-        session.release(ino);
+        if self.is_open {
+            self.fs.session().release(Ino(self.attr.ino));
+        }
         outcome
+    }
+
+    async fn open(&mut self) -> Result<(), Error> {
+        if !self.is_open {
+            let (session, ino) = (self.fs.session(), Ino(self.attr.ino));
+            session.open(ino, 0, false).await.map_err(changed)?;
+            self.is_open = true;
+        }
+        Ok(())
     }
 
     async fn read(&mut self, mut page: v1::ExtentPage) -> Result<(), Stop> {
@@ -179,12 +190,17 @@ impl Reader {
         while let Some(piece) = pieces.next().await {
             let (pages, lease) = piece?;
             let lease = lease.filter(|_| !is_lean).map(Arc::new);
-            let since = (!is_lean).then(Instant::now);
+            let mut since = (!is_lean).then(Instant::now);
             for mut page in pages {
                 while !page.is_empty() {
                     if !self.wait_for_client(since).await? {
-                        self.is_slow = true;
-                        return Ok(());
+                        if self.open().await.is_ok() {
+                            self.is_slow = true;
+                            return Ok(());
+                        }
+                        // The file is gone, so what is dropped now might not be there later.
+                        since = None;
+                        continue;
                     }
                     let page = page.split_to(page.len().min(LEAN_BYTES as usize));
                     self.left.start += page.len() as u64;
