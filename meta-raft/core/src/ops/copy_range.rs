@@ -52,7 +52,10 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
         let source_end = op.source_offset + copied;
         let mut balance = Balance::growing();
         let target = (op.target_offset, op.target_offset + copied);
+        // Each copied extent also changes its segment's record or its entry in the inline index.
+        balance.upcoming = 2 * page.extents.len();
         extents::erase(txn, ino, &mut inode, target, &mut balance)?;
+        balance.upcoming = 0;
         let mut copies_inline = false;
         for (start, extent) in &page.extents {
             let from = op.source_offset.max(*start);

@@ -62,6 +62,8 @@ pub(crate) struct Balance {
     inline: BTreeSet<(Ino, u64)>,
     bytes: i64,
     removed: usize,
+    /// Records that the command is still going to set, for which an erasure leaves room.
+    pub(super) upcoming: usize,
     /// Extents of live files that this command made dead and leaves to later steps: their bytes by inode and place.
     deferred: BTreeMap<(Ino, u64), u64>,
     /// Their sum.
@@ -172,7 +174,7 @@ impl Balance {
     pub(crate) fn room<V: View>(&self, txn: &Txn<V>) -> usize {
         let mut set = txn.changed() + self.segments.len();
         if txn.core_level >= CORE_LEVEL_FAST_PATHS {
-            set += self.inline.len();
+            set += self.inline.len() + self.upcoming;
         }
         let records = IN_PLACE_RECORDS_MAX.saturating_sub(set) / 2;
         records.min(EXTENTS_PER_COMMAND_MAX.saturating_sub(self.removed))
