@@ -83,7 +83,9 @@ pub(super) fn refusal(code: &str, message: &str) -> String {
         (message, code) => format!("{message} ({code})"),
     };
     let advice = match code {
-        "NoSuchBucket" | "ContainerNotFound" => "create the bucket with `heliofs format`",
+        "NoSuchBucket" | "ContainerNotFound" => {
+            "check the address; `heliofs format` creates the bucket of a new volume"
+        }
         "BlobArchived" => "rehydrate the blob, and remove the lifecycle rule that archived it",
         code if UNUSABLE.contains(&code) => "check the container's state, policies and leases",
         "PathStyleDomainForbidden" | "SecondLevelDomainForbidden" => HOST_STYLE,

@@ -81,6 +81,7 @@ pub struct PlainBucket {
     paged: Arc<dyn Paged>,
     /// Set if the service is S3.
     s3: Option<Arc<AmazonS3>>,
+    is_azure: bool,
     place: S3Place,
     patience: Patience,
     metrics: Arc<Metrics>,
@@ -118,6 +119,7 @@ impl PlainBucket {
             store,
             paged,
             s3: amazon,
+            is_azure: config.storage == layout::AZURE,
             metrics: Arc::new(Metrics::new(&place.bucket, options.registry.as_ref())),
             patience: Patience::new(options),
             place,
@@ -149,6 +151,13 @@ impl PlainBucket {
     /// Exactly the key, or an error where `object_store` would put something else in its place.
     fn path(&self, key: &str) -> Result<Path, StoreError> {
         let whole = self.key(key);
+        // Azure turns a backslash into a slash and may drop a final dot, so two keys would collide.
+        let is_altered = |name: &str| name.contains('\\') || name.ends_with('.');
+        if self.is_azure && whole.split('/').any(is_altered) {
+            return Err(StoreError::Invalid(format!(
+                "Azure cannot store `{whole}`, because a name has a backslash or ends with a dot"
+            )));
+        }
         match Path::parse(&whole) {
             Ok(path) if path.as_ref() == whole && !whole.is_empty() => Ok(path),
             Ok(_) => Err(StoreError::Invalid(format!(

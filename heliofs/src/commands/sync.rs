@@ -241,7 +241,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         .hint("fix the listed causes and run the command again; only root can preserve every owner, and --no-preserve leaves attributes out")),
         failed => Err(
             Failure::new(format!("{failed} objects could not be synchronised"))
-                .hint("run the same command to retry them"),
+                .hint("run the same command to retry them; rename or exclude those whose names were rejected"),
         ),
     }
 }

@@ -245,6 +245,22 @@ fn sync_copies_a_tree_through_azure_and_gcs() {
 }
 
 #[test]
+#[ignore = "needs the cloud emulators"]
+fn sync_keeps_a_file_whose_name_azure_would_turn_into_that_of_another() {
+    let (azure, from) = (Emulator::azure(), scratch());
+    fs::create_dir(from.path().join("b")).unwrap();
+    for name in ["b/s", "b\\s"] {
+        fs::write(from.path().join(name), name).unwrap();
+    }
+    let mut command = Command::new(crate::support::cluster::HELIOFS);
+    command.args(["sync", "--delete-src"]).arg(from.path());
+    command.arg(azure.bucket_url("data/a/"));
+    azure.keys(&mut command);
+    run(&mut command).failure(1, "backslash");
+    assert!(from.path().join("b\\s").exists() && !from.path().join("b/s").exists());
+}
+
+#[test]
 fn admin_create_understands_the_spellings_and_short_codes_of_flexfs() {
     let (cluster, scratch) = (Cluster::with_dirs(1, |_, _| None, &[]), scratch());
     let store = format!(

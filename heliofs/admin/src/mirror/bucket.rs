@@ -165,7 +165,7 @@ pub async fn configure(target: &Target, options: &Options) -> Result<Configured>
                 }
             };
             if writing::is_set(&own) {
-                there.check_segment_writes().await?;
+                WriteSettings::expect_accepted(&there).await?;
             }
             let own = StorageConfig { uuid, ..own };
             Some(match known {

@@ -187,7 +187,7 @@ pub async fn configure(
     if changes_writing && writing::is_set(&storage) {
         let bucket = Bucket::open(&storage, prefix(&volume), &StoreOptions::default())?;
         bucket.check_owner().await?;
-        bucket.check_segment_writes().await?;
+        WriteSettings::expect_accepted(&bucket).await?;
     }
     if affects_readers {
         read_only_credentials::check(&volume, &storage).await?;

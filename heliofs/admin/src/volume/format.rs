@@ -306,7 +306,7 @@ async fn create_in(
         Prefix::Free => None,
     };
     if writing::is_set(&storage) {
-        bucket.check_segment_writes().await?;
+        WriteSettings::expect_accepted(&bucket).await?;
     }
     if let Some(old) = old {
         return take_over(cluster, volume, &bucket, old).await;
