@@ -55,7 +55,6 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
         // Each copied extent also changes its segment's record or its entry in the inline index.
         balance.upcoming = 2 * page.extents.len();
         extents::erase(txn, ino, &mut inode, target, &mut balance)?;
-        balance.upcoming = 0;
         let mut copies_inline = false;
         for (start, extent) in &page.extents {
             let from = op.source_offset.max(*start);
@@ -69,6 +68,7 @@ pub(crate) fn copy_range<V: View>(txn: &mut Txn<V>, op: &v1::CopyRange) -> OpRes
                 copies_inline |= inline::charge(offset, &shared) > 0;
                 extents::write(txn, ino, &mut inode, offset, &shared, &mut balance)?;
             }
+            balance.upcoming -= 2;
         }
         balance.settle(txn)?;
         if copies_inline {
