@@ -1,0 +1,1 @@
+//! A read-only web console for heliofs clusters.

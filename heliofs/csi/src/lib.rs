@@ -1,0 +1,1 @@
+//! The Kubernetes CSI driver of heliofs.

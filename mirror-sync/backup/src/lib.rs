@@ -1,0 +1,1 @@
+//! Continuous backup of a volume's metadata to a bucket.
