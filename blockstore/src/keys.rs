@@ -12,6 +12,7 @@ use heliofs_proto::v1;
 use zeroize::{Zeroize, Zeroizing};
 
 mod age;
+pub mod envelope;
 mod rsa;
 
 pub use age::AgeKey;
@@ -333,6 +334,11 @@ impl VolumeKey {
             .and_then(|expanded| expanded.fill(&mut commitment))
             .expect("32 bytes are what the hash gives");
         Bytes::copy_from_slice(&commitment)
+    }
+
+    /// The key pair of the volume's backup. Metadata nodes get only its public half.
+    pub fn backup_key(&self) -> AgeKey {
+        AgeKey::derive(&self.secret[..], b"heliofs backup 1")
     }
 
     /// Tells keys apart; not secret.

@@ -29,7 +29,7 @@ pub mod s3;
 mod storage_class;
 mod trust;
 
-pub use backend::create_bucket;
+pub use backend::{create_bucket, prefixes};
 pub use bucket::{Bucket, Reach};
 pub use listing::From;
 pub use plain::{PlainBucket, PlainObject};

@@ -84,6 +84,9 @@ pub(crate) enum Command {
     Lsof(commands::lsof::Options),
     /// Show or change a volume's settings.
     Config(commands::config::Options),
+    /// Manage continuous backups, and recover volumes from them.
+    #[command(subcommand)]
+    Backup(commands::backup::Command),
     /// Write a consistent copy of a live volume's metadata to a file.
     Dump(commands::dump::Options),
     /// Create a volume from a file that `heliofs dump` wrote.
@@ -119,7 +122,7 @@ pub(crate) enum Command {
     /// Inspect and recover the data in a mount's staging directory.
     #[command(subcommand)]
     Staging(commands::staging::Command),
-    /// List and restore deleted files from the trash.
+    /// Restore files from the trash, or from an earlier moment of the backup.
     Restore(commands::restore::Options),
     /// Print the log of changes to a volume.
     Changelog(commands::changelog::Options),
@@ -181,6 +184,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Info(options) => wait(commands::info::run(options, json)),
         Command::Lsof(options) => wait(commands::lsof::run(options, json)),
         Command::Config(options) => wait(commands::config::run(options, json)),
+        Command::Backup(command) => wait(commands::backup::run(command, json)),
         Command::Dump(options) => wait(commands::dump::run(options, json)),
         Command::Load(options) => wait(commands::load::run(options, json)),
         Command::Fsck(options) => wait(commands::fsck::run(options, json)),

@@ -1,5 +1,6 @@
 //! How to reach a volume, a node, a bucket or a path.
 
+pub(crate) mod backups;
 pub(crate) mod buckets;
 pub(crate) mod connect;
 pub(crate) mod control;

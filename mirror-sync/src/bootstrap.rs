@@ -61,6 +61,7 @@ impl Follower {
             }),
             settings: record.settings,
             fence: record.fence,
+            block_store: String::new(),
             mirror: Some(v1::MirrorOf {
                 source: self.names.url.clone(),
                 volume: self.names.source.clone(),

@@ -114,6 +114,26 @@ groups:
         annotations:
           summary: "The comparison of {{ $labels.volume }} with its source is overdue"
           description: "See `heliofs mirror status` and the log of the mirror's leader."
+      - alert: HeliofsBackupBehind
+        expr: max by (job, volume) (heliofs_meta_backup_age_seconds) > 120
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "The backup of {{ $labels.volume }} is not up to date"
+          description: "`heliofs backup status` gives the reason. The metadata nodes must be able to write to the backup's bucket."
+      - alert: HeliofsBackupFails
+        expr: max by (job, volume) (heliofs_meta_backup_failing_bool) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The backup of {{ $labels.volume }} cannot be written or expired"
+          description: "`heliofs backup status` gives the reason. Deleted data is retained meanwhile."
+      - alert: HeliofsBackupDamaged
+        expr: max by (job, volume) (heliofs_meta_backup_verify_failed_bool) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "The verification of the backup of {{ $labels.volume }} found damage"
+          description: "`heliofs backup verify` names the damage and what can still be restored."
       - alert: HeliofsQuotaNearlyFull
         expr: max by (job, volume, kind, resource) (heliofs_meta_quota_used_ratio) > 0.9
         for: 15m

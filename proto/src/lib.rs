@@ -17,6 +17,7 @@ pub mod input;
 pub mod limits;
 pub mod packing;
 pub mod planted;
+mod retention;
 
 /// Messages and services of wire version 1, generated from the `.proto` files; their comments are the documentation.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::unwrap_used)]
@@ -31,6 +32,16 @@ impl v1::Volume {
     /// Whether this is a read-only copy from `load --drill`, which must never change the bucket.
     pub fn is_drill(&self) -> bool {
         self.mirror.as_ref().is_some_and(|mirror| mirror.drill)
+    }
+
+    /// What a volume that is being loaded from a dump or a backup is a mirror of.
+    pub const LOADED_FROM: &str = "retained records";
+
+    /// Whether a load broke off before its last step, which is the promotion unless it is a drill.
+    /// The next load replaces such a volume.
+    pub fn is_left_over(&self) -> bool {
+        let mirror = (self.mirror.as_ref()).filter(|it| it.source == Self::LOADED_FROM);
+        mirror.is_some_and(|it| it.state() == v1::MirrorState::Loading || !it.drill)
     }
 }
 

@@ -56,8 +56,11 @@ pub const CORE_LEVEL_PRIVACY: u32 = 12;
 pub const CORE_LEVEL_SAFE_CLOSE: u32 = 13;
 
 /// From this feature version on, directories are also delegated on volumes with a trash, quotas,
-/// ACLs or directory tokens, and small appends can be committed inline.
+/// ACLs or directory tokens, small appends can be committed inline, and a volume can have a backup.
 pub const CORE_LEVEL_FAST_PATHS: u32 = 14;
+
+/// The most backup marks, and the most held dumps, that a volume can have. They share one record.
+pub const MOMENTS_MAX: usize = 1000;
 
 /// The reservation scope of data that was acknowledged while its volume had no limits.
 pub const SCOPE_UNLIMITED: u64 = 0;

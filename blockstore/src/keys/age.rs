@@ -112,6 +112,22 @@ impl AgeKey {
         }
     }
 
+    /// Derives a key pair from a secret. Each `purpose` gives an unrelated one.
+    pub fn derive(secret: &[u8], purpose: &[u8]) -> Self {
+        let mut bytes = Zeroizing::new([0; KEY_BYTES]);
+        hkdf::Salt::new(hkdf::HKDF_SHA256, purpose)
+            .extract(secret)
+            .expand(&[purpose], hkdf::HKDF_SHA256)
+            .and_then(|expanded| expanded.fill(&mut bytes[..]))
+            .expect("32 bytes are what the hash gives");
+        let identity = PrivateKey::from_private_key(&X25519, &bytes[..])
+            .expect("any 32 bytes are an X25519 key");
+        Self {
+            recipient: public_half(&identity).expect("an X25519 key has a public half"),
+            identity: Some(identity),
+        }
+    }
+
     /// The recipient, `age1…`; not secret.
     pub fn recipient(&self) -> String {
         let hrp = Hrp::parse("age").expect("three letters");

@@ -134,6 +134,27 @@ pub async fn create_bucket(
     Ok(())
 }
 
+/// The names directly below the bucket that `config` names, which must not be sharded. Each volume
+/// has one.
+///
+/// Errors: `Denied`, `Unavailable`, `Invalid`.
+pub async fn prefixes(
+    config: &StorageConfig,
+    options: &StoreOptions,
+) -> Result<Vec<String>, StoreError> {
+    let backend = open(config, options)?;
+    let metrics = crate::metrics::Metrics::new("", None);
+    let list = || async {
+        let listed = backend.store.list_with_delimiter(Some(&backend.prefix));
+        (listed.await).map_err(|error| super::fault::as_error("list", &config.bucket, error))
+    };
+    let patience = super::attempts::Patience::new(options);
+    let listed = patience.attempts(&metrics, "list", &config.bucket, 0, list);
+    let prefixes = listed.await?.common_prefixes;
+    let names = prefixes.iter().filter_map(Path::filename);
+    Ok(names.map(str::to_owned).collect())
+}
+
 async fn create_one(config: &StorageConfig, options: &StoreOptions) -> Result<(), StoreError> {
     match config.storage.as_str() {
         "file" => {

@@ -25,6 +25,7 @@
 //! # }
 //! ```
 
+pub mod backup;
 pub mod cluster;
 mod connect;
 pub mod mirror;

@@ -21,11 +21,11 @@ mod shared;
 pub mod snapshot;
 pub mod summary;
 
+pub(crate) use self::shared::access::required_key;
 pub use self::shared::access::{ClusterAccess, Lazy, LazyCredentials};
 pub use self::shared::info::VolumeInfo;
 pub use self::shared::read_only_credentials::ReadOnlyCredentials;
-use self::shared::serialize;
-pub(crate) use self::shared::{dump_file, unstored};
+pub(crate) use self::shared::{dump_file, serialize, unstored};
 pub use self::shared::{fencing, holders, paths, storage};
 // The `heliofs` command needs these, but they are not a stable API.
 #[doc(hidden)]

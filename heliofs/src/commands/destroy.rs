@@ -36,7 +36,7 @@ pub(crate) struct Options {
     /// kept.
     #[arg(long)]
     force: bool,
-    /// For a volume loaded from a dump: confirm that the dumped cluster will never serve it again.
+    /// For a volume restored from a dump or a backup: confirm that its former cluster will never serve it again.
     #[arg(long)]
     i_know_the_source_is_dead: bool,
 }
@@ -55,7 +55,13 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let plan = destroy::plan(&target, &wanted).await?;
     if !options.yes {
         let volume = plan.volume();
-        confirm(&volume.name, volume.used_inodes, volume.used_bytes)?;
+        let effect = format!(
+            "This permanently destroys {} and its backup, with {} inodes and {}.",
+            volume.name,
+            volume.used_inodes,
+            units::show_size(volume.used_bytes)
+        );
+        confirm("destroying a volume", &effect, &volume.name)?;
     }
     let destroyed = plan.execute().await?;
     if json {
@@ -90,14 +96,12 @@ fn describe(destroyed: &Destroyed, url: &MetaUrl) -> String {
     }
 }
 
-fn confirm(name: &str, inodes: u64, bytes: u64) -> Outcome {
+/// Describes the `effect` of an `action`, and asks for the volume's `name`.
+pub(crate) fn confirm(action: &str, effect: &str, name: &str) -> Outcome {
     if !std::io::stdin().is_terminal() {
-        return Err(Failure::usage("destroying a volume must be confirmed").hint("use --yes"));
+        return Err(Failure::usage(format!("{action} must be confirmed")).hint("use --yes"));
     }
-    eprint!(
-        "This permanently destroys {name}, with {inodes} inodes and {}.\nType the volume's name to continue: ",
-        units::show_size(bytes)
-    );
+    eprint!("{effect}\nType the volume's name to continue: ");
     std::io::stderr().flush().while_("ask for confirmation")?;
     let mut typed = String::new();
     std::io::stdin()

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
+use heliofs_admin::backup;
 use heliofs_admin::volume::format::{self, BucketLocation, FormatOptions, Location};
 
+use crate::commands::backup::settings::describe_new;
 use crate::directories;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::progress::Bars;
@@ -90,6 +92,13 @@ pub(crate) struct Options {
     /// How long an unreferenced object stays in the bucket.
     #[arg(long, value_parser = units::parse_duration, default_value = "10m", value_name = "TIME")]
     deletion_grace: Duration,
+    /// Do not back up the volume's metadata to its bucket.
+    #[arg(long, conflicts_with = "backup_retention")]
+    no_backup: bool,
+    /// How far back the backup can restore the volume. Deleted and overwritten data stays in the
+    /// bucket for as long.
+    #[arg(long, value_parser = units::parse_duration, default_value = "1d", value_name = "TIME")]
+    backup_retention: Duration,
     #[command(flatten)]
     fence: FenceAccess,
     /// Take over a bucket prefix that a former volume left behind, and delete its objects.
@@ -152,6 +161,7 @@ impl Options {
             },
             write: self.writing.settings()?,
             deletion_grace: self.deletion_grace,
+            backup: (!self.no_backup).then_some(self.backup_retention),
             fence: self.fence.options(),
             force: self.force,
         })
@@ -171,6 +181,15 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         "created volume {} (id {}) in {}",
         created.name, created.id, created.bucket
     ))?;
+    if !options.no_backup {
+        let target = target.clone().located().await;
+        // Why there is none was reported already.
+        if let Ok(info) = backup::status_of(&target).await
+            && info.state != backup::State::Off
+        {
+            output::line(describe_new(&info, &target.url))?;
+        }
+    }
     output::line(format_args!(
         "mount it: heliofs mount {} DIRECTORY",
         target.url

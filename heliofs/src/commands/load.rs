@@ -8,8 +8,9 @@ use heliofs_admin::volume::load::{self, Input, LoadMode, LoadOptions};
 use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::show::progress::Bars;
+use crate::target::buckets::find_keys;
 use crate::target::connect::Access;
-use crate::target::storage::Keys;
+use crate::target::storage::{Keys, credentials};
 use crate::volume::{other_cluster, print_result};
 
 /// Which file, and what volume it becomes.
@@ -28,24 +29,31 @@ pub(crate) struct Options {
     bucket: Option<String>,
     #[command(flatten)]
     keys: Keys,
+    /// File with an admin token of the cluster that the dump came from [default: this cluster's token].
+    #[arg(long, value_name = "FILE", conflicts_with = "drill")]
+    source_token_file: Option<PathBuf>,
+    #[command(flatten)]
+    takeover: Takeover,
+}
+
+/// How the cluster that wrote the volume is treated.
+#[derive(Args)]
+pub(crate) struct Takeover {
     /// Load a read-only copy for a restore drill. You can mount, check and destroy it; it never
     /// changes the bucket or contacts the original cluster.
-    #[arg(long, conflicts_with_all = ["force", "i_know_the_source_is_dead", "source_token_file"])]
-    drill: bool,
+    #[arg(long, conflicts_with_all = ["force", "i_know_the_source_is_dead"])]
+    pub(crate) drill: bool,
     /// Take the volume over although its cluster is unreachable. That cluster must never serve it again.
     #[arg(long)]
     i_know_the_source_is_dead: bool,
-    /// File with an admin token of the cluster that the dump came from [default: this cluster's token].
-    #[arg(long, value_name = "FILE")]
-    source_token_file: Option<PathBuf>,
-    /// Take the volume over even if the cluster that the dump came from still responds. The volume
-    /// must not be used there again, because the clusters would delete each other's objects.
+    /// Take the volume over even if the original cluster still responds. The volume must not be
+    /// used there again, because the clusters would delete each other's objects.
     #[arg(long)]
     force: bool,
 }
 
-impl Options {
-    fn mode(&self) -> LoadMode {
+impl Takeover {
+    pub(crate) fn mode(&self) -> LoadMode {
         if self.drill {
             LoadMode::Drill
         } else if self.force {
@@ -68,10 +76,11 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         false => Input::File(options.file.clone()),
     };
     let options = LoadOptions {
-        mode: options.mode(),
+        mode: options.takeover.mode(),
         bucket: options.bucket,
         credentials: options.keys.lazy(),
         replace_credentials: options.keys.given(),
+        second_credentials: find_keys(&None, &None, "2")?.map(credentials),
         source_cluster: Some(other_cluster(
             options.access.with_file(options.source_token_file),
         )),

@@ -1,5 +1,7 @@
 //! `heliofs mount`: serves a volume at a directory until it is unmounted.
 
+mod past;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -30,7 +32,7 @@ pub(crate) struct Options {
     access: Access,
     /// The volume, as META-URL NAME, as helio://HOST[,HOST…]/NAME, or as a name saved with `heliofs
     /// auth`. With several comma-separated helio://…/NAME, the mount uses the cluster that writes
-    /// the volume, also after a promotion.
+    /// the volume, also after a promotion. With --at, it can also be BUCKET NAME.
     #[arg(value_name = "META-URL")]
     first: String,
     /// The volume's name, or the mount point if only two arguments are given.
@@ -42,6 +44,10 @@ pub(crate) struct Options {
     /// Run in the background, and return once the volume is mounted.
     #[arg(short = 'd', long)]
     background: bool,
+    /// Mount the volume read-only, as its backup has it at this time or mark. Examples: `14:30`,
+    /// `yesterday 14:30`, `2026-11-22T13:30:05Z`, `20m ago`, `latest`.
+    #[arg(long, value_name = "TIME|MARK", allow_hyphen_values = true)]
+    at: Option<String>,
     #[command(flatten)]
     serving: Serving,
     /// Log to this file [default with -d: /var/log/heliofs.log, or ~/.local/state/heliofs/mount.log
@@ -83,12 +89,18 @@ pub(crate) fn run(
         _ => None,
     };
     // What is wrong here is said before anything runs.
-    let targets = options.access.targets(&url, name.as_deref())?;
+    let targets = match options.at {
+        Some(_) => Vec::new(),
+        None => options.access.targets(&url, name.as_deref())?,
+    };
     let url = show_urls(&targets);
     let mount_point = check_mount_point(&mount_point)?;
     if options.background && !background::is_child() {
-        let arguments: Vec<OsString> =
-            child_arguments(&options, typed.unwrap_or(url), &mount_point, verbose);
+        let place = match &options.at {
+            Some(at) => past::child_arguments(&options, at)?,
+            None => vec![typed.unwrap_or(url).into()],
+        };
+        let arguments = child_arguments(&options, place, &mount_point, verbose);
         let mut environment = options.serving.buckets.to_environment();
         environment.extend(absolute_cloud_files()?);
         if let Some(file) = bucket_ca {
@@ -100,11 +112,7 @@ pub(crate) fn run(
         if json {
             return output::print_json(&ready);
         }
-        return output::line(format_args!(
-            "mounted {} at {} (process {pid})",
-            targets[0].volume,
-            mount_point.display()
-        ));
+        return output::line(format_args!("{} (process {pid})", show_ready(&ready)));
     }
     let child = background::is_child();
     let log_file = options
@@ -115,7 +123,6 @@ pub(crate) fn run(
         background::leave_directory()?;
     }
     log::start(Role::Service, verbose, log_file.as_deref())?;
-    log::name_volume(&targets[0].volume);
     let note = MountNote {
         mount_point,
         url,
@@ -129,8 +136,21 @@ pub(crate) fn run(
         tls_ca: options.access.tls_ca.clone().map(absolute).transpose()?,
         log_file,
         device: None,
+        at: None,
     };
-    runtime(service_threads())?.block_on(serve(&options, targets, note, json, child))
+    let runtime = runtime(service_threads())?;
+    if let Some(at) = &options.at {
+        return runtime.block_on(past::mount(&options, at, note, json));
+    }
+    log::name_volume(&targets[0].volume);
+    runtime.block_on(serve(&options, targets, note, json))
+}
+
+fn show_ready(ready: &serde_json::Value) -> String {
+    let text = |field: &str| ready[field].as_str();
+    let at = text("at").map(|at| format!(", read-only and as it was after the change of {at}"));
+    let [volume, place] = ["volume", "mount_point"].map(|it| text(it).unwrap_or_default());
+    format!("mounted {volume} at {place}{}", at.unwrap_or_default())
 }
 
 fn show_urls(targets: &[Target]) -> String {
@@ -166,7 +186,7 @@ fn absolute_cloud_files() -> Outcome<Vec<(&'static str, OsString)>> {
 /// As they came, but with paths that do not depend on the working directory.
 fn child_arguments(
     options: &Options,
-    place: String,
+    place: Vec<OsString>,
     mount_point: &std::path::Path,
     verbose: u8,
 ) -> Vec<OsString> {
@@ -185,7 +205,8 @@ fn child_arguments(
         arguments.extend(["--log-file".into(), path(file).into()]);
     }
     arguments.extend(options.serving.to_arguments());
-    arguments.extend([place.into(), mount_point.as_os_str().to_owned()]);
+    arguments.extend(place);
+    arguments.push(mount_point.into());
     arguments
 }
 
@@ -194,8 +215,8 @@ async fn serve(
     targets: Vec<Target>,
     mut note: MountNote,
     json: bool,
-    child: bool,
 ) -> Outcome {
+    let child = background::is_child();
     let mut stop = Stop::catch()?;
     let volume = targets[0].volume.clone();
     let located = async {
@@ -215,20 +236,20 @@ async fn serve(
     note.device = mounted.device().map(str::to_owned);
     let _noted = note.leave()?;
     let control = Control::listen(&note, counts);
-    let ready = json!({
+    let mut ready = json!({
         "volume": volume,
         "mount_point": note.mount_point,
         "pid": note.pid,
         "log_file": note.log_file,
     });
+    if let Some(at) = &note.at {
+        ready["at"] = json!(at);
+    }
     tracing::info!(mount_point = %note.mount_point.display(), "mounted");
     match (child, json) {
         (true, _) => background::ready(&ready)?,
         (false, true) => output::line(&ready)?,
-        (false, false) => output::line(format_args!(
-            "mounted {volume} at {}",
-            note.mount_point.display()
-        ))?,
+        (false, false) => output::line(show_ready(&ready))?,
     }
     if !child {
         service_manager::tell(service_manager::READY);

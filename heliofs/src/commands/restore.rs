@@ -1,17 +1,19 @@
-//! `heliofs restore`: lists what is in the trash, and puts it back.
+//! `heliofs restore`: lists what is in the trash and puts it back, or restores from the backup.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use heliofs_admin::backup::{self, ReadOptions};
 use heliofs_admin::volume::restore::{self, Choice, Previewed, Restored, TrashHour};
 
-use crate::show::failure::{Failure, Outcome, While};
+use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::progress::Bars;
-use crate::show::units::show_time;
+use crate::show::units::{show_size, show_time};
 use crate::target::connect::Access;
-use crate::target::mounts;
-use crate::volume::print_result;
+use crate::target::passphrase::PassphraseSource;
+use crate::target::paths::{in_volume, removed_from_mount};
+use crate::volume::{print_result, volume_key};
 
 /// Things named to people that stay in the trash; JSON has all.
 const SHOWN: usize = 20;
@@ -35,9 +37,21 @@ pub(crate) struct Options {
     /// deleted while FILE still existed also stay, unless you name them.
     #[arg(long)]
     put_back: bool,
+    /// Instead of using the trash, copy one file or tree from the backup, as it was at this time or
+    /// mark. Examples: `14:30`, `yesterday 14:30`, `2026-11-22T13:30:05Z`, `20m ago`.
+    #[arg(long, value_name = "TIME|MARK", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// With --at: restore it under this path instead of its own. Nothing is ever overwritten.
+    #[arg(long, requires = "at", value_name = "PATH")]
+    to: Option<PathBuf>,
+    #[command(flatten)]
+    passphrase: PassphraseSource,
 }
 
 pub(crate) async fn run(mut options: Options, json: bool) -> Outcome {
+    if let Some(at) = &options.at {
+        return from_backup(&options, at, json).await;
+    }
     if !options.url.contains("://") && options.url.contains('/') {
         let (note, inside) = removed_from_mount(Path::new(&options.url))?;
         options.access = options.access.or_mount(&note);
@@ -58,15 +72,45 @@ pub(crate) async fn run(mut options: Options, json: bool) -> Outcome {
     }
 }
 
-/// The mount that a path was in which is gone, perhaps with directories above it, and the path inside.
-fn removed_from_mount(path: &Path) -> Outcome<(mounts::MountNote, PathBuf)> {
-    let path = std::path::absolute(path).while_(format_args!("resolve {}", path.display()))?;
-    let mut above = path.ancestors();
-    let there = above.find(|above| above.symlink_metadata().is_ok());
-    let there = there.unwrap_or(Path::new("/"));
-    let (note, inside) = mounts::containing(there)?;
-    let gone = path.strip_prefix(there).unwrap_or(Path::new(""));
-    Ok((note, inside.join(gone)))
+async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
+    let at = backup::time::parse(at)?;
+    let (target, path, to) = match &options.what[..] {
+        [] if !options.url.contains("://") => {
+            let (note, path) = removed_from_mount(Path::new(&options.url))?;
+            let to = options.to.as_deref().map(removed_from_mount).transpose()?;
+            if to.as_ref().is_some_and(|(other, _)| other.url != note.url) {
+                return Err(Failure::usage("--to is in another volume")
+                    .hint("to copy from one volume to another, use `heliofs mount --at`"));
+            }
+            let target = options.access.or_mount(&note).target(&note.url, None)?;
+            (target, path, to.map(|(_, inside)| inside))
+        }
+        [path] => {
+            let target = options.access.target(&options.url, None)?;
+            (target, PathBuf::from(path), options.to.clone())
+        }
+        _ => {
+            return Err(Failure::usage("--at restores exactly one path")
+                .hint("write a path in a mount, or META-URL /PATH"));
+        }
+    };
+    let (path, to) = (in_volume(&path)?, to.as_deref().map(in_volume).transpose()?);
+    let read = ReadOptions {
+        key: Some(volume_key(&options.passphrase)),
+        ..ReadOptions::default()
+    };
+    let bars = Bars { json };
+    let done = backup::restore::restore(&target, &path, to.as_deref(), &at, &read, &bars).await?;
+    if json {
+        return print_result(&done);
+    }
+    output::line(format_args!(
+        "restored {} as it was after the change of {}: {} entries with {}",
+        done.path.display(),
+        backup::time::show_local(done.time),
+        done.entries,
+        show_size(done.bytes)
+    ))
 }
 
 fn show_hours(hours: Vec<TrashHour>) -> Outcome {

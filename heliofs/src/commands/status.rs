@@ -1,6 +1,9 @@
 //! `heliofs status`: nodes, volumes and mounts of a cluster.
 
+use std::time::Duration;
+
 use clap::Args;
+use heliofs_admin::backup;
 use heliofs_admin::cluster::status::{Mount, status};
 use heliofs_admin::volume::VolumeInfo;
 use serde_json::json;
@@ -10,6 +13,9 @@ use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::show::units::{show_limit, show_millis, show_size};
 use crate::target::connect::Access;
+
+/// Only a leader knows about the backups, and the status must not wait for an election.
+const BACKUPS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Which cluster, and perhaps which volume of it.
 #[derive(Args)]
@@ -38,6 +44,21 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     if !status.mounts.is_empty() {
         output::line("")?;
         print_sessions(&status.mounts)?;
+    }
+    if status.volumes.is_empty() {
+        return Ok(());
+    }
+    let backups = tokio::time::timeout(BACKUPS_WITHIN, backup::status(&connected.cluster)).await;
+    let Ok(Ok(backups)) = backups else {
+        return output::line("\nthe state of the backups is unknown: see `heliofs backup status`");
+    };
+    for backup in backups
+        .iter()
+        .filter(|it| wanted.as_ref().is_none_or(|name| *name == it.volume))
+    {
+        if let Some(warning) = backup.warning() {
+            output::line(format_args!("\nwarning: {}: {warning}", backup.volume))?;
+        }
     }
     Ok(())
 }

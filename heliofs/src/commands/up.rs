@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use heliofs_admin::backup;
 use heliofs_admin::volume::format;
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::{StorageConfig, VolumeCreate, VolumeSettings};
@@ -20,7 +21,7 @@ use crate::service::node;
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
-use crate::target::connect::{self, Access};
+use crate::target::connect::{self, Access, Target};
 use crate::target::control::Control;
 use crate::target::mounts::MountNote;
 use crate::target::storage;
@@ -107,8 +108,9 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
         node::form(&node).await?;
         let peers = vec![address];
         let cluster = Cluster::new(peers.clone(), token, ClusterOptions::default());
-        ensure_volume(&cluster, data_dir).await?;
         let url = MetaUrl { peers, volume: Some(VOLUME.to_owned()) };
+        let target = Target { cluster: cluster.clone(), url: url.clone(), volume: VOLUME.to_owned() };
+        ensure_volume(&target, data_dir).await?;
         let mut note = MountNote {
             mount_point,
             url: url.to_string(),
@@ -117,6 +119,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
             tls_ca: None,
             log_file: Some(log_file),
             device: None,
+            at: None,
         };
         let mut serving = options.serving.clone();
         serving.take_options(&mut Access::default())?;
@@ -153,7 +156,8 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
 }
 
 /// Creates the volume at the first start.
-async fn ensure_volume(cluster: &Cluster, data_dir: &Path) -> Outcome {
+async fn ensure_volume(target: &Target, data_dir: &Path) -> Outcome {
+    let cluster = &target.cluster;
     match cluster.get_volume(VOLUME).await {
         Ok(_) => return Ok(()),
         Err(ClusterError::NotFound(_)) => {}
@@ -175,5 +179,8 @@ async fn ensure_volume(cluster: &Cluster, data_dir: &Path) -> Outcome {
         }),
         ..Default::default()
     };
-    format::create(cluster, volume, false).await.map(drop)
+    format::create(cluster, volume, false).await?;
+    backup::settings::create(target, &Default::default())
+        .await
+        .map(drop)
 }

@@ -6,6 +6,7 @@ pub(crate) mod seal_key;
 
 use std::sync::Arc;
 
+use meta_server::backup::Source;
 use meta_server::store::OpenError;
 use meta_server::{Node, NodeConfig, StartError};
 use mirror_sync::fence::Keeper;
@@ -61,6 +62,8 @@ pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
         let context = node.context();
         let keeper = Keeper::new(Arc::new(NodeTarget(Arc::clone(context))));
         context.tasks.spawn(keeper.run(context.cancel.clone()));
+        let backups = heliofs_backup::upload::run(Source::of(node), context.cancel.clone());
+        context.tasks.spawn(backups);
     }
     started
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::show::failure::Outcome;
 use crate::target::saved;
+use crate::target::storage::Keys;
 
 /// Addresses and keys from the command line or the environment; what is not given is as the cluster says.
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
@@ -168,6 +169,11 @@ impl BucketAccess {
         pair(all.access_key.clone(), all.secret_key.clone(), "")?;
         pair(all.access_key2.clone(), all.secret_key2.clone(), "2")?;
         Ok(all)
+    }
+
+    /// The credentials on the command line, for a bucket that the command names.
+    pub(crate) fn keys(&self) -> Keys {
+        Keys::optional(self.access_key.clone(), self.secret_key.clone())
     }
 
     /// The access key that is used instead of the cluster's.

@@ -29,6 +29,9 @@ pub(crate) struct MountNote {
     /// Major and minor number of the mounted file system, once it is mounted.
     #[serde(default)]
     pub(crate) device: Option<String>,
+    /// For `mount --at`: the time of the last change that it shows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) at: Option<String>,
 }
 
 /// Removes the note when the mount is over.

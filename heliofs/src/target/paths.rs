@@ -1,10 +1,10 @@
 //! From paths that a user types to volumes and inodes.
 
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 pub(crate) use heliofs_admin::volume::paths::Place;
 
-use crate::show::failure::{Failure, Outcome};
+use crate::show::failure::{Failure, Outcome, While};
 use crate::target::connect::{Access, Target};
 use crate::target::mounts;
 
@@ -41,4 +41,27 @@ pub(crate) fn places(access: &Access, paths: &[String]) -> Outcome<Vec<(Target, 
         .into_iter()
         .map(|(_, target, places)| (target, places))
         .collect())
+}
+
+/// The mount that a path was in which is gone, perhaps with directories above it, and the path inside.
+pub(crate) fn removed_from_mount(path: &Path) -> Outcome<(mounts::MountNote, PathBuf)> {
+    let path = std::path::absolute(path).while_(format_args!("resolve {}", path.display()))?;
+    let mut above = path.ancestors();
+    let there = above.find(|above| above.symlink_metadata().is_ok());
+    let there = there.unwrap_or(Path::new("/"));
+    let (note, inside) = mounts::containing(there)?;
+    let gone = path.strip_prefix(there).unwrap_or(Path::new(""));
+    Ok((note, inside.join(gone)))
+}
+
+/// A path relative to the volume's root, without redundant slashes and dots.
+pub(crate) fn in_volume(path: &Path) -> Outcome<PathBuf> {
+    if path.components().any(|it| it == Component::ParentDir) {
+        return Err(Failure::usage(format!("{} contains `..`", path.display()))
+            .hint("write the path from the volume's root"));
+    }
+    let names = path
+        .components()
+        .filter(|it| matches!(it, Component::Normal(_)));
+    Ok(names.collect())
 }

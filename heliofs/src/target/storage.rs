@@ -143,6 +143,25 @@ impl Keys {
         }
     }
 
+    /// As if these had been given as flags.
+    pub(crate) fn optional(access_key: Option<String>, secret_key: Option<String>) -> Self {
+        Self {
+            access_key,
+            secret_key,
+            secret_key_file: None,
+        }
+    }
+
+    /// As [`Keys::find_for`], for a bucket that only this process uses. Temporary credentials in the
+    /// environment are left for the cloud's own lookup.
+    pub(crate) fn find_for_own_use(&self, kind: StorageKind) -> Outcome<(String, String)> {
+        let ambient = std::env::var("AWS_ACCESS_KEY_ID").unwrap_or_default();
+        match self.find_for(kind) {
+            Err(_) if !self.given() && is_temporary(&ambient) => Ok(Default::default()),
+            found => found,
+        }
+    }
+
     /// The JSON key of a service account, which needs no access key.
     pub(crate) fn of_secret(secret_key: &str) -> Self {
         Self {

@@ -12,10 +12,10 @@ use crate::error::ClusterError;
 
 impl Cluster {
     /// Makes an idempotent call at the leader. `None`: the node is of a release without the service.
-    async fn call_regions<B: Clone, T, F>(
+    pub(crate) async fn call_service<B: Clone, T, F>(
         &self,
         body: B,
-        call: impl Fn(RegionsClient<Channel>, Request<B>) -> F,
+        call: impl Fn(Channel, Request<B>) -> F,
     ) -> Result<Option<T>, ClusterError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -23,8 +23,7 @@ impl Cluster {
         let mut search = Search::new(self);
         loop {
             for peer in self.order(None) {
-                let client = RegionsClient::new(self.channel(&peer)?);
-                let called = call(client, self.request(body.clone()));
+                let called = call(self.channel(&peer)?, self.request(body.clone()));
                 let timeout = self.options().attempt_timeout;
                 let failure = match tokio::time::timeout(timeout, called).await {
                     Ok(Ok(response)) => return Ok(Some(response.into_inner())),
@@ -57,20 +56,18 @@ impl Cluster {
     ) -> Result<Option<v1::ExchangeResponse>, ClusterError> {
         let volume = volume.to_owned();
         let body = v1::ExchangeRequest { volume, caller };
-        self.call_regions(
-            body,
-            |mut client, ask| async move { client.exchange(ask).await },
-        )
+        self.call_service(body, |channel, ask| async move {
+            RegionsClient::new(channel).exchange(ask).await
+        })
         .await
     }
 
     /// Tells a former source which cluster accepts writes now. `false`: it is of an earlier release
     /// and ignored the notice.
     pub async fn leave_source(&self, body: v1::LeaveRequest) -> Result<bool, ClusterError> {
-        let left = self.call_regions(
-            body,
-            |mut client, ask| async move { client.leave(ask).await },
-        );
+        let left = self.call_service(body, |channel, ask| async move {
+            RegionsClient::new(channel).leave(ask).await
+        });
         Ok(left.await?.is_some())
     }
 
@@ -79,8 +76,8 @@ impl Cluster {
         &self,
         body: v1::SetSourceRequest,
     ) -> Result<v1::SetSourceResponse, ClusterError> {
-        let set = self.call_regions(body, |mut client, ask| async move {
-            client.set_source(ask).await
+        let set = self.call_service(body, |channel, ask| async move {
+            RegionsClient::new(channel).set_source(ask).await
         });
         Ok(set.await?.unwrap_or_else(|| v1::SetSourceResponse {
             unsupported: "the nodes run an earlier release".to_owned(),
@@ -90,8 +87,8 @@ impl Cluster {
     /// The names and ids of the volumes in this deployment's further meta stores.
     pub async fn placed_volumes(&self) -> Result<BTreeMap<String, u32>, ClusterError> {
         let body = v1::ListPlacedRequest {};
-        let listed = self.call_regions(body, |mut client, ask| async move {
-            client.list_placed(ask).await
+        let listed = self.call_service(body, |channel, ask| async move {
+            RegionsClient::new(channel).list_placed(ask).await
         });
         if let Some(listed) = listed.await? {
             return Ok(listed.ids.into_iter().collect());

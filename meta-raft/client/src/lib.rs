@@ -10,6 +10,7 @@
 //! - [`error`]: what went wrong, by what the caller should do about it
 
 pub mod admin;
+mod backups;
 pub mod changelog;
 pub mod cluster;
 mod dial;

@@ -328,5 +328,6 @@ fn dispatch<V: View>(txn: &mut Txn<V>, command: &v1::Command) -> OpResult {
         }),
         Op::QuotaStep(op) => ops::quota::step(txn, op),
         Op::EpochBegin(op) => ops::volume::epoch_begin(txn, op),
+        Op::Retain(op) => ops::retain::retain(txn, op),
     }
 }

@@ -27,8 +27,8 @@ use crate::keys::{self, Tag};
 use crate::ops::charge::is_counted;
 use crate::records::{
     CountersRecord, EraseRecord, HeadRecord, InodeRecord, MountRecord, OrphanRecord, QuotaRecord,
-    QuotaWalkRecord, Record, RemoveTreeRecord, ReservationsRecord, SegmentBlockRecord,
-    SegmentRecord, SessionRecord, SettingsRecord,
+    QuotaWalkRecord, Record, RemoveTreeRecord, ReservationsRecord, RetentionRecord,
+    SegmentBlockRecord, SegmentRecord, SessionRecord, SettingsRecord,
 };
 use crate::view::View;
 
@@ -209,6 +209,7 @@ impl Records {
                 let pending = (number(0)?, Ino(number(1)?));
                 put(&mut self.remove_trees, pending, key, value)?;
             }
+            Tag::Session if keys::is_retention(key) => drop(RetentionRecord::decode(key, value)?),
             Tag::Session if keys::number(key, 0).is_none() => {
                 self.reserved = Record::decode(key, value)?
             }

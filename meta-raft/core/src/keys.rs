@@ -17,6 +17,7 @@
 //! | 0x19 | ino | orphan |
 //! | 0x1a | intent, ino | directory that a tree removal still has to empty |
 //! | 0x1b | | reservations of all sessions |
+//! | 0x1b | 0 (one byte) | retention: what the backup and held dumps need |
 //! | 0x1b | 0, 0 | charge of the volume's inline appends |
 //! | 0x1b | 0, ino | charge of a file's inline appends |
 //! | 0x1b | 0, ino, offset | charge of one inline append |
@@ -191,6 +192,19 @@ pub fn session(volume: VolumeId, session: SessionId) -> Bytes {
 /// Key of the reservations. It has the tag of sessions, which dumps of every release leave out.
 pub fn reservations(volume: VolumeId) -> Bytes {
     numbers(volume, Tag::Session, [])
+}
+
+/// Key of the retention record. Like the reservations, it has the tag of sessions. It is shorter
+/// than any key of a session or of an inline append.
+pub fn retention(volume: VolumeId) -> Bytes {
+    let mut key = key(volume, Tag::Session, 1);
+    key.put_u8(0);
+    key.freeze()
+}
+
+/// Whether this is the key of a retention record.
+pub fn is_retention(key: &[u8]) -> bool {
+    key.get(4..) == Some(&[Tag::Session as u8, 0])
 }
 
 /// The range of the index of inline appends. Like the reservations, it has the tag of sessions, so

@@ -4,7 +4,7 @@
 //! they share.
 //! Data: [`commit`], [`fallocate`], [`copy_range`], [`relocate`], [`erase`], [`reap`], with [`extents`] and [`segments`] for what they share.
 //! Both: [`put`], with [`object`] for what it keeps and [`upload`] for multipart uploads.
-//! The rest: [`batch`], [`volume`], [`session`], [`reserve`], [`remove_tree`]; [`quota`], with [`charge`] for what other commands have to do with quotas.
+//! The rest: [`batch`], [`volume`], [`session`], [`reserve`], [`retain`], [`remove_tree`]; [`quota`], with [`charge`] for what other commands have to do with quotas.
 
 pub(crate) mod batch;
 pub(crate) mod charge;
@@ -30,6 +30,7 @@ mod relocate_inline;
 pub(crate) mod remove_tree;
 pub(crate) mod rename;
 pub(crate) mod reserve;
+pub(crate) mod retain;
 pub(crate) mod segments;
 pub(crate) mod session;
 pub(crate) mod set_attr;

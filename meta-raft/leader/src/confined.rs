@@ -538,6 +538,7 @@ pub(crate) fn numbers_of_command(command: &mut v1::Command) -> Result<Vec<&mut u
         | Op::RemoveTreeStep(_)
         | Op::Hold(_)
         | Op::Yielded(_)
+        | Op::Retain(_)
         | Op::EpochBegin(_) => return Err(FsError::NotPermitted),
     })
 }

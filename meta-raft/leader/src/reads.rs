@@ -273,6 +273,7 @@ pub fn told_by_mutation(command: &v1::Command, reply: &v1::Reply) -> Vec<Told> {
             | Op::Hold(_)
             | Op::Yielded(_)
             | Op::Put(_)
+            | Op::Retain(_)
             | Op::EpochBegin(_),
         )
         | None => {}
@@ -331,6 +332,7 @@ pub fn refuse_command(command: &v1::Command, read_only: bool) -> Option<FsError>
         | Op::QuotaStep(_)
         | Op::Hold(_)
         | Op::Yielded(_)
+        | Op::Retain(_)
         | Op::EpochBegin(_) => Some(FsError::NotPermitted),
         Op::SegmentsAllocate(_)
         | Op::InosReserve(_)
@@ -385,6 +387,7 @@ mod tests {
             Op::Hold(Default::default()),
             Op::Yielded(Default::default()),
             Op::EpochBegin(Default::default()),
+            Op::Retain(Default::default()),
         ];
         for op in system {
             assert_eq!(refused(1, Some(op), false), Some(FsError::NotPermitted));

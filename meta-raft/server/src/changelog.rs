@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures::stream::BoxStream;
 use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::packing::{self, Packer};
 use heliofs_proto::v1::{self, changelog_server::Changelog};
 use meta_core::query;
@@ -25,6 +26,7 @@ use crate::sessions::Context;
 use crate::store::local::Place;
 use crate::store::{LogStore, State};
 
+pub(crate) mod cursor;
 mod projection;
 
 use projection::{Found, Projection};
@@ -196,6 +198,13 @@ fn copy(
         Ok(settings) => record.settings = settings.or(record.settings),
         Err(found) => return corrupt(found),
     }
+    let level = record.settings.unwrap_or_default().core_level;
+    let retention = match state.retention_with_slots(volume) {
+        // Earlier feature versions cannot store it.
+        Ok(retention) => Some(retention)
+            .filter(|it| level >= CORE_LEVEL_FAST_PATHS && *it != v1::Retention::default()),
+        Err(found) => return corrupt(found),
+    };
     let inodes = counters.map_or(0, |counters| counters.used_inodes);
     let packer = std::cell::RefCell::new(packer);
     let send = |frame: v1::CopyFrame| {
@@ -222,6 +231,7 @@ fn copy(
                 volume: Some(record),
                 // An inode, its two entries, and about one extent with its segment.
                 records_about: inodes * 4,
+                retention,
             }),
             ..Default::default()
         })

@@ -3,11 +3,14 @@
 //! - [`admin`]: cluster and volumes; `loads`: volumes from kept records; [`mirrors`]: slots and mirrors; `objects`: what operators make;
 //!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; `checks`: what services share;
 //!   [`status`]: how failures look
+//! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
+mod backups;
 pub(crate) mod checks;
 mod dirty;
+mod holds;
 mod inherit;
 mod loads;
 mod meta_stores;
@@ -19,6 +22,7 @@ use std::sync::Arc;
 
 use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_server::AdminServer;
+use heliofs_proto::v1::backups_server::BackupsServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
 use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
@@ -91,12 +95,17 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     node.tasks
         .spawn(admin.clone().keep_meta_stores(node.cancel.clone()));
     let regions = RegionsServer::new(admin.clone());
+    let backups = BackupsServer::new(backups::BackupService {
+        admin: admin.clone(),
+        board: shown.metrics.backups().clone(),
+    });
     let admin = AdminServer::new(admin).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let follow = ChangelogService::new(ctx, node, applies);
     let follow = ChangelogServer::new(follow).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let authority = || node.authority.clone();
     let routes = Routes::new(Guarded::new(sessions, authority()))
         .add_service(Guarded::new(admin, authority()))
+        .add_service(Guarded::new(backups, authority()))
         .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));
     (routes, shown)

@@ -24,8 +24,8 @@ pub(crate) const STORES_AND_DIRECTORIES: u32 = 5;
 /// Deployments have several meta stores, and proxies take writes before the bucket has them.
 pub(crate) const DEPLOYMENTS_AND_WRITEBACK: u32 = 6;
 
-/// Replication tokens, read-only bucket credentials, drill copies and mirrors that change their
-/// source. Earlier nodes would drop these fields or grant more than they allow.
+/// Replication tokens, read-only bucket credentials, drill copies, backups and mirrors that change
+/// their source. Earlier nodes would drop these fields or grant more than they allow.
 pub(crate) const PRODUCTION_SAFETY: u32 = 7;
 
 /// The highest level that this process applies: whoever pretends to be of an earlier release is of one that knew none.
@@ -41,12 +41,15 @@ pub(crate) fn of(item: &Item) -> u32 {
     let needed = match item {
         Item::Replay(replay) if replay.pin => COPY_TARGETS,
         Item::Local(v1::LocalCommand { op: Some(op) }) => match op {
-            Op::MirrorLoadBegin(begin) if begin.mirror.as_ref().is_some_and(|it| it.drill) => {
+            Op::MirrorLoadBegin(begin)
+                if begin.mirror.as_ref().is_some_and(|it| it.drill)
+                    || !begin.block_store.is_empty() =>
+            {
                 PRODUCTION_SAFETY
             }
             Op::MirrorLoadBegin(_) | Op::MirrorLoad(_) | Op::MirrorLoadEnd(_) => LOADS_BESIDE,
             Op::MirrorRejoin(_) => REJOINS,
-            Op::RegionsPut(_) | Op::MirrorSwitch(_) => PRODUCTION_SAFETY,
+            Op::RegionsPut(_) | Op::MirrorSwitch(_) | Op::BackupPut(_) => PRODUCTION_SAFETY,
             Op::VolumeSuccessor(_) | Op::VolumeIdFloor(_) => PRODUCTION_SAFETY,
             Op::ObjectPut(put) => put.object.as_ref().map_or(TOKENS, of_object),
             Op::ObjectDelete(_) => TOKENS,

@@ -6,6 +6,7 @@
 //! - [`proposer`]: group commit; [`read_gate`]: linearizable reads; [`leadership`]: who leads
 //! - [`observer`]: who watches what is applied; [`damage`]: what a read met that makes the node stop
 //! - [`mirrors`]: what the followers of mirrored volumes say of themselves
+//! - [`backup`]: what the writer of backups needs from the leader
 //! - [`core_levels`]: raises those of volumes
 //! - [`room`]: whether the disks have some
 //! - [`recovery`]: a cluster of the one node that is left of another
@@ -14,6 +15,7 @@
 //! - `grpc`, `drivers`, `changelog`, `metrics`: what clients and operators talk to
 
 pub mod auth;
+pub mod backup;
 pub mod changelog;
 pub mod config;
 mod context;

@@ -1,5 +1,6 @@
 //! Prometheus metrics of a node, and whether it can serve. The command shows both over HTTP.
 
+mod backups;
 mod cluster;
 
 use std::path::PathBuf;
@@ -15,6 +16,7 @@ use prometheus::{
     TextEncoder, exponential_buckets,
 };
 
+use crate::backup::Board;
 use crate::context::NodeContext;
 use crate::mirrors::MirrorBoard;
 use crate::observer::{AppliedItem, ApplyObserver};
@@ -51,6 +53,7 @@ pub struct Metrics {
     mirror_lag_seconds: GaugeVec,
     mirror_lag_entries: GaugeVec,
     scrapes: IntCounter,
+    backups: Board,
     /// Held from a look to its text: the volumes are put in anew.
     looking: Mutex<()>,
 }
@@ -160,6 +163,7 @@ impl Metrics {
                 "heliofs_meta_scrapes_total",
                 "Scrapes of this node's metrics",
             ),
+            backups: Board::default(),
             looking: Mutex::default(),
             registry,
         })
@@ -173,6 +177,11 @@ impl Metrics {
         let probe = node.raft.quorum.clone();
         node.tasks
             .spawn(probe.run(reads, leadership, node.cancel.clone()));
+    }
+
+    /// Where the writer of backups reports.
+    pub(crate) fn backups(&self) -> &Board {
+        &self.backups
     }
 
     /// What the read gate counts in.
@@ -288,6 +297,7 @@ impl Shown {
         let mut families = self.metrics.registry.gather();
         if self.metrics.leads.get() == 1 {
             families.extend(cluster::gather(&self.state, &self.mirrors));
+            families.extend(backups::gather(&self.state, &self.metrics.backups));
         }
         TextEncoder::new().encode_to_string(&families)
     }

@@ -9,12 +9,14 @@
 //! - `copies`: what this region's bucket lacks; `copy_state`: what that comes to
 //! - `pins`: records held as they were at one position; `shown`: kept on disk, when that position stands still
 //! - `dirty`: segments that proxies have yet to upload
+//! - `backups`: what a backup retains; `scratch`: a temporary database into which one is replayed
 //! - `seal`: secrets at rest
 //! - `scrub`: sums of the records, recomputed
 //! - `mirrors`: what the state knows of mirrors of its volumes, and of those that are mirrors
 //! - [`digests`]: sums per volume, kept as changes are applied
 //! - [`directory`]: which `state-<n>` is live, and how another takes its place
 
+mod backups;
 mod copies;
 mod copy_state;
 pub mod digests;
@@ -29,6 +31,7 @@ pub mod log;
 mod mirrors;
 pub mod objects;
 mod pins;
+mod scratch;
 mod scrub;
 mod seal;
 mod shown;
@@ -40,6 +43,7 @@ pub(crate) use copy_state::is_needless;
 pub use log::LogStore;
 pub(crate) use mirrors::epoch_begin;
 pub use pins::Pin;
+pub use scratch::Scratch;
 pub use scrub::Scrubbed;
 pub use seal::{BadSealKey, Seal};
 pub use state::State;

@@ -240,6 +240,20 @@ pub fn describe(op: &Op) -> (&'static str, Value) {
             json!({ "parent": op.parent, "name": name(&op.name) }),
         ),
         Op::EpochBegin(op) => ("epoch-begin", json!({ "epoch": op.epoch })),
+        Op::Retain(op) => {
+            use v1::retain::Change as Asked;
+            let (change, name) = match &op.change {
+                Some(Asked::Backup(_)) => ("backup-settings", None),
+                Some(Asked::RemoveBackup(_) | Asked::BackupRemoved(_)) => ("backup-remove", None),
+                Some(Asked::Begin(_) | Asked::Advance(_)) => ("backup-horizon", None),
+                Some(Asked::Mark(mark)) => ("mark", Some(&mark.name)),
+                Some(Asked::Unmark(name)) => ("unmark", Some(name)),
+                Some(Asked::Hold(hold)) => ("hold", Some(&hold.name)),
+                Some(Asked::Release(name)) => ("release", Some(name)),
+                None => ("unknown", None),
+            };
+            ("retain", json!({ "change": change, "name": name }))
+        }
         Op::QuotaSet(op) => (
             "quota-set",
             json!({

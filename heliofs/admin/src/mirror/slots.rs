@@ -8,7 +8,6 @@ use meta_client::Cluster;
 use serde::Serialize;
 
 use super::{as_text, position};
-use crate::volume::dump_file::HAS_ALL_LOG;
 
 /// A replication slot.
 #[derive(Clone, Debug, Serialize)]
@@ -97,7 +96,7 @@ impl Slot {
 
     /// Whether it belongs to `heliofs dump --hold`, which retains objects and follows nothing.
     pub fn holds_a_dump(&self) -> bool {
-        self.applied == HAS_ALL_LOG.into()
+        self.applied == heliofs_proto::v1::MirrorSlot::HAS_ALL_LOG.into()
     }
 }
 

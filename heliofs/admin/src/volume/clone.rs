@@ -3,7 +3,7 @@
 //! The copy is put together below a hidden name and gets its own at the end: it appears whole or not at all. It is no snapshot: what is
 //! changed in the source meanwhile may be copied in its old or its new form, file by file.
 
-pub(super) mod cloner;
+pub(crate) mod cloner;
 
 use std::path::Path;
 

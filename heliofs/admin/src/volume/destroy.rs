@@ -10,6 +10,7 @@ use meta_client::Cluster;
 use mirror_sync::fence;
 use serde::Serialize;
 
+use crate::backup::{self, BackupInfo};
 use crate::cluster::nodes;
 use crate::volume::guard::{self, Authority, Ownership, takeover};
 use crate::volume::{ClusterAccess, Lazy, VolumeInfo, deployment, lookup};
@@ -69,6 +70,7 @@ pub struct Plan<'a> {
     options: &'a DestroyOptions,
     authority: Authority,
     volume: v1::Volume,
+    backup: Option<BackupInfo>,
 }
 
 /// Destroys the volume without a confirmation: [`plan`], then [`Plan::execute`].
@@ -86,7 +88,7 @@ pub async fn destroy(target: &Target, options: &DestroyOptions) -> Result<Destro
 /// # Errors
 ///
 /// Fails without an admin token or a leader. Unless [`DestroyOptions::force`] is set, it also fails
-/// while the volume is mounted or mirrored.
+/// while the volume is mounted or mirrored, or has a held dump or a backup in another bucket.
 pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result<Plan<'a>> {
     let authority = guard::admin(&target.cluster).await?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
@@ -124,11 +126,23 @@ pub async fn plan<'a>(target: &'a Target, options: &'a DestroyOptions) -> Result
     if volume.mirror.is_none() && !options.force {
         expect_no_mirrors(target).await?;
     }
+    let backup = backup::settings::written_here(target).await?;
+    if let Some(backup) = backup
+        .as_ref()
+        .filter(|it| it.separate_bucket && !options.force)
+    {
+        return Err(Error::new(format!(
+            "the backup in {} needs the objects of {}",
+            backup.bucket, volume.name
+        ))
+        .hint("remove it first with `heliofs backup rm`, or use --force"));
+    }
     Ok(Plan {
         target,
         options,
         authority,
         volume,
+        backup,
     })
 }
 
@@ -150,6 +164,7 @@ impl Plan<'_> {
             options,
             authority,
             volume,
+            backup,
         } = self;
         let storage = volume.storage.clone().unwrap_or_default();
         let epoch = volume.position.map_or(0, |position| position.epoch);
@@ -197,6 +212,14 @@ impl Plan<'_> {
                 ownership = Ok(Ownership::NotOurs(doubt.message().to_owned()))
             }
             Err(doubt) => return Err(doubt),
+        }
+        if backup.is_some() && matches!(ownership, Ok(Ownership::Ours(_))) {
+            // Otherwise the leader could store a file after the prefix was emptied.
+            match backup::settings::remove(target).await {
+                Err(error) if !options.force => return Err(error.context("remove the backup")),
+                Err(error) => tracing::warn!(%error, "files of the backup may stay in its bucket"),
+                Ok(_) => {}
+            }
         }
         // Metadata first: were it last, an interruption would leave files without data. What this order may leave behind are
         // objects that nobody refers to, and the marker that tells whose they were.
@@ -250,10 +273,16 @@ async fn remove_metadata(
 /// Fails while mirrors follow the volume: they may read its bucket, also when one of them was promoted.
 async fn expect_no_mirrors(target: &Target) -> Result<()> {
     let slots = target.cluster.list_slots(Some(&target.volume)).await?;
-    let mirrors: Vec<_> = slots
-        .into_iter()
-        .filter_map(|status| Some(status.slot?.name))
-        .collect();
+    let slots: Vec<_> = slots.into_iter().filter_map(|it| it.slot).collect();
+    let is_hold = |slot: &&v1::MirrorSlot| slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG);
+    if let Some(hold) = slots.iter().find(is_hold) {
+        let why = format!(
+            "the dump `{}` holds the objects of {}",
+            hold.name, target.volume
+        );
+        return Err(Error::new(why).hint("release it with `heliofs mirror delete`, or use --force"));
+    }
+    let mirrors: Vec<_> = slots.into_iter().map(|slot| slot.name).collect();
     if mirrors.is_empty() {
         return Ok(());
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use heliofs_proto::ids::Position;
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, MirrorSlot};
 use heliofs_sdk::internal::{BUILD, Target, While};
 use heliofs_sdk::{Error, Result};
 use meta_core::records::{HeadRecord, Record};
@@ -13,7 +13,7 @@ use prost::Message;
 use serde::Serialize;
 
 use crate::progress::{Progress, Unit};
-use crate::volume::dump_file::{HAS_ALL_LOG, Header, Line, Storage, VERSION, Writer};
+use crate::volume::dump_file::{Header, Line, Storage, VERSION, Writer};
 use crate::volume::{lookup, serialize, unstored};
 
 /// Where [`dump`] writes.
@@ -30,7 +30,7 @@ enum Sink {
 
 impl Destination {
     /// A file that only its owner can read. It appears once it is complete and synced, and it is
-    /// compressed if its name ends in `.zst`.
+    /// compressed if its name ends in `.zst`. A pipe or a device is written to directly.
     ///
     /// # Errors
     ///
@@ -146,7 +146,7 @@ async fn hold(target: &Target, name: &str) -> Result<()> {
     let slots = target.cluster.list_slots(Some(&target.volume)).await?;
     let mut slots = slots.into_iter().filter_map(|status| status.slot);
     match slots.find(|slot| slot.name == name) {
-        Some(slot) if slot.applied == Some(HAS_ALL_LOG) => return Ok(()),
+        Some(slot) if slot.applied == Some(MirrorSlot::HAS_ALL_LOG) => return Ok(()),
         Some(_) => {
             return Err(
                 Error::new(format!("{name} is a mirror of {}", target.volume))
@@ -170,7 +170,7 @@ async fn hold_from(target: &Target, name: &str, volume: u32, oldest: Position) -
     let report = v1::SlotReport {
         volume,
         name: name.to_owned(),
-        applied: Some(HAS_ALL_LOG),
+        applied: Some(MirrorSlot::HAS_ALL_LOG),
         oldest: Some(oldest.into()),
         ..v1::SlotReport::default()
     };
@@ -213,6 +213,8 @@ async fn write(
         position: (position.epoch.0, position.seq),
         nodes: nodes.into_iter().map(|node| node.address).collect(),
         storage: storage(volume.storage.unwrap_or_default(), options.keep_secret_key),
+        second: volume.second.map(|it| storage(it, options.keep_secret_key)),
+        retention: hex::encode(begin.retention.unwrap_or_default().encode_to_vec()),
     };
     writer.line(&header).while_(&writing)?;
     let bar = progress.stage("records", begin.records_about, Unit::Items);

@@ -7,11 +7,14 @@ use blockstore::object::create_bucket;
 use blockstore::object::s3::{S3Place, keeps_deleted};
 use blockstore::{Bucket, KeyOpener, StoreError, VolumeKey};
 use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
-use heliofs_proto::v1::{BucketCredentials, StorageConfig, Volume, VolumeCreate, VolumeSettings};
+use heliofs_proto::v1::{
+    BackupSettings, BucketCredentials, StorageConfig, Volume, VolumeCreate, VolumeSettings,
+};
 use heliofs_sdk::internal::{Target, units};
 use heliofs_sdk::{Error, ErrorKind, Result};
-use meta_client::{Cluster, ClusterError};
+use meta_client::{Cluster, ClusterError, MetaUrl};
 
+use crate::backup;
 use crate::progress::Progress;
 use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::guard::{self, Owned, Prefix};
@@ -52,7 +55,7 @@ pub struct BucketLocation {
 }
 
 impl BucketLocation {
-    fn storage(&self) -> Result<StorageConfig> {
+    pub(crate) fn storage(&self) -> Result<StorageConfig> {
         Ok(StorageConfig {
             storage: self.kind.with_shards(self.shards, &self.address)?,
             bucket: place(self.kind.name(), &self.address)?,
@@ -89,6 +92,8 @@ pub struct FormatOptions {
     pub write: WriteSettings,
     /// How long an unreferenced object stays in the bucket.
     pub deletion_grace: Duration,
+    /// The retention period of its backup. `None` means no backup.
+    pub backup: Option<Duration>,
     /// Its fence store.
     pub fence: FenceOptions,
     /// Takes over a prefix that an unknown volume has left in the bucket, and deletes its objects.
@@ -96,7 +101,8 @@ pub struct FormatOptions {
 }
 
 impl FormatOptions {
-    /// The defaults of `heliofs format`: no limits, trash, compression, encryption or fence store.
+    /// The defaults of `heliofs format`: a backup for one day, and no limits, trash, compression,
+    /// encryption or fence store.
     pub fn new(location: Location) -> Self {
         Self {
             location,
@@ -110,6 +116,7 @@ impl FormatOptions {
             encrypt: None,
             write: WriteSettings::default(),
             deletion_grace: Duration::from_secs(600),
+            backup: Some(backup::settings::DAY),
             fence: FenceOptions::default(),
             force: false,
         }
@@ -122,7 +129,8 @@ impl FormatOptions {
 ///
 /// Fails if an option is invalid, the token is not an admin token, the name is taken, or the prefix
 /// holds other data. If only the fence store or the read-only credentials cannot be added, the
-/// volume exists without them, and the error's hint says so.
+/// volume exists without them, and the error's hint says so. A backup that cannot be written is not
+/// an error: `progress` gets a note.
 pub async fn format(
     target: &Target,
     options: &FormatOptions,
@@ -188,10 +196,15 @@ async fn make(
     }
     let reader = options.read_only_credentials.as_ref();
     let reader = reader.map(|reader| reader.resolve(&place)).transpose()?;
-    let encryption = match &options.encrypt {
-        Some(key) => Some(VolumeKey::create(key)?.1),
-        None => None,
-    };
+    let key = options.encrypt.as_ref().map(VolumeKey::create);
+    let (key, encryption) = key.transpose()?.unzip();
+    let backup = (options.backup).map(|it| backup::settings::defaults(it, key.as_ref()));
+    if backup.as_ref().is_some_and(|it| it.retention_seconds == 0) {
+        return Err(
+            Error::usage("the backup's retention period must be at least 1 second")
+                .hint("--no-backup creates a volume without a backup"),
+        );
+    }
     let storage = StorageConfig {
         uuid: units::random_hex(),
         segment_bytes: options.segment_bytes,
@@ -230,6 +243,9 @@ async fn make(
     if let Some(reader) = reader {
         created = read_only_credentials::add(cluster, &created, reader).await?;
     }
+    if let Some(settings) = backup {
+        back_up(cluster, name, settings, progress).await;
+    }
     let storage = created.storage.clone().unwrap_or_default();
     if StorageKind::of(&storage) == Some(StorageKind::S3) {
         for kept in keeps_deleted(&layout::shards(&storage)?[0], &store_options()).await {
@@ -237,6 +253,27 @@ async fn make(
         }
     }
     Ok(created)
+}
+
+async fn back_up(cluster: &Cluster, name: &str, settings: BackupSettings, progress: &dyn Progress) {
+    let (peers, volume) = (cluster.peers(), Some(name.to_owned()));
+    let target = Target {
+        cluster: cluster.clone(),
+        url: MetaUrl { peers, volume },
+        volume: name.to_owned(),
+    };
+    match backup::settings::apply(&target, settings, None).await {
+        Ok(backup::BackupInfo {
+            problem: Some(problem),
+            ..
+        }) => progress.note(&format!(
+            "warning: {name} has no backup until the metadata nodes can write to its bucket: {problem}"
+        )),
+        Ok(_) => {}
+        Err(error) => progress.note(&format!(
+            "warning: {name} has no backup: {error}. Turn it on later with `heliofs backup create`"
+        )),
+    }
 }
 
 /// Fails unless [`is_name`] accepts `name`. The rule is that of bucket names, because the name
@@ -369,7 +406,8 @@ fn used_prefix(name: &str) -> Error {
         .with_kind(ErrorKind::AlreadyExists)
         .hint(
             "choose another name or bucket. If that volume's cluster is lost, recover it with \
-         `heliofs raft recover` (from a node's disk), `heliofs mirror promote` (from a mirror) or \
+         `heliofs backup recover` (from its backup), `heliofs raft recover` (from a node's disk), \
+         `heliofs mirror promote` (from a mirror) or \
          `heliofs load` (from a dump). --force permanently deletes its data",
         )
 }

@@ -1,44 +1,36 @@
 //! Creates a volume from a dump, either to take it over or as a read-only drill copy.
 
 mod frames;
-mod source;
+pub(crate) mod retained;
+pub(crate) mod source;
+pub(crate) mod transfer;
 
 use std::io::Read;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use blockstore::object::backend::layout::without_options;
 use blockstore::object::backend::writing;
-use blockstore::{Bucket, StoreOptions};
-use heliofs_proto::ids::{Position, VolumeId};
+use blockstore::{Bucket, Kind};
+use heliofs_backup::Archive;
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{self, BucketCredentials};
 use heliofs_sdk::internal::{Target, While};
 use heliofs_sdk::{Error, Result};
-use meta_client::ClusterError;
+use meta_client::Cluster;
 use prost::Message;
 use serde::Serialize;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 
 use self::frames::send;
-use self::source::{expect_gone, expect_successor_gone};
+use self::source::{Former, Succession};
+use self::transfer::transfer;
 use crate::progress::Progress;
 use crate::volume::dump_file::{Header, Reader, Storage};
-use crate::volume::guard::{self, takeover};
-use crate::volume::storage::{StorageKind, WriteSettings};
-use crate::volume::{ClusterAccess, Lazy, LazyCredentials, serialize};
+use crate::volume::storage::{StorageKind, WriteSettings, store_options};
+use crate::volume::{ClusterAccess, Lazy, LazyCredentials, guard, serialize};
 
-/// Frames on their way.
-const FRAMES_MAX: usize = 4;
-
-/// When the leader changes, the load begins anew.
-const TRIES: u32 = 5;
-
-/// Epochs that are left out: a mirror that was promoted by force, and a cluster that was recovered, have taken the next ones.
-const EPOCHS_SKIPPED: u32 = 2;
-
-/// The log item level from which nodes know drill copies. Earlier ones would load a writable volume.
-const DRILL_LEVEL: u32 = 7;
+/// The log item level from which nodes know drill copies and backups. Earlier ones would load a
+/// writable volume, and ignore its second bucket and its tokens.
+const CURRENT_LEVEL: u32 = 7;
 
 /// Where [`load`] reads the dump, which may be compressed with zstd.
 pub enum Input {
@@ -80,6 +72,9 @@ pub struct LoadOptions {
     pub credentials: LazyCredentials,
     /// Uses `credentials` even if the dump has some.
     pub replace_credentials: bool,
+    /// For the dump of a promoted mirror: the credentials for the former source's bucket. By
+    /// default they are those in the dump, or else `credentials`.
+    pub second_credentials: Option<BucketCredentials>,
     /// Admin access to the cluster that the dump came from. `None` means the target's own.
     pub source_cluster: Option<Lazy<ClusterAccess>>,
 }
@@ -120,12 +115,76 @@ pub async fn load(
     let reading = format!("read {shown}");
     let (reader, header) = opened.while_(&reading)?;
     let authority = guard::admin(&target.cluster).await?;
-    for (peer, status) in target.cluster.status_all().await {
+    expect_current_nodes(&target.cluster, drill || header.second.is_some()).await?;
+    let storage = storage(options, &header.storage, options.bucket.as_ref())?;
+    WriteSettings::expect_supported(&target.cluster, &storage).await?;
+    if without_options(&storage.storage) != storage.storage && !writing::is_set(&storage) {
+        progress.note(
+            "note: an earlier release wrote this dump and left out the volume's server-side \
+             encryption or storage class; set it again with `heliofs config`",
+        );
+    }
+    let bucket = Bucket::open(&storage, &header.prefix, &store_options())?;
+    let own = || Lazy::new(ClusterAccess::same_as(&target.cluster));
+    let former = Former {
+        name: header.name.clone(),
+        uuid: storage.uuid.clone(),
+        epoch: header.position.0,
+        nodes: header.nodes.clone(),
+        access: Some(options.source_cluster.clone().unwrap_or_else(own)),
+    };
+    let succession = Succession::begin(options.mode, former, &bucket, &target.cluster).await?;
+    let second = header.second.as_ref().map(|it| second(options, it));
+    let begin = v1::LoadBegin {
+        volume: header.id,
+        name: target.volume.clone(),
+        second: reachable_second(second.transpose()?, &header.prefix, progress).await,
+        storage: Some(storage.clone()),
+        prefix: header.prefix.clone(),
+        epoch: succession.epoch,
+        drill,
+        ..v1::LoadBegin::default()
+    };
+    let retention = retention(&header, &storage, succession.epoch, progress).await?;
+    let (epoch, seq) = (Epoch(header.position.0), header.position.1);
+    let (volume, position) = (VolumeId(header.id), Position { epoch, seq });
+    let mut opened = Some(reader);
+    let open = || {
+        let reader = match (opened.take(), &file) {
+            (Some(reader), _) => reader,
+            (None, file) => {
+                Reader::open(&file.clone().unwrap_or_default())
+                    .while_(&reading)?
+                    .0
+            }
+        };
+        let (retention, shown) = (retention.clone(), shown.clone());
+        Ok(move |frames: &dyn Fn(v1::LoadFrame) -> bool| {
+            send(reader, volume, position, retention, frames).map_err(|why| {
+                let failure = Error::damaged(format!("cannot load {shown}: {why}"));
+                failure.hint("nothing was changed; use another dump")
+            })
+        })
+    };
+    let (inodes, first) = transfer(&target.cluster, &begin, position, file.is_some(), open).await?;
+    succession.complete(authority, header.id, progress).await?;
+    Ok(Loaded {
+        volume: target.volume.clone(),
+        inodes,
+        first,
+        drill,
+    })
+}
+
+/// Fails if a node is too old for a load. With `needs_all`, every node must confirm that it has
+/// the features of this release.
+pub(crate) async fn expect_current_nodes(cluster: &Cluster, needs_all: bool) -> Result<()> {
+    for (peer, status) in cluster.status_all().await {
         let is_too_old = match status {
-            Ok(status) => !status.seals || drill && status.item_level_max < DRILL_LEVEL,
-            Err(error) if drill => {
+            Ok(status) => !status.seals || needs_all && status.item_level_max < CURRENT_LEVEL,
+            Err(error) if needs_all => {
                 return Err(
-                    Error::from(error).hint("every node must confirm that it supports --drill")
+                    Error::from(error).hint("every node must confirm that it supports this")
                 );
             }
             Err(_) => false,
@@ -135,123 +194,84 @@ pub async fn load(
                 .hint("upgrade all metadata nodes first"));
         }
     }
-    if matches!(options.mode, LoadMode::Checked | LoadMode::SourceIsDead) {
-        expect_gone(options, &header, &target.cluster).await?;
-    }
-    let storage = storage(options, &header.storage)?;
-    WriteSettings::expect_supported(&target.cluster, &storage).await?;
-    if without_options(&storage.storage) != storage.storage && !writing::is_set(&storage) {
-        progress.note(
-            "note: an earlier release wrote this dump and left out the volume's server-side \
-             encryption or storage class; set it again with `heliofs config`",
-        );
-    }
-    let store_options = StoreOptions {
-        deadline: Duration::from_secs(10),
-        memory_cache_bytes: 0,
-        ..StoreOptions::default()
-    };
-    let bucket = Bucket::open(&storage, &header.prefix, &store_options)?;
-    bucket.check_marker(&storage.uuid).await?;
-    let is_unconfirmed = options.mode == LoadMode::Checked;
-    let latest = bucket.epoch().await?;
-    if is_unconfirmed && latest > header.position.0 {
-        expect_successor_gone(&bucket, latest, &target.cluster).await?;
-    }
-    let epoch = (header.position.0 + EPOCHS_SKIPPED).max(latest) + 1;
-    let begin = v1::LoadBegin {
-        volume: header.id,
-        name: target.volume.clone(),
-        storage: Some(storage),
-        settings: None,
-        prefix: header.prefix.clone(),
-        epoch,
-        drill,
-    };
-    let mut opened = Some(reader);
-    let mut tries = TRIES;
-    let (inodes, first) = loop {
-        let reader = match opened.take() {
-            Some(reader) => reader,
-            None => {
-                let file = file.as_ref().expect("only a file is read again");
-                Reader::open(file).while_(&reading)?.0
-            }
-        };
-        let (frames, receiver) = mpsc::channel(FRAMES_MAX);
-        let (volume, position, begin) = (VolumeId(header.id), header.position, begin.clone());
-        let read =
-            tokio::task::spawn_blocking(move || send(reader, volume, position, begin, &frames));
-        let loaded = target.cluster.load_volume(ReceiverStream::new(receiver));
-        let (loaded, read) = tokio::join!(loaded, read);
-        // What is wrong with the file is why the cluster got no more of it.
-        let inodes = read.while_(&reading)?.map_err(|why| {
-            let failure = Error::damaged(format!("cannot load {shown}: {why}"));
-            failure.hint("nothing was changed; use another dump")
-        })?;
-        tries -= 1;
-        match loaded {
-            Ok(first) => break (inodes, first),
-            Err(ClusterError::NoNode { detail, .. } | ClusterError::Unknown { detail, .. })
-                if tries > 0 && file.is_some() =>
-            {
-                if let Some(first) = loaded_before(target, &header, epoch, drill).await {
-                    break (inodes, first);
-                }
-                tracing::warn!(detail, "the leader changed, so the load starts again");
-                tokio::time::sleep(Duration::from_secs(1)).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
-    };
-    if is_unconfirmed {
-        progress.note(&format!(
-            "warning: helio://{} is not serving the volume, so this cluster takes over its objects \
-             and the volume must not be used there again. For a restore drill, use --drill instead",
-            header.nodes.join(",")
-        ));
-        if let Err(failure) =
-            takeover::record(authority, &bucket, &header.nodes, &target.cluster, epoch).await
-        {
-            let error = failure.message();
-            // Without the record, `destroy` would delete the objects without asking.
-            target.cluster.destroy_volume(VolumeId(header.id)).await?;
-            return Err(
-                Error::new(format!("cannot record the takeover in the bucket: {error}")).hint(
-                    "the volume was not loaded; give credentials that can write, or use --drill",
-                ),
-            );
-        }
-    }
-    // Whoever goes on in an earlier epoch deletes nothing from now on.
-    if !drill && let Err(error) = bucket.raise_epoch(epoch).await {
-        tracing::warn!(%error, "cannot record the new epoch in the bucket; the first mount will do so");
-    }
-    Ok(Loaded {
-        volume: target.volume.clone(),
-        inodes,
-        first,
-        drill,
-    })
+    Ok(())
 }
 
-/// The first position of the epoch, if the load took effect and only its answer was lost.
-async fn loaded_before(
-    target: &Target,
+/// The former source's bucket, unless it no longer has the volume. One that does not respond is kept.
+pub(crate) async fn reachable_second(
+    second: Option<v1::StorageConfig>,
+    prefix: &str,
+    progress: &dyn Progress,
+) -> Option<v1::StorageConfig> {
+    let second = second?;
+    let reached = async {
+        Bucket::open(&second, prefix, &store_options())?
+            .check_owner()
+            .await
+    };
+    let Err(error) = reached.await else {
+        return Some(second);
+    };
+    let is_gone = matches!(error.kind(), Kind::NotFound | Kind::AlreadyExists);
+    progress.note(&format!(
+        "warning: the former source's bucket {} {}: {error}. `heliofs fsck` lists the files whose \
+         objects had not been copied from there",
+        second.bucket,
+        if is_gone {
+            "is no longer used"
+        } else {
+            "cannot be read"
+        }
+    ));
+    (!is_gone).then_some(second)
+}
+
+/// What the loaded volume retains. The backup in its bucket knows about later holds too.
+async fn retention(
     header: &Header,
+    storage: &v1::StorageConfig,
     epoch: u32,
-    drill: bool,
-) -> Option<Position> {
-    let volume = target.cluster.get_volume(&target.volume).await.ok()?;
-    if drill {
-        let at = Position::from(volume.position?);
-        return (volume.is_drill() && (at.epoch.0, at.seq) == header.position).then_some(at);
+    progress: &dyn Progress,
+) -> Result<v1::Retention> {
+    let dumped = hex::decode(&header.retention).while_("read the dump's retention")?;
+    let dumped = v1::Retention::decode(&dumped[..]).while_("read the dump's retention")?;
+    let recipient = dumped.backup.clone().unwrap_or_default().recipient;
+    let contents = async { Archive::open(storage, &header.prefix)?.contents().await };
+    let mut retention = match contents.await {
+        Ok(contents) => retained::merge(dumped, contents.retention(), &recipient),
+        Err(heliofs_backup::Error::Absent(_)) => dumped,
+        Err(error) => {
+            progress.note(&format!(
+                "warning: holds that are newer than the dump are lost: {error}"
+            ));
+            dumped
+        }
+    };
+    if storage.encryption.is_some() && recipient.is_empty() && retention.backup.take().is_some() {
+        progress
+            .note("note: the dump is older than the backup; `heliofs backup create` resumes it");
     }
-    let first = Position::from(*volume.epochs.last()?);
-    (volume.mirror.is_none() && first.epoch.0 == epoch).then_some(first)
+    if retention != v1::Retention::default() {
+        retention.recovered_epoch = epoch;
+    }
+    Ok(retention)
 }
 
-fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig> {
+fn second(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig> {
+    let given = options.second_credentials.clone();
+    let options = LoadOptions {
+        replace_credentials: given.is_some(),
+        credentials: given.map_or_else(|| options.credentials.clone(), Lazy::new),
+        ..LoadOptions::default()
+    };
+    storage(&options, dumped, None)
+}
+
+fn storage(
+    options: &LoadOptions,
+    dumped: &Storage,
+    address: Option<&String>,
+) -> Result<v1::StorageConfig> {
     let (mut access_key, mut secret_key) = (dumped.access_key.clone(), dumped.secret_key.clone());
     let kind = StorageKind::known(&dumped.kind)?;
     if kind != StorageKind::File && (options.replace_credentials || access_key.is_empty()) {
@@ -269,7 +289,7 @@ fn storage(options: &LoadOptions, dumped: &Storage) -> Result<v1::StorageConfig>
     };
     Ok(v1::StorageConfig {
         storage: dumped.kind.clone(),
-        bucket: options.bucket.clone().unwrap_or(dumped.bucket.clone()),
+        bucket: address.unwrap_or(&dumped.bucket).clone(),
         access_key,
         secret_key,
         region: dumped.region.clone(),

@@ -66,7 +66,7 @@ pub struct Setup {
 }
 
 impl Setup {
-    pub(crate) fn new(config: Config) -> Self {
+    pub fn new(config: Config) -> Self {
         let key = config.key.clone().map(|key| key.0);
         let missing = || {
             Error::new("the volume is encrypted, and no key was given")

@@ -7,7 +7,8 @@ use super::{PAGE_MAX, get, key_number, quota, space};
 use crate::change::Corruption;
 use crate::keys::{self, Tag};
 use crate::records::{
-    CountersRecord, HeadRecord, Record, SegmentRecord, SessionRecord, SettingsRecord,
+    CountersRecord, HeadRecord, Record, RetentionRecord, SegmentRecord, SessionRecord,
+    SettingsRecord,
 };
 use crate::view::View;
 
@@ -74,6 +75,12 @@ pub fn stat_enclosure(
         limits: space::limits(&settings, &counters.quotas).into(),
         ..found.unwrap_or_default()
     })
+}
+
+/// What the volume retains for its backup and for held dumps.
+pub fn retention(view: &impl View, volume: VolumeId) -> Result<v1::Retention, Corruption> {
+    let record: Option<RetentionRecord> = get(view, &keys::retention(volume))?;
+    Ok(record.unwrap_or_default().0)
 }
 
 /// Sessions with ids above `after`, ascending, at most `max` of them (and at most [`PAGE_MAX`]).

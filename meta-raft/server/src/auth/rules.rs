@@ -58,6 +58,8 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
         &[Volume, Metrics, Proxy, Replication],
     ),
     ("/heliofs.v1.Admin/Inherit", ADMINS),
+    ("/heliofs.v1.Backups/Status", &[Volume, Metrics]),
+    ("/heliofs.v1.Backups/Change", ADMINS),
     // Mounts look there what became of a commit without an answer.
     ("/heliofs.v1.Changelog/Follow", &[Volume, Replication]),
     ("/heliofs.v1.Changelog/Copy", &[Replication]),

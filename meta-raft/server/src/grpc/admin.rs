@@ -568,6 +568,11 @@ impl Admin for AdminService {
         check_name_as(&ask.name, "a slot's name")?;
         self.check_slot_access(&grant, VolumeId(ask.volume), &ask.name, ask.cluster_id)
             .await?;
+        if grant.is_admin()
+            && let Some(hold) = self.hold_reported(&ask).await?
+        {
+            return Ok(Response::new(hold));
+        }
         let mut slot = self.slot_reported(ask).await?;
         if let Some(fence) = &mut slot.get_mut().fence {
             fence.store = grant.rights().disclose_fence(fence.store.take());

@@ -1,24 +1,19 @@
 //! A volume that is made of kept records: as a mirror is loaded, and promoted when it is whole.
 
 mod drill;
+mod objects;
 
 use heliofs_proto::ids::VolumeId;
-use heliofs_proto::v1::{self, MirrorState, local_command::Op};
+use heliofs_proto::v1::{self, local_command::Op};
 use meta_core::keys::Tag;
 use meta_core::records::{Record, SettingsRecord};
 use tonic::{Response, Status, Streaming};
 
 use super::admin::{AdminService, check_core_level, check_name, done, unexpected};
 use super::checks::Answer;
-use crate::proposer::LocalReply;
-
-/// What such a volume is a mirror of, until it is whole.
-const KEPT: &str = "retained records";
-
-fn is_left_over(volume: &v1::Volume) -> bool {
-    let mirror = volume.mirror.as_ref();
-    mirror.is_some_and(|it| it.source == KEPT && it.state() == MirrorState::Loading)
-}
+use super::status;
+use crate::proposer::{LocalReply, Proposed};
+use crate::store::objects::same_way;
 
 impl AdminService {
     pub(super) async fn volume_loaded(
@@ -26,7 +21,7 @@ impl AdminService {
         mut frames: Streaming<v1::LoadFrame>,
     ) -> Answer<v1::LoadVolumeResponse> {
         let first = frames.message().await?.and_then(|frame| frame.begin);
-        let begin = first.ok_or_else(|| {
+        let mut begin = first.ok_or_else(|| {
             Status::invalid_argument("a load must begin with a description of the volume")
         })?;
         self.ctx.check_lead()?;
@@ -39,7 +34,7 @@ impl AdminService {
             self.ctx.state.volume(id),
         ];
         // What was broken off is begun anew.
-        if let Some(other) = taken.iter().flatten().find(|other| !is_left_over(other)) {
+        if let Some(other) = taken.iter().flatten().find(|other| !other.is_left_over()) {
             return Err(Status::already_exists(match other.name == begin.name {
                 true => format!("a volume `{}` already exists", other.name),
                 false => format!(
@@ -49,6 +44,9 @@ impl AdminService {
                 ),
             }));
         }
+        let (own, others) = (std::mem::take(&mut begin.objects).into_iter())
+            .partition(|object| objects::is_of(object, begin.volume));
+        self.restore_objects(others).await?;
         let load = self.begin_load(&begin).await?;
         if let Err(failed) = self.take_in(&begin, load, &mut frames).await {
             // If the lead is lost, too, the next load removes it.
@@ -57,6 +55,10 @@ impl AdminService {
             }
             return Err(failed);
         }
+        self.restore_buckets(&begin).await?;
+        // Only now, because a token for an id that no volume has would be valid for a later one.
+        // The promotion comes last, so that an interrupted recovery can be repeated.
+        self.restore_objects(own).await?;
         if begin.drill {
             tracing::info!(volume = begin.name, "a drill copy was loaded");
             let position = self.ctx.state.position(id).map(Into::into);
@@ -75,7 +77,11 @@ impl AdminService {
     /// Removes what a load has left, unless another one has taken its place: that volume may be in use by now.
     async fn remove_part(&self, volume: VolumeId, load: u64) -> Result<(), Status> {
         self.ctx.catch_up().await?;
-        let part = self.ctx.state.volume(volume).filter(is_left_over);
+        let part = self
+            .ctx
+            .state
+            .volume(volume)
+            .filter(v1::Volume::is_left_over);
         if part
             .and_then(|it| it.mirror)
             .is_some_and(|it| it.loading == load)
@@ -91,24 +97,57 @@ impl AdminService {
 
     /// Returns the load's number.
     async fn begin_load(&self, begin: &v1::LoadBegin) -> Result<u64, Status> {
+        let objects = self.objects();
+        let ways = (objects.block_store(&begin.block_store)).zip(begin.storage.as_ref());
+        let follows = ways.is_some_and(|(store, storage)| same_way(store, storage));
         let begun = v1::MirrorLoadBegin {
             volume: begin.volume,
             name: begin.name.clone(),
-            storage: begin.storage.clone(),
+            // As at a mirror, the bucket that a volume is loaded with becomes its source bucket.
+            storage: begin.second.clone().or_else(|| begin.storage.clone()),
             settings: begin.settings,
             mirror: Some(v1::MirrorOf {
-                source: KEPT.to_owned(),
+                source: v1::Volume::LOADED_FROM.to_owned(),
                 volume: begin.name.clone(),
                 prefix: begin.prefix.clone(),
                 drill: begin.drill,
                 ..v1::MirrorOf::default()
             }),
             fence: None,
+            block_store: match follows && begin.second.is_none() {
+                true => begin.block_store.clone(),
+                false => String::new(),
+            },
         };
         match self.propose_local(Op::MirrorLoadBegin(begun)).await? {
             LocalReply::Load(load) => Ok(load),
             other => Err(unexpected(&other)),
         }
+    }
+
+    async fn restore_buckets(&self, begin: &v1::LoadBegin) -> Result<(), Status> {
+        if begin.second.is_some() {
+            let own = v1::SecondBucket {
+                volume: begin.volume,
+                own: begin.storage.clone(),
+                ..v1::SecondBucket::default()
+            };
+            // This is allowed for a drill copy too: its sessions are read-only and copy nothing.
+            let proposed = self.ctx.proposer.propose_local(Op::SecondBucket(own)).await;
+            match proposed.map_err(status::propose)? {
+                Proposed::Local(LocalReply::Done) => {}
+                other => return Err(unexpected(&other)),
+            }
+        }
+        if begin.backup_store.is_some() {
+            let put = v1::BackupPut {
+                volume: begin.volume,
+                store: begin.backup_store.clone(),
+                verification: None,
+            };
+            done(self.propose_local(Op::BackupPut(put)).await?)?;
+        }
+        Ok(())
     }
 
     async fn take_in(

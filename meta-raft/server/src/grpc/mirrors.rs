@@ -96,7 +96,7 @@ impl AdminService {
         for volume in volumes {
             let id = VolumeId(volume.id);
             let head = self.ctx.state.position(id).map(Into::into);
-            for slot in self.ctx.state.slots(id) {
+            for slot in self.ctx.state.slots(id).into_iter().chain(self.holds(id)?) {
                 let index = match slot.invalid.is_empty() {
                     true => self.ctx.state.slot_index(&slot).map_err(internal)?,
                     false => None,
@@ -118,6 +118,8 @@ impl AdminService {
         ask: v1::ChangeSlotRequest,
     ) -> Answer<v1::ChangeSlotResponse> {
         let volume = self.named_now(&ask.volume).await?;
+        let is_deletion = matches!(ask.change, Some(change_slot_request::Change::Delete(_)));
+        let was_held = is_deletion && self.release_hold(volume.id.into(), &ask.mirror).await?;
         let change = match ask.change {
             Some(change_slot_request::Change::Pause(pause)) => slot_change::Change::Pause(pause),
             Some(change_slot_request::Change::Delete(_)) => slot_change::Change::Delete(true),
@@ -130,6 +132,7 @@ impl AdminService {
         };
         match self.change(&ask.volume, Op::SlotChange(change)).await? {
             LocalReply::Slot(..) | LocalReply::Done => Ok(Response::new(v1::ChangeSlotResponse {})),
+            LocalReply::NoSuchSlot if was_held => Ok(Response::new(v1::ChangeSlotResponse {})),
             LocalReply::NoSuchSlot => Err(no_slot(&ask.volume, &ask.mirror)),
             other => Err(unexpected(&other)),
         }

@@ -344,7 +344,7 @@ impl AdminService {
     }
 
     /// Once all nodes know tokens, the state says so, and whoever does not know them can't follow any more.
-    async fn all_know_tokens(&self) -> Result<(), Status> {
+    pub(super) async fn all_know_tokens(&self) -> Result<(), Status> {
         // The level does not tell: other log items raise it before the first token exists.
         if self.objects().of_kind(objects::TOKEN).next().is_some() {
             return Ok(());

@@ -26,7 +26,7 @@ pub(super) fn gather(state: &State, board: &MirrorBoard) -> Vec<MetricFamily> {
     registry.gather()
 }
 
-fn gauge(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+pub(super) fn gauge(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
     register(registry, GaugeVec::new(Opts::new(name, help), labels))
 }
 

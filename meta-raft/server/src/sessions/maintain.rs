@@ -63,6 +63,8 @@ pub(super) async fn serve(
                 return Ok(refusal(FsError::Invalid));
             }
             let shown = deletions::shown(ctx, volume);
+            let epoch = ctx.position_of(id).epoch;
+            let retention = query::retention(&state.view(), id)?;
             let states = ask.ids.iter().map(|segment| {
                 let segment = SegmentId(*segment);
                 // The records before the queue: what leaves the records enters the queue in the same batch. The other way
@@ -73,11 +75,18 @@ pub(super) async fn serve(
                     || state
                         .is_waiting_for_deletion(id, segment)
                         .map_err(store_error)?;
+                let claim = match claim {
+                    Claim::Unknown if retention.has_abandoned(segment) => Claim::Closed,
+                    claim => claim,
+                };
+                let is_retained = retention.may_need(segment, epoch);
                 Ok(match claim {
                     Claim::Live => v1::SegmentState::Live,
                     _ if waits => v1::SegmentState::Deleting,
                     Claim::Open => v1::SegmentState::Open,
-                    Claim::Closed if is_shown(&shown, id, segment)? => v1::SegmentState::Deleting,
+                    Claim::Closed if is_retained || is_shown(&shown, id, segment)? => {
+                        v1::SegmentState::Deleting
+                    }
                     Claim::Closed => v1::SegmentState::Leaked,
                     Claim::Unknown => v1::SegmentState::Unknown,
                 } as i32)

@@ -1,5 +1,6 @@
 //! One applied group: any number of log entries, one overlay, one write batch.
 
+mod backups;
 mod copies;
 mod dirty;
 mod mirror;
@@ -16,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::{ClusterId, Position, SegmentId, SessionId, UnixNanos, VolumeId};
 use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
-use meta_core::{Corruption, Overlay, Stamp};
+use meta_core::records::{Record, SegmentRecord};
+use meta_core::{Change, Corruption, Overlay, Stamp, keys};
 use openraft::EntryPayload;
 use prost::Message;
 use rocksdb::WriteBatch;
@@ -165,6 +167,20 @@ pub fn pinned(entry: &Entry) -> Vec<VolumeId> {
         _ => None,
     });
     volumes.collect()
+}
+
+/// The length of a segment that these changes freed, or 0 if it never had a record.
+fn freed_length(
+    volume: VolumeId,
+    segment: SegmentId,
+    changes: &[Change],
+) -> Result<u64, Corruption> {
+    let key = keys::segment(volume, segment);
+    let found = changes.binary_search_by(|change| change.key.cmp(&key));
+    match found.ok().and_then(|index| changes[index].old.as_ref()) {
+        Some(old) => Ok(SegmentRecord::decode(&key, old)?.length),
+        None => Ok(0),
+    }
 }
 
 /// Why a local command or a replay ends early.
@@ -431,7 +447,8 @@ impl<'e> Group<'_, 'e> {
                 false => mirrored,
             };
             if !elsewhere {
-                self.queue_deletion(volume, segment, applied.time, applied.position)?;
+                let bytes = freed_length(volume, segment, &applied.changes)?;
+                self.queue_deletion(volume, (segment, bytes), applied.time, applied.position)?;
             }
         }
         self.items.push(AppliedItem {
@@ -449,7 +466,7 @@ impl<'e> Group<'_, 'e> {
     fn queue_deletion(
         &mut self,
         volume: VolumeId,
-        segment: SegmentId,
+        (segment, bytes): (SegmentId, u64),
         at: UnixNanos,
         position: Position,
     ) -> Result<(), ApplyError> {
@@ -457,7 +474,7 @@ impl<'e> Group<'_, 'e> {
             return Ok(());
         }
         self.unqueued.remove(&(volume, segment));
-        let freed = local::encode_freed(position);
+        let freed = [&local::encode_freed(position)[..], &bytes.to_be_bytes()].concat();
         self.put_local(&local::deletion(volume, at, segment), &freed);
         self.put_local(&local::deletion_of(volume, segment), &at.0.to_be_bytes());
         self.freed.insert((volume, segment), at);
@@ -502,6 +519,7 @@ impl<'e> Group<'_, 'e> {
             Some(Op::MirrorStop(stop)) => self.mirror_stop(stop),
             Some(Op::MirrorRejoin(rejoin)) => self.rejoin(rejoin),
             Some(Op::MirrorSwitch(switch)) => self.mirror_switch(switch),
+            Some(Op::BackupPut(put)) => self.backup_put(put),
             Some(Op::RegionsPut(put)) => self.regions_put(put),
             Some(Op::VolumeSuccessor(named)) => self.volume_successor(named),
             Some(Op::VolumeIdFloor(floor)) => Ok(self.volume_id_floor(*floor)),

@@ -7,13 +7,14 @@
 //! | `cluster` | cluster id, u32 |
 //! | `next-volume` | id of the next volume, u32 |
 //! | `level` | the highest level of the items applied, u32; nothing: 0 |
-//! | `sealed` | with which keys the records `X`, `V`, `I` and `R` are sealed; nothing: with none |
+//! | `sealed` | with which keys the records `X`, `V`, `I`, `R` and `B` are sealed; nothing: with none |
 //! | `A` name | nothing: a mirror of this name was destroyed here, and is not loaded before somebody asks for it |
 //! | `X` kind, 0 (1), name | AdminObject: what an operator has made |
 //! | `V` volume | Volume: name, storage, settings as created |
 //! | `R` volume | VolumeRegions: the volume's current source and its other mirrors |
+//! | `B` volume | BackupRecord: the separate bucket of its backup, and the last verification |
 //! | `S` volume, bucket (1) | digest sum, u128 little endian |
-//! | `D` volume, freed-at (i64, sign flipped), segment | in the deletion queue since; epoch (u32) and seq (u64) of the freeing command, nothing in old stores |
+//! | `D` volume, freed-at (i64, sign flipped), segment | in the deletion queue since; epoch (u32) and seq (u64) of the freeing command, then the object's length (u64); old stores lack the length or both |
 //! | `d` volume, segment | freed-at: finds the record above |
 //! | `L` volume, name | MirrorSlot: what is kept for a mirror |
 //! | `C` volume, seq (u64), epoch (u32), segment | nothing: the segment is missing since that position, and may be copied |
@@ -59,9 +60,11 @@ const INCOMING: u8 = b'I';
 const INCOMING_SUM: u8 = b'i';
 const DIRTY: u8 = b'U';
 const REGIONS: u8 = b'R';
+const BACKUP: u8 = b'B';
 
 /// The tags of all records of one volume.
-const TAGS: [u8; 15] = [
+const TAGS: [u8; 16] = [
+    BACKUP,
     REGIONS,
     DIRTY,
     VOLUME,
@@ -99,6 +102,11 @@ pub(super) fn regions(volume: VolumeId) -> Vec<u8> {
     key(REGIONS, volume, &[])
 }
 
+/// Where a volume's backup is.
+pub(super) fn backup(volume: VolumeId) -> Vec<u8> {
+    key(BACKUP, volume, &[])
+}
+
 /// A mirror that was destroyed here.
 pub fn away(name: &str) -> Vec<u8> {
     [&[AWAY], name.as_bytes()].concat()
@@ -125,8 +133,8 @@ pub fn volumes() -> KeyRange {
 }
 
 /// All records that hold keys of buckets or of tokens.
-pub(super) fn secrets() -> [KeyRange; 4] {
-    [OBJECT, VOLUME, INCOMING, REGIONS].map(|tag| (vec![tag], vec![tag + 1]))
+pub(super) fn secrets() -> [KeyRange; 5] {
+    [OBJECT, VOLUME, INCOMING, REGIONS, BACKUP].map(|tag| (vec![tag], vec![tag + 1]))
 }
 
 /// A segment that proxies have yet to upload.
@@ -220,6 +228,12 @@ pub fn decode_freed(value: &[u8]) -> Position {
         })
     };
     decode().unwrap_or(Position::START)
+}
+
+/// The object's length in a deletion's value, or 0 if it was not recorded.
+pub(super) fn decode_freed_bytes(value: &[u8]) -> u64 {
+    let length = value.get(12..).and_then(<[u8]>::first_chunk);
+    length.map_or(0, |length| u64::from_be_bytes(*length))
 }
 
 /// A mirror's slot.

@@ -85,17 +85,28 @@ impl State {
 
     /// Where the next command of a volume will be at the earliest: for readers who have everything.
     pub fn next_place(&self, volume: VolumeId) -> Option<Place> {
+        self.tip(volume).map(|(place, _)| place)
+    }
+
+    /// [`State::next_place`], and the digest just before it.
+    pub(crate) fn tip(&self, volume: VolumeId) -> Option<(Place, v1::Beat)> {
         let memory = self.memory();
         let known = memory.volumes.get(&volume)?;
         let digest = &known.digest;
         let applied = memory.applied?;
-        Some(Place {
+        let place = Place {
             seq: digest.position.seq + 1,
             epoch: digest.position.epoch,
             index: applied.index + 1,
             time_before: digest.time,
             mirrored: known.record.mirror.is_some(),
-        })
+        };
+        let beat = v1::Beat {
+            volume: volume.0,
+            position: Some(digest.position.into()),
+            digest: digest.total().to_le_bytes().to_vec().into(),
+        };
+        Some((place, beat))
     }
 
     /// Hands all records of a volume at one moment to `send`, a page at a time, the head left out; returns the head, the sums of

@@ -111,7 +111,7 @@ pub(super) fn reached_as(
 }
 
 /// Whether both are the same bucket to its server, opened with the same keys.
-pub(super) fn same_way(one: &v1::StorageConfig, other: &v1::StorageConfig) -> bool {
+pub(crate) fn same_way(one: &v1::StorageConfig, other: &v1::StorageConfig) -> bool {
     way(one) == way(other)
 }
 
@@ -135,6 +135,11 @@ impl Objects {
     /// The object of this kind and name.
     pub fn get(&self, kind: &str, name: &str) -> Option<&Arc<v1::AdminObject>> {
         self.named.get(&(kind.to_owned(), name.to_owned()))
+    }
+
+    /// All objects, with their secrets.
+    pub fn all(&self) -> impl Iterator<Item = &v1::AdminObject> {
+        self.named.values().map(Arc::as_ref)
     }
 
     /// All objects of a kind, by name.

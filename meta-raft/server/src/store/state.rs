@@ -198,6 +198,8 @@ pub(super) struct Known {
     pub record: v1::Volume,
     /// Kept apart from `record`, which clients receive, because it holds a token.
     pub regions: v1::VolumeRegions,
+    /// Kept apart for the same reason.
+    pub backup: v1::BackupRecord,
     pub digest: Digest,
     pub waiting: u64,
     /// Entry of the last place written.
@@ -255,7 +257,7 @@ const BLOCK_BYTES: usize = 8 << 10;
 /// records are sorted and each sum follows its older versions, so the next place is near.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.6";
 
-fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
+pub(super) fn options(sizes: &CacheSizes, cache: &Cache) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
     // Inside the cache's budget: memory must not grow with the number of files.
@@ -545,7 +547,7 @@ impl State {
     }
 
     /// The oldest `segments_max` segments of the deletion queue that lost their last reference before `freed_before`, and that no
-    /// mirror, and nobody who is shown the records at `shown`, may still need.
+    /// mirror, backup or held dump, and nobody who is shown the records at `shown`, may still need.
     pub fn deletions(
         &self,
         volume: VolumeId,
@@ -553,11 +555,19 @@ impl State {
         freed_before: UnixNanos,
         segments_max: usize,
     ) -> std::io::Result<Vec<SegmentId>> {
-        let horizon = [self.slots_horizon(volume), shown]
-            .into_iter()
-            .flatten()
-            .min()
-            .filter(|_| !Bug::EarlyDeletions.is_planted());
+        // Read first, so that a hold that is created during this call cannot be overlooked.
+        let applied = self.position(volume);
+        let retention = query::retention(&self.view(), volume).map_err(std::io::Error::other)?;
+        let horizon = [
+            applied,
+            retention.oldest(),
+            self.slots_horizon(volume),
+            shown,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+        .filter(|_| !Bug::EarlyDeletions.is_planted());
         let generation = self.generation();
         let due = local::deletions_before(volume, freed_before);
         let mut segments = Vec::new();
@@ -871,9 +881,15 @@ fn load_volume(
         None => v1::VolumeRegions::default(),
         Some(bytes) => unseal(seal, &key, &bytes, "a volume's regions")?,
     };
+    let key = local::backup(volume);
+    let backup = match generation.local_get(&key)? {
+        None => v1::BackupRecord::default(),
+        Some(bytes) => unseal(seal, &key, &bytes, "the record of a volume's backup")?,
+    };
     Ok(Known {
         record,
         regions,
+        backup,
         digest: Digest::new(position, time, sums),
         waiting: waiting.map_or(0, u64::from_be_bytes),
         placed: place.map(|place| place.index),

@@ -11,7 +11,7 @@ use super::bounded;
 use super::halves::{self, Places};
 use super::state::Generation;
 
-fn failed(error: rocksdb::Error) -> Corruption {
+pub(super) fn failed(error: rocksdb::Error) -> Corruption {
     Corruption::Store(error.to_string())
 }
 
@@ -44,7 +44,7 @@ impl<'a> SnapshotView<'a> {
     }
 }
 
-fn collect<D: DBAccess>(
+pub(super) fn collect<D: DBAccess>(
     mut iterator: rocksdb::DBRawIteratorWithThreadMode<'_, D>,
     upper: bool,
     order: Direction,
@@ -101,7 +101,7 @@ impl SnapshotView<'_> {
     }
 }
 
-type Page = Result<Vec<(Bytes, Bytes)>, Corruption>;
+pub(super) type Page = Result<Vec<(Bytes, Bytes)>, Corruption>;
 
 impl View for LiveView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Corruption> {

@@ -9,9 +9,9 @@ use heliofs_sdk::{Error, Result};
 use meta_client::Cluster;
 use serde::Serialize;
 
+use crate::backup::settings::written_here;
 use crate::cluster::nodes;
 use crate::cluster::tokens::hash;
-use crate::volume::dump_file::HAS_ALL_LOG;
 
 /// The name under which the nodes list their own secret.
 const CLUSTER_SECRET: &str = "cluster-secret";
@@ -24,8 +24,8 @@ pub(super) const SUPERSEDED: &str = "becomes read-only once it learns of the new
 #[derive(Clone, Debug, Serialize)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `token`, `mount`, `service`, `proxy-group`, `mirror`, `dump-hold`, `writeback`, `bucket`,
-    /// `credentials` or `source`.
+    /// `token`, `mount`, `service`, `proxy-group`, `mirror`, `dump-hold`, `backup`, `writeback`,
+    /// `bucket`, `credentials` or `source`.
     pub kind: &'static str,
     /// Which one.
     pub name: String,
@@ -77,6 +77,7 @@ impl Impact {
             ),
             ("proxy groups", self.proxy_groups(source, mirror).await),
             ("other mirrors", self.slots(source, mirror).await),
+            ("backup", self.backup(source).await),
         ];
         for (what, checked) in checks {
             if let Err(failure) = checked {
@@ -183,6 +184,15 @@ impl Impact {
         Ok(())
     }
 
+    async fn backup(&mut self, source: &Target) -> Result<()> {
+        if let Some(backup) = written_here(source).await?.filter(|it| it.separate_bucket) {
+            let detail = "would continue in the volume's own bucket; set this one again with \
+                          `heliofs backup create --bucket`";
+            self.add("backup", &backup.bucket, detail);
+        }
+        Ok(())
+    }
+
     async fn slots(&mut self, source: &Target, mirror: &Target) -> Result<()> {
         let here = mirror.cluster.get_volume(&mirror.volume).await?;
         let own = here.mirror.unwrap_or_default().slot;
@@ -191,9 +201,9 @@ impl Impact {
         for slot in slots
             .into_iter()
             .filter_map(|it| it.slot)
-            .filter(|it| it.name != own)
+            .filter(|it| it.name != own && !it.replicated)
         {
-            if slot.applied == Some(HAS_ALL_LOG) {
+            if slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG) {
                 self.add(
                     "dump-hold",
                     &slot.name,

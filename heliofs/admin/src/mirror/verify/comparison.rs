@@ -81,6 +81,7 @@ fn name(key: &bytes::Bytes) -> String {
         Tag::SegmentBlock => format!("segment block {:x}", number(0)),
         Tag::Orphan => format!("orphan {}", number(0)),
         Tag::RemoveTree => format!("tree removal {} at directory {}", number(0), number(1)),
+        Tag::Session if keys::is_retention(key) => "retention".to_owned(),
         Tag::Session if keys::number(key, 0).is_none() => "reservations".to_owned(),
         Tag::Session if number(0) == 0 => format!("inline appends of inode {}", number(1)),
         Tag::Session => format!("session {:016x}", number(0)),

@@ -1,4 +1,4 @@
-//! [`Cloner`]: copies a tree within a volume by sharing its data.
+//! [`Cloner`]: copies a tree within a volume by sharing its data, or from a backup by copying it.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -14,6 +14,7 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 
+use crate::backup::restore::Copier;
 use crate::progress::{Progress, Stage, Unit};
 use crate::volume::snapshot::access::{self, ACCESS_ACL, Top, Xattrs};
 use crate::volume::snapshot::layout;
@@ -34,7 +35,7 @@ const UNFINISHED_MODE: u32 = 0o700;
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// What a copy is for.
-pub(crate) enum Kind {
+pub(crate) enum Kind<'a> {
     /// Somebody's own from then on.
     Clone,
     /// A snapshot; `source` is told by it.
@@ -42,12 +43,16 @@ pub(crate) enum Kind {
         /// The path inside the volume.
         source: String,
     },
+    /// The originals are in an earlier state of the volume, whose objects cannot be shared.
+    Restore(&'a Copier),
 }
 
 /// Copies trees within a volume.
 pub(crate) struct Cloner<'a> {
     session: &'a Session,
-    kind: Kind,
+    /// Where the originals are read.
+    source: &'a Session,
+    kind: Kind<'a>,
     /// Copies of files with several names.
     linked: Mutex<HashMap<u64, u64>>,
     /// Files with several names are copied one at a time: the second name must find the first one's copy.
@@ -76,13 +81,15 @@ struct Pair {
 
 impl<'a> Cloner<'a> {
     /// Copies for `kind`, through a session that may write.
-    pub(crate) fn new(session: &'a Session, kind: Kind, progress: &dyn Progress) -> Self {
-        let what = match kind {
-            Kind::Clone => "clone",
-            Kind::Snapshot { .. } => "snapshot",
+    pub(crate) fn new(session: &'a Session, kind: Kind<'a>, progress: &dyn Progress) -> Self {
+        let (what, source) = match kind {
+            Kind::Clone => ("clone", session),
+            Kind::Snapshot { .. } => ("snapshot", session),
+            Kind::Restore(copier) => ("restore", &copier.source),
         };
         Self {
             session,
+            source,
             kind,
             linked: Mutex::default(),
             linking: tokio::sync::Mutex::default(),
@@ -121,14 +128,21 @@ impl<'a> Cloner<'a> {
     /// Copies what is at `from` as `to`; paths inside the volume.
     pub(crate) async fn run(&self, from: &Path, to: &Path) -> Result<()> {
         // What was closed anywhere is whole in the copy.
-        unstored::store_all(self.session, |what| self.bar.waiting(&what)).await?;
+        if !matches!(self.kind, Kind::Restore(_)) {
+            unstored::store_all(self.session, |what| self.bar.waiting(&what)).await?;
+        }
         let missing = |path: &Path| Error::no_file(format_args!("/{}", path.display()));
         let path = Bytes::copy_from_slice(from.as_os_str().as_encoded_bytes());
-        let (walked, _) = self.session.walk(path).await?;
+        let (walked, _) = self.source.walk(path).await?;
         let depth = from.components().count();
         let source = walked.get(depth).ok_or_else(|| missing(from))?;
         let top = match self.kind {
-            Kind::Clone => access::original(self.session, source).await?,
+            Kind::Clone => access::original(self.source, source).await?,
+            // A snapshot must come back as restricted as it was.
+            Kind::Restore(_) => Top {
+                attr: *source,
+                instead_of_acl: None,
+            },
             Kind::Snapshot { .. } => {
                 // The root protects the snapshot as it protects the source.
                 let ancestors = walked.get(1..depth).unwrap_or_default();
@@ -154,6 +168,31 @@ impl<'a> Cloner<'a> {
             true => Ok(()),
             false => Err(exists()),
         }
+    }
+
+    /// As [`Cloner::run`] to the same path, after creating the missing directories above it as the
+    /// source has them.
+    pub(crate) async fn run_with_parents(&self, path: &Path) -> Result<()> {
+        let above = path.parent().unwrap_or(path);
+        let bytes = || Bytes::copy_from_slice(above.as_os_str().as_encoded_bytes());
+        let (originals, _) = self.source.walk(bytes()).await?;
+        let (existing, _) = self.session.walk(bytes()).await?;
+        let mut parent = existing.last().map_or(Ino::ROOT.0, |attr| attr.ino);
+        let missing = originals.iter().skip(1).zip(above).skip(existing.len() - 1);
+        let mut created = Vec::new();
+        let copied = async {
+            for (original, name) in missing {
+                let name = Bytes::copy_from_slice(name.as_encoded_bytes());
+                parent = self.create(original, parent, &name, Bytes::new()).await?;
+                created.push((original, parent));
+            }
+            self.run(path, path).await
+        };
+        let copied = copied.await;
+        for (original, directory) in created {
+            self.dress(original, directory, None).await?;
+        }
+        copied
     }
 
     /// Copies an inode and all below it as `name` of directory `parent`, where it appears when it is whole. False: there is something
@@ -237,7 +276,7 @@ impl<'a> Cloner<'a> {
             let mut after = 0;
             loop {
                 let (page, _) = self
-                    .session
+                    .source
                     .read_dir(Ino(pair.source.ino), after, ENTRIES, true)
                     .await?;
                 self.bar.extend(page.entries.len() as u64);
@@ -252,7 +291,7 @@ impl<'a> Cloner<'a> {
                         let attr = match entry.attr {
                             Some(attr) => attr,
                             // A mount holds data of it back: asked for by itself, it is told to store them first.
-                            None => match self.session.get_attr(Ino(entry.ino)).await {
+                            None => match self.source.get_attr(Ino(entry.ino)).await {
                                 Ok((attr, _)) => attr,
                                 // Gone between listing and look.
                                 Err(ClientError::Verdict(FsError::Stale)) => return Ok(None),
@@ -280,9 +319,9 @@ impl<'a> Cloner<'a> {
         Ok(Some(top.target))
     }
 
-    /// A snapshot of the root holds neither the others nor the trash.
+    /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
     fn left_out(&self, parent: u64, name: &[u8]) -> bool {
-        matches!(self.kind, Kind::Snapshot { .. })
+        !matches!(self.kind, Kind::Clone)
             && parent == Ino::ROOT.0
             && [layout::DIRECTORY.as_bytes(), meta_core::trash::NAME].contains(&name)
     }
@@ -296,11 +335,7 @@ impl<'a> Cloner<'a> {
                 Copied::Whole => return Ok(None),
                 Copied::Gone => {}
             }
-            match self
-                .session
-                .lookup(Ino(pair.source.ino), name.clone())
-                .await
-            {
+            match self.source.lookup(Ino(pair.source.ino), name.clone()).await {
                 Ok((now, _)) => attr = now,
                 Err(ClientError::Verdict(
                     FsError::NotFound | FsError::Stale | FsError::NotDirectory,
@@ -337,7 +372,7 @@ impl<'a> Cloner<'a> {
             return self.file(source, parent, name).await;
         }
         let symlink_target = match kind {
-            FileKind::Symlink => match self.session.read_link(Ino(source.ino)).await {
+            FileKind::Symlink => match self.source.read_link(Ino(source.ino)).await {
                 Ok(target) => target,
                 Err(ClientError::Verdict(FsError::Stale)) => return Ok(Copied::Gone),
                 Err(error) => return Err(error.into()),
@@ -426,6 +461,17 @@ impl<'a> Cloner<'a> {
     /// Copies a file. It is opened meanwhile, so that a mount that holds data of it back stores them first, and so that it lives
     /// until it is copied.
     async fn file(&self, source: &Attr, parent: u64, name: &Bytes) -> Result<Copied> {
+        if let Kind::Restore(copier) = self.kind {
+            let target = self.create(source, parent, name, Bytes::new()).await?;
+            copier.copy(source, target).await?;
+            let resize = Op::SetAttr(v1::SetAttr {
+                ino: target,
+                size: Some(source.size),
+                ..v1::SetAttr::default()
+            });
+            self.change(self.root(), resize).await?;
+            return self.finish(source, target, source.size).await;
+        }
         let opened = match self.session.open(Ino(source.ino), 0, false).await {
             Ok((opened, _)) => opened.attr.unwrap_or(*source),
             Err(ClientError::Verdict(FsError::Stale)) => return Ok(Copied::Gone),
@@ -469,13 +515,14 @@ impl<'a> Cloner<'a> {
     ) -> Result<()> {
         let mut xattrs = instead_of_acl.cloned().unwrap_or_default();
         if source.flags != 0 {
-            let (names, _) = self.session.list_xattr(Ino(source.ino)).await?;
+            let (names, _) = self.source.list_xattr(Ino(source.ino)).await?;
             for name in names {
-                if access::is_saved(&name) || (instead_of_acl.is_some() && name == ACCESS_ACL) {
+                let is_dropped = access::is_saved(&name) && !matches!(self.kind, Kind::Restore(_));
+                if is_dropped || (instead_of_acl.is_some() && name == ACCESS_ACL) {
                     continue;
                 }
                 let (value, _) = self
-                    .session
+                    .source
                     .try_get_xattr(Ino(source.ino), name.clone())
                     .await?;
                 xattrs.extend(value.map(|value| (name, value)));

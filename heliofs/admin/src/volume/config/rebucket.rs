@@ -9,6 +9,7 @@ use blockstore::object::marker::is_about_the_bucket;
 use blockstore::{Bucket, Kind, StoreError, StoreOptions};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
+use heliofs_backup::index::DIRECTORY;
 use heliofs_proto::v1::{StorageConfig, Volume};
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -169,7 +170,11 @@ async fn copy(old: &Bucket, new: &Bucket, progress: &dyn Progress) -> Result<()>
             };
             let checksum = crc32fast::hash(&object);
             let payload = PutPayload::from_bytes(object);
-            new.put_new(&name, payload, checksum).await?;
+            match new.put_new(&name, payload, checksum).await {
+                // The leader has written the same part of the backup there, encoded anew.
+                Err(StoreError::AlreadyExists { .. }) if name.starts_with(DIRECTORY) => {}
+                stored => drop(stored?),
+            }
             bar.advance(1);
             Ok::<_, Error>(())
         }

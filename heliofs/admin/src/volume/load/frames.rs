@@ -1,11 +1,11 @@
 //! Turns the lines of a dump into the frames that a cluster loads.
 
 use heliofs_proto::ids::{Epoch, Position, UnixNanos, VolumeId};
+use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1;
-use meta_core::Sums;
 use meta_core::inline::Rebuild;
-use meta_core::records::{HeadRecord, Record};
-use tokio::sync::mpsc;
+use meta_core::records::{HeadRecord, Record, RetentionRecord};
+use meta_core::{Sums, keys};
 
 use crate::volume::dump_file::{Line, Reader};
 
@@ -16,27 +16,28 @@ const FRAME_BYTES: usize = 256 << 10;
 pub(super) fn send(
     mut reader: Reader,
     volume: VolumeId,
-    (epoch, seq): (u32, u64),
-    begin: v1::LoadBegin,
-    frames: &mpsc::Sender<v1::LoadFrame>,
+    position: Position,
+    retention: v1::Retention,
+    send: &dyn Fn(v1::LoadFrame) -> bool,
 ) -> Result<u64, String> {
-    // Whoever receives has said why it went away.
-    let send = |frame| frames.blocking_send(frame).is_ok();
     let mut sums = Sums::default();
     let (mut inodes, mut count, mut bytes) = (0, 0, 0);
     let mut records = Vec::new();
-    if !send(v1::LoadFrame {
-        begin: Some(begin),
-        ..v1::LoadFrame::default()
-    }) {
-        return Ok(0);
-    }
+    let mut retention = Some(retention).filter(|it| *it != v1::Retention::default());
     let mut index = Rebuild::new(volume);
     let end = loop {
         let (mut next, end) = match reader.next().map_err(|error| error.to_string())? {
             Ok(line) => {
                 inodes += u64::from(matches!(line, Line::Inode(_)));
-                (line.records(volume)?, None)
+                let can_retain = matches!(line, Line::Settings { core_level, .. } if core_level >= CORE_LEVEL_FAST_PATHS);
+                let mut records = line.records(volume)?;
+                if can_retain {
+                    records.extend(retention.take().map(|it| v1::StoredRecord {
+                        key: keys::retention(volume),
+                        value: RetentionRecord(it).encode(),
+                    }));
+                }
+                (records, None)
             }
             Err(end) => (index.sums(), Some(end)),
         };
@@ -64,10 +65,7 @@ pub(super) fn send(
         }
     };
     let head = HeadRecord {
-        position: Position {
-            epoch: Epoch(epoch),
-            seq,
-        },
+        position,
         time: UnixNanos(end.time),
         epochs: end
             .epochs

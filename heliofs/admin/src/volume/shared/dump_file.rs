@@ -14,6 +14,8 @@
 //! | `position` | epoch and seq that everything is of |
 //! | `nodes` | `host:port` of the cluster's nodes |
 //! | `storage` | `kind`, `bucket`, `region`, `uuid`, `segment_bytes`, `compress`; `encryption`: the message of `command.proto` in hex, with the wrapped key; `access_key`, `secret_key` only if asked for |
+//! | `second` | optional, as `storage`: the former source's bucket, which may have objects that `storage` lacks |
+//! | `retention` | optional: the message `Retention` in hex, with the volume's holds and the settings of its backup |
 //!
 //! Last line: `{"end":{…}}` with the number of `lines` before it, the `crc32` of all bytes before it (not compressed), the `time` of the
 //! last change, and `epochs`, each with its first seq.
@@ -24,7 +26,6 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use heliofs_proto::v1;
 use heliofs_sdk::internal::whole_file;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,12 +34,6 @@ pub(crate) use line::Line;
 
 /// Readers refuse others.
 pub(crate) const VERSION: u32 = 1;
-
-/// What the slot of `dump --hold` says, which is to keep objects and no log: it has all changes that there will ever be.
-pub(crate) const HAS_ALL_LOG: v1::Position = v1::Position {
-    epoch: 65_535,
-    seq: u64::MAX,
-};
 
 /// By this ending a file is compressed, and by the first bytes it is known that it was.
 const ZSTD_ENDING: &str = "zst";
@@ -66,6 +61,12 @@ pub(crate) struct Header {
     pub(crate) nodes: Vec<String>,
     /// Where its objects are.
     pub(crate) storage: Storage,
+    /// Of a mirror, also after its promotion: the source's bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) second: Option<Storage>,
+    /// The message `Retention` in hexadecimal digits.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) retention: String,
 }
 
 /// Where a volume's objects are.
@@ -126,14 +127,23 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// To a file, compressed if its name ends in `.zst`.
+    /// To a file, compressed if its name ends in `.zst`. A link is followed, and a pipe or a device
+    /// is written to instead of being replaced.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        let packed = path.extension() == Some(ZSTD_ENDING.as_ref());
+        let path = &match std::fs::metadata(path) {
+            Ok(found) if !found.is_file() || is_descriptor(path) => {
+                return Self::new(Box::new(File::options().append(true).open(path)?), packed);
+            }
+            Ok(_) => path.canonicalize()?,
+            // A link to a file that does not exist yet.
+            Err(_) => std::fs::read_link(path).map_or(path.into(), |to| path.with_file_name(to)),
+        };
         let mut name = path.as_os_str().to_owned();
         name.push(".part");
         let part = PathBuf::from(name);
         // A dump holds all names and inline data, and may hold bucket credentials.
         let file = whole_file::create_private(&part)?;
-        let packed = path.extension() == Some(ZSTD_ENDING.as_ref());
         let writer = Self::new(Box::new(file.try_clone()?), packed)?;
         Ok(Self {
             file: Some((file, part, path.to_owned())),
@@ -195,6 +205,13 @@ impl Writer {
         }
         Ok(self.lines)
     }
+}
+
+/// Whether `path` leads to an open file of this process, as /dev/stdout does.
+fn is_descriptor(path: &Path) -> bool {
+    let next = |link: &PathBuf| Some(link.with_file_name(std::fs::read_link(link).ok()?));
+    let mut links = std::iter::successors(Some(path.to_owned()), next);
+    links.any(|it| it.starts_with("/proc") || it.starts_with("/dev/fd"))
 }
 
 /// Reads a dump, line by line.
@@ -316,6 +333,8 @@ mod tests {
             position: (0, 9),
             nodes: Vec::new(),
             storage: Storage::default(),
+            second: None,
+            retention: String::new(),
         }
     }
 

@@ -69,7 +69,7 @@ pub(in crate::grpc) fn settle_writing(
 }
 
 impl AdminService {
-    pub(super) fn feature_version(&self, volume: &v1::Volume) -> Result<u32, Status> {
+    pub(in crate::grpc) fn feature_version(&self, volume: &v1::Volume) -> Result<u32, Status> {
         let settings = self.describe(volume.clone())?.settings;
         Ok(settings.unwrap_or_default().core_level)
     }

@@ -186,7 +186,7 @@ impl Group<'_, '_> {
         self.leave_gap(volume, position(kept.since), freed);
         self.set_missing(volume, segment, Some(kept), None);
         // Who copied it may have ended before saying so.
-        self.queue_deletion(volume, segment, time, freed)
+        self.queue_deletion(volume, (segment, kept.length), time, freed)
     }
 
     /// The records of the volume are held as they are: this may be the position that is to be complete next.
@@ -325,12 +325,12 @@ impl Group<'_, '_> {
                     copies.copied_segments += 1;
                     copies.copied_bytes += old.length;
                     if let Some(freed) = old.freed {
-                        self.queue_deletion(volume, segment, time, freed.into())?;
+                        self.queue_deletion(volume, (segment, old.length), time, freed.into())?;
                     }
                 }
                 // It was freed while somebody copied it. While records are loaded nobody can tell.
                 None if !loading && self.segment(volume, segment)?.is_none() => {
-                    self.queue_deletion(volume, segment, time, head)?;
+                    self.queue_deletion(volume, (segment, 0), time, head)?;
                 }
                 // Reported twice.
                 None => {}

@@ -320,6 +320,7 @@ impl<'e> Group<'_, 'e> {
                 id: volume.0,
                 name: begin.name.clone(),
                 storage: begin.storage.clone(),
+                block_store: begin.block_store.clone(),
                 settings: begin.settings,
                 mirror: Some(v1::MirrorOf {
                     state: MirrorState::Loading.into(),
@@ -461,6 +462,7 @@ impl<'e> Group<'_, 'e> {
         let mut known = Known {
             record,
             regions: before.regions,
+            backup: before.backup,
             digest: Digest::new(head.position, head.time, sums),
             // What waited for deletion may live in the history that was loaded; `gc` finds what does not.
             waiting: 0,

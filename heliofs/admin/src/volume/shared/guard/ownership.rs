@@ -2,6 +2,7 @@
 
 use blockstore::object::marker::{EPOCH_NAME, MARKER_NAME};
 use blockstore::{Bucket, StoreError};
+use heliofs_backup::index::DIRECTORY;
 use heliofs_proto::v1::Volume;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError};
@@ -148,7 +149,10 @@ async fn inspect_unmarked(bucket: &Bucket) -> Result<Prefix<'_>> {
     // An interrupted command may have left a probe or a partial marker.
     objects.retain(|(name, _)| name == MARKER_NAME || !name.starts_with(MARKER_NAME));
     let mut names = objects.iter().map(|(name, _)| name);
-    match names.find(|name| *name != EPOCH_NAME && segments::parse_name(name).is_none()) {
+    let is_a_volumes = |name: &str| {
+        name == EPOCH_NAME || name.starts_with(DIRECTORY) || segments::parse_name(name).is_some()
+    };
+    match names.find(|name| !is_a_volumes(name)) {
         Some(name) => Err(Error::new(format!(
             "the prefix has no readable marker and is not empty: it holds `{}`",
             bucket.key(name)

@@ -1,4 +1,4 @@
-//! Remembers that `load` took a prefix from a cluster that only looked stopped.
+//! Remembers that `load` or `backup recover` took a prefix from a cluster that only looked stopped.
 //!
 //! A firewall or a maintenance window looks the same, so the takeover stays unconfirmed until the
 //! operator says that the former cluster is dead.
@@ -61,14 +61,14 @@ pub(crate) async fn unconfirmed(bucket: &Bucket) -> Result<Option<Takeover>> {
     }
 }
 
-async fn addresses(cluster: &Cluster) -> Result<Vec<String>> {
+pub(crate) async fn addresses(cluster: &Cluster) -> Result<Vec<String>> {
     let nodes = cluster.status().await?.nodes;
     Ok(nodes.into_iter().map(|node| node.address).collect())
 }
 
 /// Whether nothing but `own` listens at these addresses. They come from the bucket, which any mount
 /// can write, so they are never sent a token.
-async fn are_stopped(nodes: &[String], own: &Cluster) -> Result<bool> {
+pub(crate) async fn are_stopped(nodes: &[String], own: &Cluster) -> Result<bool> {
     let own = addresses(own).await?;
     let mut others = nodes.to_vec();
     others.retain(|address| !own.contains(address));
@@ -89,7 +89,7 @@ impl Takeover {
     /// The error for a command that would delete objects.
     pub(crate) fn rejection(&self) -> Error {
         Error::new(format!(
-            "the volume was loaded from a dump of helio://{}, which may still need its objects",
+            "the volume was restored from a dump or a backup of helio://{}, which may still need its objects",
             self.nodes.join(",")
         ))
         .hint(

@@ -1,0 +1,56 @@
+//! Lists what can be restored from a backup.
+
+use heliofs_proto::v1;
+use heliofs_sdk::Result;
+use serde::Serialize;
+
+use super::origin::Found;
+use super::{Mark, Origin, ReadOptions, Window, failure};
+use crate::progress::Progress;
+
+/// What the files of a backup cover. [`verify`](super::verify::verify) checks that they are sound.
+#[derive(Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Listed {
+    /// The volume's name.
+    pub volume: String,
+    /// The periods that can be restored, the oldest first. The last state holds until the next change.
+    pub windows: Vec<Window>,
+    /// The named moments, the oldest first.
+    pub marks: Vec<Mark>,
+    /// The size of the files.
+    pub bytes: u64,
+}
+
+/// Reads the names of the backup's files. This needs no key.
+///
+/// # Errors
+///
+/// Fails if there is no backup, or if its bucket or its catalog cannot be read.
+pub async fn list(
+    origin: &Origin,
+    options: &ReadOptions,
+    progress: &dyn Progress,
+) -> Result<Listed> {
+    let found = Found::locate(origin, options).await?;
+    let mut parts = vec![found.current().await.map_err(failure)?];
+    parts.extend(found.former(progress).await);
+    let (mut windows, mut marks, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for part in parts {
+        let covered = part.contents.windows();
+        let mut named = part.contents.retention().marks;
+        named.retain(|mark| covered.iter().any(|window| window.contains(mark.at())));
+        marks.extend(named.iter().map(Mark::from));
+        windows.extend((covered.iter()).map(|it| Window::from(&v1::BackupWindow::from(it))));
+        bytes += part.contents.index.bytes();
+    }
+    windows.sort_by_key(|window| window.from);
+    marks.sort_by_key(|mark| mark.time);
+    marks.dedup_by(|one, other| one.name == other.name);
+    Ok(Listed {
+        volume: found.volume.name,
+        windows,
+        marks,
+        bytes,
+    })
+}

@@ -1,0 +1,337 @@
+//! Finds a volume's backup and the buckets with its data, through its cluster or without one.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::object::backend::layout::{self, Layout, PLACEHOLDER};
+use blockstore::{AgeKey, KeyOpener};
+use heliofs_backup::catalog::Contents;
+use heliofs_backup::replay::Reader;
+use heliofs_backup::{Archive, Replica};
+use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::Token;
+
+use super::settings::volume_key;
+use super::state::{BackupInfo, fetch, has_problem, is_on, no_backup, wait_for};
+use super::time::show_local;
+use super::workspace::Workspace;
+use super::{At, failure};
+use crate::cluster::tokens::hash;
+use crate::progress::Progress;
+use crate::volume::format::BucketLocation;
+use crate::volume::storage::is_pattern;
+use crate::volume::{Lazy, lookup};
+
+/// How long a reader waits for the leader to upload the moment that it wants.
+const CATCH_UP: Duration = Duration::from_secs(10);
+
+/// Where a backup is looked for.
+#[derive(Clone)]
+pub enum Origin {
+    /// Wherever the volume's cluster says.
+    Cluster(Target),
+    /// In this bucket. No cluster is contacted.
+    Bucket {
+        /// The bucket that has the backup. Its number of shards is not used.
+        location: BucketLocation,
+        /// The volume's prefix, which is its name where it was created.
+        volume: String,
+    },
+}
+
+/// What reading a backup may need.
+#[derive(Clone, Default)]
+pub struct ReadOptions {
+    /// The passphrase or private key of an encrypted volume.
+    pub key: Option<Lazy<KeyOpener>>,
+    /// Without a cluster: one of its admin tokens, which unlocks the credentials of the volume's
+    /// other buckets. Otherwise those of the backup's bucket are used for them.
+    pub token: Option<Token>,
+    /// Where the volume's records are replayed. The default is TMPDIR, or /var/tmp.
+    pub scratch: Option<PathBuf>,
+}
+
+/// A backup that was located, and has not been replayed yet.
+pub(crate) struct Found {
+    /// Its buckets have the addresses and credentials with which this machine reaches them.
+    pub(crate) volume: v1::Volume,
+    /// The buckets that may have a part of the backup, the current one first. After a promotion,
+    /// earlier epochs are in the former source's.
+    places: Vec<StorageConfig>,
+    /// What the cluster said, if it was asked.
+    pub(crate) status: Option<v1::BackupStatus>,
+    /// Without a cluster: what the token has unlocked.
+    pub(crate) secrets: Option<BackupSecrets>,
+}
+
+/// The files of a backup in one bucket.
+pub(crate) struct Part {
+    pub(crate) bucket: StorageConfig,
+    pub(crate) archive: Archive,
+    pub(crate) contents: Contents,
+}
+
+impl Part {
+    pub(crate) async fn open(bucket: &StorageConfig, prefix: &str) -> heliofs_backup::Result<Self> {
+        let archive = Archive::open(bucket, prefix)?;
+        Ok(Self {
+            bucket: bucket.clone(),
+            contents: archive.contents().await?,
+            archive,
+        })
+    }
+
+    pub(super) fn reader(self, key: Option<Arc<AgeKey>>, workspace: &Workspace) -> Reader {
+        Reader {
+            archive: self.archive,
+            contents: self.contents,
+            key,
+            scratch: workspace.path().to_owned(),
+        }
+    }
+}
+
+/// The single bucket that has the backup at `location`: of a sharded volume, the first one.
+pub(super) fn first_bucket(location: &BucketLocation) -> Result<StorageConfig> {
+    let address = match is_pattern(&location.address) {
+        true => location.address.replace(PLACEHOLDER, "0"),
+        false => location.address.clone(),
+    };
+    let first = BucketLocation {
+        address,
+        shards: 1,
+        ..location.clone()
+    };
+    first.storage()
+}
+
+impl Found {
+    pub(crate) async fn locate(origin: &Origin, options: &ReadOptions) -> Result<Self> {
+        match origin {
+            Origin::Cluster(target) => Self::through(target).await.map_err(|error| {
+                match error.kind() {
+                    ErrorKind::Unavailable => error.hint(
+                        "without the cluster, name the backup's bucket and the volume instead of the META-URL",
+                    ),
+                    _ => error,
+                }
+            }),
+            Origin::Bucket { location, volume } => Self::in_bucket(location, volume, options).await,
+        }
+    }
+
+    async fn through(target: &Target) -> Result<Self> {
+        let volume = lookup::find(&target.cluster, &target.volume).await?;
+        let status = fetch(target, true).await?;
+        if !is_on(&status) {
+            return Err(no_backup(target));
+        }
+        let separate = status.record.clone().and_then(|record| record.store);
+        if let Some(store) = separate.as_ref().filter(|it| it.storage != layout::FILE)
+            && volume.read_only
+        {
+            return Err(Error::new(format!(
+                "only an admin token gives access to the backup in {}",
+                store.bucket
+            ))
+            .with_kind(ErrorKind::PermissionDenied)
+            .hint(
+                "name that bucket and the volume instead of the META-URL, with its credentials",
+            ));
+        }
+        let mut own = [volume.storage.clone(), volume.second.clone()];
+        if volume.mirror.is_some() {
+            own.reverse();
+        }
+        Ok(Self {
+            places: separate
+                .into_iter()
+                .chain(own.into_iter().flatten())
+                .collect(),
+            volume,
+            status: Some(status),
+            secrets: None,
+        })
+    }
+
+    async fn in_bucket(
+        location: &BucketLocation,
+        prefix: &str,
+        options: &ReadOptions,
+    ) -> Result<Self> {
+        let named = first_bucket(location)?;
+        let part = Part::open(&named, prefix).await.map_err(failure)?;
+        let token = options.token.as_ref();
+        let secrets = token.and_then(|token| part.contents.secrets(&hash(token.secret())));
+        let sealed = secrets.as_ref().and_then(|it| it.volume.clone());
+        let mut volume = sealed.unwrap_or_else(|| part.contents.volume());
+        volume.prefix = prefix.to_owned();
+        let is_own = !part.contents.catalog.separate_bucket;
+        for (storage, is_named) in [(&mut volume.storage, is_own), (&mut volume.second, false)] {
+            let Some(storage) = storage else { continue };
+            let is_same_service = Layout::of(&storage.storage).service == named.storage;
+            if is_named {
+                readdress(storage, location, &named)?;
+            }
+            if is_named || secrets.is_none() && is_same_service {
+                storage.access_key.clone_from(&named.access_key);
+                storage.secret_key.clone_from(&named.secret_key);
+            }
+        }
+        Ok(Self {
+            volume,
+            places: vec![named],
+            status: None,
+            secrets,
+        })
+    }
+
+    pub(crate) fn prefix(&self) -> &str {
+        lookup::prefix(&self.volume)
+    }
+
+    pub(crate) fn storage(&self) -> StorageConfig {
+        self.volume.storage.clone().unwrap_or_default()
+    }
+
+    /// The key that decrypts the backup of an encrypted volume.
+    pub(super) fn key(&self, options: &ReadOptions) -> Result<Option<Arc<AgeKey>>> {
+        let key = volume_key(&self.storage(), options.key.as_ref())?;
+        Ok(key.map(|key| Arc::new(key.backup_key())))
+    }
+
+    /// The part that is being written.
+    pub(super) async fn current(&self) -> heliofs_backup::Result<Part> {
+        Part::open(&self.places[0], self.prefix()).await
+    }
+
+    /// The parts in the buckets that the backup was in before.
+    pub(super) async fn former(&self, progress: &dyn Progress) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for place in &self.places[1..] {
+            match Part::open(place, self.prefix()).await {
+                Ok(part) => parts.push(part),
+                Err(heliofs_backup::Error::Absent(_)) => {}
+                Err(error) => progress.note(&format!(
+                    "note: earlier moments may be in {}, which cannot be read: {error}",
+                    place.bucket
+                )),
+            }
+        }
+        // Only the current catalog knows which objects are still retained.
+        let horizon = (self.status.as_ref()).and_then(|it| it.retention.clone()?.horizon);
+        for part in &mut parts {
+            let retention = part.contents.catalog.retention.get_or_insert_default();
+            if retention.horizon.as_ref().map(v1::Moment::at) < horizon.as_ref().map(v1::Moment::at)
+            {
+                retention.horizon.clone_from(&horizon);
+            }
+        }
+        parts
+    }
+
+    /// Replays the moment `at` from whichever part has it.
+    pub(super) async fn rewind(
+        &self,
+        at: &At,
+        key: Option<Arc<AgeKey>>,
+        workspace: &Workspace,
+        progress: &dyn Progress,
+    ) -> Result<(Replica, Contents)> {
+        use heliofs_backup::Error::{Absent, NotCovered};
+        let replay = async |part: Part| {
+            let reader = part.reader(key.clone(), workspace);
+            let (replica, problems) = reader.rewind(at).await?;
+            for problem in problems {
+                progress.note(&format!(
+                    "warning: {problem}; other files were used instead"
+                ));
+            }
+            Ok((replica, reader.contents))
+        };
+        let current = async { replay(self.current().await?).await };
+        let lacking = match current.await {
+            Err(lacking @ (Absent(_) | NotCovered(_))) => lacking,
+            replayed => return replayed.map_err(failure),
+        };
+        for part in self.former(progress).await {
+            // It ends where its bucket was left, and not because the volume has been idle since.
+            let last = part
+                .contents
+                .windows()
+                .last()
+                .map(|window| window.last.time);
+            match at {
+                At::Latest => continue,
+                At::Time(time) if Some(*time) > last => continue,
+                _ => {}
+            }
+            match replay(part).await {
+                Err(Absent(_) | NotCovered(_)) => {}
+                replayed => return replayed.map_err(failure),
+            }
+        }
+        Err(failure(lacking))
+    }
+}
+
+/// Gives a volume's bucket the address at which its backup was found, because it may have moved.
+fn readdress(
+    storage: &mut StorageConfig,
+    location: &BucketLocation,
+    first: &StorageConfig,
+) -> Result<()> {
+    let recorded = Layout::of(&storage.storage);
+    if recorded.service != first.storage {
+        // The objects were copied to another kind of store, which has other write settings.
+        storage.storage = Layout::new(&first.storage, recorded.shards)?.name();
+        (storage.sse, storage.sse_kms_key, storage.storage_class) = Default::default();
+        storage.read_only_credentials = None;
+    }
+    if layout::shards(storage).is_ok_and(|shards| shards[0].bucket == first.bucket) {
+        return Ok(());
+    }
+    let moved = BucketLocation {
+        shards: Layout::of(&storage.storage).shards,
+        ..location.clone()
+    };
+    let moved = moved.storage().map_err(|error| {
+        error.hint("the volume has several buckets: write %d for the number in their address")
+    })?;
+    (storage.bucket, storage.region) = (moved.bucket, moved.region);
+    Ok(())
+}
+
+/// Waits until the leader has uploaded the moment `at`. Without this check, a backup that has
+/// stopped would show its last state for every later time.
+pub(super) async fn catch_up(origin: &Origin, found: &Found, at: &At) -> Result<()> {
+    let (Origin::Cluster(target), Some(status)) = (origin, &found.status) else {
+        return Ok(());
+    };
+    let wanted = match at {
+        _ if status.mirror => return Ok(()),
+        At::Mark(_) => return Ok(()),
+        At::Latest => status.now,
+        At::Time(time) => status.now.min(*time),
+    };
+    let reached = |it: &v1::BackupStatus| it.progress.as_ref().map_or(0, |it| it.recovery_point);
+    let has_ended = |it: &v1::BackupStatus| reached(it) >= wanted || has_problem(it);
+    let status = wait_for(target, CATCH_UP, has_ended).await?;
+    let is_reached = reached(&status) >= wanted;
+    let info = BackupInfo::from(status);
+    let in_bucket = || async { found.current().await.ok()?.contents.windows().pop() };
+    if is_reached || *at == At::Latest || in_bucket().await.is_some_and(|it| it.last.time >= wanted)
+    {
+        return Ok(());
+    }
+    let until = info.recovery_point.map(show_local);
+    let until = until.map_or_else(String::new, |it| format!(": it is complete up to {it}"));
+    let failure = Error::new(format!("the backup does not have that moment yet{until}"));
+    Err(failure.with_kind(ErrorKind::Unavailable).hint(
+        info.problem
+            .unwrap_or_else(|| "try again, or use `--at latest`".to_owned()),
+    ))
+}

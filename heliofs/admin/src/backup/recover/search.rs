@@ -1,0 +1,119 @@
+//! Finds the backups in some buckets, and the newest tokens and proxy groups in them.
+
+use blockstore::object::backend::layout;
+use heliofs_proto::ids::Position;
+use heliofs_proto::v1::{AdminObject, BackupSecrets, Volume, admin_object::Is};
+use heliofs_sdk::{Error, ErrorKind, Result};
+
+use super::{Failed, RecoverOptions};
+use crate::backup::origin::{Found, first_bucket};
+use crate::backup::{Origin, ReadOptions, failure};
+use crate::volume::storage::store_options;
+
+/// What the buckets have.
+#[derive(Default)]
+pub(super) struct Backups {
+    /// The wanted volumes. Of one that has several backups, it is the one that reaches furthest.
+    pub(super) volumes: Vec<Found>,
+    /// The wanted volumes whose backup cannot be read.
+    pub(super) failed: Vec<Failed>,
+    /// What the token has unlocked in any catalog, also of a volume that is not wanted.
+    secrets: Vec<BackupSecrets>,
+}
+
+/// Whether both are the same volume, in any of its regions.
+pub(super) fn is_same(one: &Volume, other: &Volume) -> bool {
+    // The uuid of a replica bucket is its source's, followed by a dash and a suffix.
+    let origin = |it: &Volume| Some(it.storage.as_ref()?.uuid.split('-').next()?.to_owned());
+    origin(one) == origin(other)
+}
+
+impl Backups {
+    pub(super) async fn search(options: &RecoverOptions, read: &ReadOptions) -> Result<Self> {
+        let is_wanted =
+            |name: &str| options.volumes.is_empty() || options.volumes.iter().any(|it| it == name);
+        let mut backups = Self::default();
+        let mut wanted: Vec<(Option<Position>, Found)> = Vec::new();
+        for location in &options.buckets {
+            let bucket = first_bucket(location)?;
+            if layout::lacks_directory(&bucket) {
+                return Err(Error::no_file(&bucket.bucket));
+            }
+            let prefixes = match blockstore::object::prefixes(&bucket, &store_options()).await {
+                // Credentials may be limited to the prefix of one volume.
+                Err(blockstore::StoreError::Denied { .. }) if !options.volumes.is_empty() => {
+                    options.volumes.clone()
+                }
+                listed => listed?,
+            };
+            for volume in prefixes {
+                let origin = Origin::Bucket {
+                    location: location.clone(),
+                    volume: volume.clone(),
+                };
+                let opened = async {
+                    let found = Found::locate(&origin, read).await?;
+                    let contents = found.current().await.map_err(failure)?.contents;
+                    Ok::<_, Error>((contents.windows().pop().map(|it| it.last.position), found))
+                };
+                match opened.await {
+                    Ok((last, found)) => {
+                        backups.secrets.extend(found.secrets.clone());
+                        if is_wanted(&volume) || is_wanted(&found.volume.name) {
+                            wanted.push((last, found));
+                        }
+                    }
+                    Err(error) if error.kind() == ErrorKind::NotFound || !is_wanted(&volume) => {}
+                    Err(error) => backups.failed.push(Failed { volume, error }),
+                }
+            }
+        }
+        wanted.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
+        for (_, found) in wanted {
+            if !(backups.volumes.iter()).any(|it| is_same(&it.volume, &found.volume)) {
+                backups.volumes.push(found);
+            }
+        }
+        backups.volumes.sort_by_key(|found| found.volume.id);
+        backups.expect(&options.volumes).map(|()| backups)
+    }
+
+    fn expect(&self, names: &[String]) -> Result<()> {
+        let is_known = |name: &String| {
+            (self.volumes.iter()).any(|it| it.prefix() == name || it.volume.name == *name)
+                || self.failed.iter().any(|it| it.volume == *name)
+        };
+        let missing = match names.iter().find(|name| !is_known(name)) {
+            Some(name) => format!("there is no backup of `{name}` in that bucket"),
+            None if self.volumes.is_empty() && self.failed.is_empty() => {
+                "there is no backup in that bucket".to_owned()
+            }
+            None => return Ok(()),
+        };
+        Err(Error::new(missing).with_kind(ErrorKind::NotFound).hint(
+            "give the address that `heliofs backup status` showed, without the volume's name. \
+             Without a backup, use `heliofs load` or `heliofs mirror promote`",
+        ))
+    }
+
+    /// The objects to restore with a volume, from the newest catalog of its cluster, so that a
+    /// revoked token stays revoked. `with_shared` adds the tokens and stores of the whole cluster.
+    pub(super) fn objects(&self, found: &Found, with_shared: bool) -> Vec<AdminObject> {
+        let cluster = found.secrets.as_ref().map(|it| it.cluster_id);
+        let of_cluster = (self.secrets.iter()).filter(|it| Some(it.cluster_id) == cluster);
+        let newest = of_cluster.max_by_key(|it| it.time);
+        // Volumes of further meta stores have numbers with the highest bit set.
+        let is_for = |id: u32| id == found.volume.id || with_shared && (id == 0 || id >> 31 == 1);
+        let is_restored = |object: &&AdminObject| match &object.is {
+            Some(Is::Token(token)) => is_for(token.volume),
+            Some(Is::VolumeProxyGroup(of)) => is_for(of.volume),
+            // The volume may refer to these.
+            Some(Is::Provider(_) | Is::Region(_) | Is::ProxyGroup(_) | Is::BlockStore(_)) => true,
+            Some(Is::MetaStore(_) | Is::Volume(_)) => with_shared,
+            // A further meta store gets this when it is added to a deployment.
+            Some(Is::Deployment(_)) | None => false,
+        };
+        let objects = newest.iter().flat_map(|it| &it.objects);
+        objects.filter(is_restored).cloned().collect()
+    }
+}

@@ -1,0 +1,97 @@
+//! From what a user types to a backup: through its cluster, or in a bucket.
+
+use clap::Args;
+use heliofs_admin::backup::{Origin, ReadOptions};
+use heliofs_admin::volume::format::BucketLocation;
+use heliofs_admin::volume::storage::StorageKind;
+
+use crate::show::failure::{Failure, Outcome};
+use crate::target::connect::Access;
+use crate::target::passphrase::PassphraseSource;
+use crate::target::saved;
+use crate::target::storage::{Keys, Storage, credentials, region_of};
+use crate::volume::volume_key;
+
+/// How a bucket that a command names is reached.
+#[derive(Args, Clone, Default)]
+pub(crate) struct BucketFlags {
+    /// The type of the bucket [default: `file` for a path that begins with / or a dot, otherwise
+    /// the type that the address suggests, or `s3`].
+    #[arg(long, value_enum)]
+    pub(crate) storage: Option<Storage>,
+    /// The bucket's region, if its URL does not include one.
+    #[arg(long, default_value = "")]
+    pub(crate) region: String,
+    #[command(flatten)]
+    pub(crate) keys: Keys,
+}
+
+impl BucketFlags {
+    fn kind(&self, address: &str) -> StorageKind {
+        let is_path = address.starts_with(['/', '.']) || address.starts_with("file://");
+        match self.storage {
+            Some(storage) => storage.at(address),
+            None if is_path => StorageKind::File,
+            None => StorageKind::of_url(address),
+        }
+    }
+
+    /// The bucket at `address`. With `are_stored`, the cluster may keep its credentials.
+    pub(crate) fn location(&self, address: &str, are_stored: bool) -> Outcome<BucketLocation> {
+        let kind = self.kind(address);
+        if kind == StorageKind::S3
+            && self.storage.is_none()
+            && std::path::Path::new(address).is_dir()
+        {
+            return Err(Failure::usage(format!(
+                "`{address}` could be a directory or an S3 bucket"
+            ))
+            .hint(format!("write ./{address}, or pass --storage s3")));
+        }
+        let keys = match are_stored {
+            true => self.keys.find_for(kind)?,
+            false => self.keys.find_for_own_use(kind)?,
+        };
+        Ok(BucketLocation {
+            kind,
+            address: address.to_owned(),
+            shards: 1,
+            region: region_of(kind, address, &self.region),
+            credentials: credentials(keys),
+        })
+    }
+}
+
+/// Whether `place` is a META-URL or a saved name, and not a bucket.
+pub(crate) fn is_cluster(place: &str) -> Outcome<bool> {
+    Ok(place.starts_with("helio://") || !place.contains('/') && saved::find(place)?.is_some())
+}
+
+/// The backup at `META-URL [NAME]` or `BUCKET NAME`, and what reading it may need.
+pub(crate) fn origin(
+    (place, name): (&str, Option<&str>),
+    access: &Access,
+    bucket: &BucketFlags,
+    passphrase: &PassphraseSource,
+) -> Outcome<(Origin, ReadOptions)> {
+    let mut options = ReadOptions {
+        key: Some(volume_key(passphrase)),
+        ..ReadOptions::default()
+    };
+    if is_cluster(place)? {
+        return Ok((Origin::Cluster(access.target(place, name)?), options));
+    }
+    let volume = name.map(str::to_owned).ok_or_else(|| {
+        Failure::usage(format!(
+            "`{place:.80}` is not a META-URL, and no volume is named"
+        ))
+        .hint("write helio://HOST/VOLUME, or BUCKET VOLUME")
+    })?;
+    // A token is optional here, so only one that was named must be usable.
+    options.token = match access.is_given() {
+        true => Some(access.token()?),
+        false => access.token().ok(),
+    };
+    let location = bucket.location(place, false)?;
+    Ok((Origin::Bucket { location, volume }, options))
+}

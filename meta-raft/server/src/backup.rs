@@ -1,0 +1,170 @@
+//! What the writer of a volume's backup needs from the leader. The crate `heliofs-backup` is that
+//! writer, because a node knows nothing about buckets.
+
+mod board;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1::{self, FsError, local_command::Op, log_item::Item, retain::Change};
+use meta_core::{Corruption, query};
+use tokio::sync::watch;
+
+pub(crate) use self::board::Board;
+pub use crate::changelog::cursor::{Batch, Cursor, CursorError};
+use crate::proposer::{ProposeError, Proposed, Proposer};
+use crate::sessions::hub::Hub;
+use crate::{Node, NodeContext};
+
+/// How long a new leader waits before it tries again to confirm its leadership.
+const CONFIRM_AGAIN: Duration = Duration::from_millis(50);
+
+/// Why a change of a volume's retention did not take effect, or may not have.
+#[derive(Debug, thiserror::Error)]
+pub enum RetainError {
+    /// It could not be committed.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The state machine rejected it.
+    #[error("the change of the volume's retention was rejected: {0:?}")]
+    Rejected(FsError),
+}
+
+/// Commits a change of a volume's retention, and returns its position.
+pub(crate) async fn retain(
+    proposer: &Proposer,
+    volume: VolumeId,
+    change: Change,
+) -> Result<Position, RetainError> {
+    let change = Some(change);
+    let command = v1::Command {
+        volume: volume.0,
+        op: Some(v1::command::Op::Retain(v1::Retain { change })),
+        ..v1::Command::default()
+    };
+    match proposer.propose(Item::Command(command)).await? {
+        Proposed::Reply(reply) if reply.error() == FsError::None => {
+            Ok(reply.position.map(Position::from).unwrap_or_default())
+        }
+        Proposed::Reply(reply) => Err(RetainError::Rejected(reply.error())),
+        Proposed::Local(_) => Err(RetainError::Rejected(FsError::Invalid)),
+    }
+}
+
+/// A node as the source of backups. It is cheap to clone.
+#[derive(Clone)]
+pub struct Source {
+    node: Arc<NodeContext>,
+    hub: Hub,
+    board: Board,
+}
+
+impl Source {
+    /// The source for the volumes of `node`.
+    pub fn of(node: &Node) -> Self {
+        Self {
+            node: Arc::clone(node.context()),
+            hub: node.shown().hub.clone(),
+            board: node.shown().metrics.backups().clone(),
+        }
+    }
+
+    /// The node's state, members and settings.
+    pub fn node(&self) -> &NodeContext {
+        &self.node
+    }
+
+    /// Waits until this node leads and has applied all earlier entries, and returns the term.
+    pub async fn lead(&self) -> u64 {
+        let mut leadership = self.node.leadership.clone();
+        loop {
+            let leading = leadership.wait_for(|now| now.leading().is_some()).await;
+            let Some(term) = leading.ok().and_then(|now| now.leading()) else {
+                // The node has stopped.
+                return std::future::pending().await;
+            };
+            if self.leads(term).await {
+                return term;
+            }
+            tokio::time::sleep(CONFIRM_AGAIN).await;
+        }
+    }
+
+    /// Whether a quorum confirms that this node still leads in `term`.
+    pub async fn leads(&self, term: u64) -> bool {
+        let confirmed = self.node.reads.linearizable().await.is_ok();
+        confirmed && self.node.leadership.borrow().leading() == Some(term)
+    }
+
+    /// Completes when this node knows that its `term` is over.
+    pub async fn deposed(&self, term: u64) {
+        let mut leadership = self.node.leadership.clone();
+        // An error means that the node has stopped, which ends the term too.
+        drop(leadership.wait_for(|now| now.leading() != Some(term)).await);
+    }
+
+    /// Changes whenever an operator waits for a backup, so that its writer does not wait for its
+    /// next round.
+    pub fn requests(&self) -> watch::Receiver<()> {
+        self.board.requests()
+    }
+
+    /// What the volume retains.
+    pub fn retention(&self, volume: VolumeId) -> Result<v1::Retention, Corruption> {
+        query::retention(&self.node.state.view(), volume)
+    }
+
+    /// Changes what the volume retains.
+    pub async fn retain(&self, volume: VolumeId, change: Change) -> Result<(), RetainError> {
+        retain(&self.node.proposer, volume, change).await.map(drop)
+    }
+
+    /// Records the result of a verification, so that later leaders know it too.
+    pub async fn verified(
+        &self,
+        volume: VolumeId,
+        verification: v1::BackupVerification,
+    ) -> Result<(), ProposeError> {
+        let put = v1::BackupPut {
+            volume: volume.0,
+            store: None,
+            verification: Some(verification),
+        };
+        let proposed = self.node.proposer.propose_local(Op::BackupPut(put));
+        proposed.await.map(drop)
+    }
+
+    /// Reads the volume's changelog from `after` on, or from now on without it.
+    pub fn cursor(&self, volume: VolumeId, after: Option<Position>) -> Result<Cursor, CursorError> {
+        Cursor::open(&self.node, volume, after)
+    }
+
+    /// Whether the bucket has every object that the volume referred to up to `position`. With proxy
+    /// writeback, a commit precedes its upload.
+    pub fn is_in_bucket(&self, volume: VolumeId, position: Position) -> bool {
+        let dirty = self.node.state.dirty_since(volume);
+        dirty.is_none_or(|since| since > position)
+    }
+
+    /// The host and mount point of a session, if it is known.
+    pub fn client(&self, volume: VolumeId, session: u64) -> Option<v1::SessionEnd> {
+        let facts = self.hub.volume(volume).ok()??.soft().facts(session);
+        (!facts.host.is_empty()).then_some(v1::SessionEnd {
+            session,
+            host: facts.host,
+            mount_point: facts.mount_point,
+        })
+    }
+
+    /// Tells operators how far a backup is. `None` means that this node no longer writes it.
+    pub fn publish(&self, volume: VolumeId, progress: Option<v1::BackupProgress>) {
+        self.board.publish(volume, progress);
+    }
+
+    /// Updates the metric of retained bytes, unless that was done recently.
+    pub async fn count_retained(&self, volume: VolumeId) -> std::io::Result<()> {
+        let counted = self.board.count_retained(&self.node.state, volume);
+        counted.await.map(drop)
+    }
+}

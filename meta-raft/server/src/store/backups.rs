@@ -1,0 +1,62 @@
+//! What the state knows about a volume's backup and the objects that it retains.
+
+use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1;
+use meta_core::query;
+
+use super::state::State;
+use super::{io_error, local};
+
+impl State {
+    /// Where the volume's backup is and when it was verified. It includes credentials.
+    pub fn backup(&self, volume: VolumeId) -> v1::BackupRecord {
+        let known = self.lock_volume(volume);
+        known.map(|known| known.backup.clone()).unwrap_or_default()
+    }
+
+    /// The position of the oldest command whose freed object is still in the deletion queue.
+    pub fn oldest_deletion(&self, volume: VolumeId) -> std::io::Result<Option<Position>> {
+        let generation = self.generation();
+        let oldest = generation.local_range(local::all_deletions(volume)).next();
+        let oldest = oldest.transpose().map_err(io_error)?;
+        Ok(oldest.map(|(_, value)| local::decode_freed(&value)))
+    }
+
+    /// The size of the objects in the deletion queue that the backup or a held dump keeps there.
+    /// Blocks.
+    pub(crate) fn retained_bytes(&self, volume: VolumeId) -> std::io::Result<u64> {
+        let retention = query::retention(&self.view(), volume).map_err(std::io::Error::other)?;
+        let Some(oldest) = retention.oldest() else {
+            return Ok(0);
+        };
+        let (generation, mut bytes) = (self.generation(), 0);
+        for item in generation.local_range(local::all_deletions(volume)) {
+            let (_, value) = item.map_err(io_error)?;
+            if local::decode_freed(&value) > oldest {
+                bytes += local::decode_freed_bytes(&value);
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// What a dump must carry along so that the volume retains the same objects after a load. This
+    /// includes the holds that earlier feature versions kept as slots.
+    pub(crate) fn retention_with_slots(
+        &self,
+        volume: VolumeId,
+    ) -> Result<v1::Retention, meta_core::Corruption> {
+        let mut retention = query::retention(&self.view(), volume)?;
+        for slot in self.slots(volume) {
+            let is_known = retention.holds.iter().any(|hold| hold.name == slot.name);
+            if slot.applied == Some(v1::MirrorSlot::HAS_ALL_LOG) && !is_known {
+                retention.holds.push(v1::Moment {
+                    position: slot.oldest,
+                    time: slot.reported,
+                    name: slot.name,
+                    nonce: 0,
+                });
+            }
+        }
+        Ok(retention)
+    }
+}

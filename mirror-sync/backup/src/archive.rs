@@ -1,0 +1,125 @@
+//! [`Archive`]: the files of one backup in a bucket.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use blockstore::object::backend::layout;
+use blockstore::{Bucket, StoreError, StoreOptions};
+use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::v1::StorageConfig;
+use prost::Message;
+
+use crate::codec::{decode_file, encode_file};
+use crate::error::{Error, Result};
+use crate::index::{DIRECTORY, Index, Name};
+
+/// Requests in flight for one batch of files.
+pub(crate) const PARALLEL: usize = 8;
+
+/// The files of one backup. It is cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    bucket: Arc<Bucket>,
+}
+
+impl Archive {
+    /// Timeouts for the requests of a backup, without any cache.
+    pub fn options() -> StoreOptions {
+        StoreOptions {
+            // After this, the writer reports a problem and starts over.
+            deadline: Duration::from_secs(15),
+            attempt_timeout: Duration::from_secs(5),
+            memory_cache_bytes: 0,
+            ..StoreOptions::default()
+        }
+    }
+
+    /// The backup below the volume prefix `prefix`. Of a sharded volume, the first bucket has all
+    /// of it. This sends no request.
+    pub fn open(storage: &StorageConfig, prefix: &str) -> Result<Self> {
+        // A directory that only the clients have is a common reason for a missing backup.
+        if let Some(first) = layout::shards(storage)?.first()
+            && layout::lacks_directory(first)
+        {
+            return Err(Error::Local(format!(
+                "the bucket directory {} does not exist on this machine",
+                first.bucket
+            )));
+        }
+        let bucket = Bucket::open_shard(storage, 0, prefix, &Self::options())?;
+        Ok(Self {
+            bucket: Arc::new(bucket),
+        })
+    }
+
+    /// The bucket, for its markers.
+    pub fn bucket(&self) -> &Bucket {
+        &self.bucket
+    }
+
+    /// The error for a place without a backup.
+    pub(crate) fn absent(&self) -> Error {
+        Error::Absent(self.bucket.key(DIRECTORY))
+    }
+
+    /// Lists the files.
+    pub async fn list(&self) -> Result<Index> {
+        let listed = self.bucket.list(DIRECTORY).await?.into_iter();
+        let files = listed.filter_map(|(key, bytes)| {
+            let file = key.strip_prefix(DIRECTORY)?.strip_prefix("/.")?;
+            Some((Name::parse(file)?, bytes))
+        });
+        Ok(Index(files.collect()))
+    }
+
+    /// Reads a file of about `bytes` and verifies its checksum. Returns `None` if it does not exist.
+    pub(crate) async fn read<M: Message + Default>(
+        &self,
+        name: Name,
+        bytes: u64,
+    ) -> Result<Option<M>> {
+        match self.bucket.get_about(&key(name), bytes).await {
+            Ok(file) => decode_file(name, &file).map(Some),
+            Err(StoreError::NotFound { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// As [`Archive::read`], for a file that must exist.
+    pub(crate) async fn require<M: Message + Default>(&self, name: Name, bytes: u64) -> Result<M> {
+        self.read(name, bytes).await?.ok_or_else(|| missing(name))
+    }
+
+    /// Stores a file and returns its size. A name determines its content, so replacing a file is
+    /// harmless, and it repairs a damaged one.
+    pub(crate) async fn write(&self, name: Name, body: &impl Message) -> Result<u64> {
+        let file = encode_file(name, body);
+        let bytes = file.len() as u64;
+        self.bucket.put(&key(name), file).await?;
+        Ok(bytes)
+    }
+
+    /// Deletes files. Catalogs and manifests go first, so that an interruption never leaves one
+    /// that refers to a deleted file.
+    pub(crate) async fn delete(&self, names: &[Name]) -> Result {
+        let is_root = |name: &Name| matches!(name, Name::Catalog(..) | Name::Checkpoint(_));
+        let (roots, rest): (Vec<_>, Vec<_>) = names.iter().copied().partition(is_root);
+        for name in roots {
+            self.bucket.delete(&key(name)).await?;
+        }
+        let deletions = futures::stream::iter(rest)
+            .map(|name| async move { self.bucket.delete(&key(name)).await })
+            .buffer_unordered(PARALLEL)
+            .boxed();
+        Ok(deletions.try_collect().await?)
+    }
+}
+
+/// Below a volume's prefix, only the names of data objects begin without a dot.
+fn key(name: Name) -> String {
+    format!("{DIRECTORY}/.{name}")
+}
+
+pub(crate) fn missing(name: Name) -> Error {
+    Error::damage(format!("the file {name} is missing"))
+}

@@ -1,0 +1,275 @@
+//! Writes the backups of all volumes while this node leads.
+//!
+//! - `writer`: what the tasks of one backup share
+//! - `ship`: uploads the log; `checkpoint`: uploads all records; `catalog`: keeps the catalog current
+//! - `upkeep`: moves the horizon, and merges and expires files; `steady`: its clock
+//! - `drill`: verifies on a schedule
+
+mod catalog;
+mod checkpoint;
+mod drill;
+mod ship;
+mod steady;
+mod upkeep;
+mod writer;
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use heliofs_proto::ids::{Epoch, VolumeId};
+use heliofs_proto::v1::{self, StorageConfig, retain::Change};
+use meta_server::backup::Source;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use self::writer::Writer;
+use crate::archive::Archive;
+use crate::error::{Error, Result};
+
+/// How often settings are compared with those in use. An operator's request does not wait for it.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The first and the longest wait after a failure.
+const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
+
+/// How long a source that has handed its volume over goes on uploading its last entries.
+const HANDOVER_GRACE: Duration = Duration::from_secs(2);
+
+/// Runs until `cancel`. Errors are published in each backup's status, and the work is retried.
+pub async fn run(source: Source, cancel: CancellationToken) {
+    let terms = async {
+        drill::remove_leftovers(&source).await;
+        loop {
+            let term = source.lead().await;
+            tokio::select! {
+                () = source.deposed(term) => {}
+                never = supervise(&source, term) => match never {},
+            }
+        }
+    };
+    cancel.run_until_cancelled(terms).await;
+}
+
+/// Waits for `pause`, or until an operator asks for something. Returns whether one did.
+async fn pause_or_request(pause: Duration, requests: &mut watch::Receiver<()>) -> bool {
+    matches!(
+        tokio::time::timeout(pause, requests.changed()).await,
+        Ok(Ok(()))
+    )
+}
+
+/// What a volume's task works with. When it changes, the task is replaced.
+#[derive(Clone, PartialEq)]
+struct Job {
+    volume: VolumeId,
+    name: String,
+    prefix: String,
+    epoch: Epoch,
+    /// The volume's own bucket.
+    own: StorageConfig,
+    /// The backup's bucket, if it is another one.
+    separate: Option<StorageConfig>,
+    duty: Duty,
+}
+
+#[derive(Clone, PartialEq)]
+enum Duty {
+    /// Write the backup, encrypted for this public key unless it is empty.
+    Write(String),
+    /// Delete its files.
+    Remove,
+    /// This is a former source. Delete the files in its own bucket once they have expired.
+    Retire,
+}
+
+impl Job {
+    fn of(source: &Source, volume: v1::Volume) -> Option<Self> {
+        let (id, node) = (VolumeId(volume.id), source.node());
+        let retention = source.retention(id);
+        let retention = retention.inspect_err(|it| node.damage.report("a volume's retention", it));
+        let (retention, epoch) = (retention.ok()?, node.state.head(id)?.0.epoch);
+        let duty = match (&volume.mirror, retention.backup) {
+            (None, Some(settings)) => Duty::Write(settings.recipient),
+            (None, None) if retention.removing => Duty::Remove,
+            (Some(it), Some(_)) if !it.drill && volume.second.is_some() && epoch.0 > 0 => {
+                Duty::Retire
+            }
+            _ => return None,
+        };
+        let prefix = volume.mirror.map_or(volume.prefix, |mirror| mirror.prefix);
+        Some(Self {
+            volume: id,
+            prefix: Some(prefix)
+                .filter(|it| !it.is_empty())
+                .unwrap_or(volume.name.clone()),
+            name: volume.name,
+            epoch,
+            own: volume.storage?,
+            separate: node.state.backup(id).store,
+            duty,
+        })
+    }
+
+    fn storage(&self) -> &StorageConfig {
+        self.separate.as_ref().unwrap_or(&self.own)
+    }
+
+    /// Opens the backup's bucket, and proves that it is this volume's in this epoch.
+    async fn open(&self, storage: &StorageConfig) -> Result<Archive> {
+        let archive = Archive::open(storage, &self.prefix)?;
+        self.check_owner(&archive).await?;
+        Ok(archive)
+    }
+
+    async fn check_owner(&self, archive: &Archive) -> Result {
+        archive.bucket().check_owner().await?;
+        self.check_epoch(Epoch(archive.bucket().epoch().await?))
+    }
+
+    fn check_epoch(&self, found: Epoch) -> Result {
+        match found > self.epoch {
+            true => Err(Error::Local(format!(
+                "another cluster has continued the volume in epoch {found}"
+            ))),
+            false => Ok(()),
+        }
+    }
+}
+
+/// What all tasks of a term share.
+#[derive(Clone)]
+struct Term {
+    source: Source,
+    number: u64,
+    /// One verification at a time, because each takes a core and a copy of a volume's records.
+    drills: Arc<Semaphore>,
+    /// After a promotion, every volume needs a checkpoint. Each takes a core and some buffers.
+    checkpoints: Arc<Semaphore>,
+}
+
+/// A running job. Dropping it stops the task and withdraws its status.
+struct Running {
+    job: Job,
+    source: Source,
+    _task: AbortOnDropHandle<()>,
+    ends: Option<tokio::time::Instant>,
+}
+
+impl Running {
+    /// Whether it should go on although `job` is what the volume needs now.
+    fn is_wanted(&mut self, job: Option<&Job>) -> bool {
+        if job == Some(&self.job) {
+            self.ends = None;
+            return true;
+        }
+        let now = tokio::time::Instant::now();
+        let was_handed_over = matches!(self.job.duty, Duty::Write(_))
+            && self.source.node().state.is_mirror(self.job.volume);
+        was_handed_over && now < *self.ends.get_or_insert(now + HANDOVER_GRACE)
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.source.publish(self.job.volume, None);
+    }
+}
+
+async fn supervise(source: &Source, number: u64) -> Infallible {
+    let term = Term {
+        source: source.clone(),
+        number,
+        drills: Arc::new(Semaphore::new(1)),
+        checkpoints: Arc::new(Semaphore::new(2)),
+    };
+    let mut requests = source.requests();
+    let mut running: HashMap<VolumeId, Running> = HashMap::new();
+    loop {
+        let volumes = source.node().state.volumes().into_iter();
+        let jobs = volumes.filter_map(|volume| Job::of(source, volume));
+        let jobs: HashMap<_, _> = jobs.map(|job| (job.volume, job)).collect();
+        running.retain(|volume, it| it.is_wanted(jobs.get(volume)));
+        for (volume, job) in jobs {
+            running.entry(volume).or_insert_with(|| Running {
+                _task: AbortOnDropHandle::new(tokio::spawn(work(term.clone(), job.clone()))),
+                source: source.clone(),
+                job,
+                ends: None,
+            });
+        }
+        pause_or_request(LOOK_EVERY, &mut requests).await;
+    }
+}
+
+async fn work(term: Term, job: Job) {
+    if job.duty == Duty::Retire {
+        return upkeep::retire(&term, &job).await;
+    }
+    let progress = writer::Progress::new(&term, &job);
+    let (mut pause, mut requests) = (RETRY.0, term.source.requests());
+    loop {
+        let began = tokio::time::Instant::now();
+        let attempt = match &job.duty {
+            Duty::Write(recipient) => Writer::run(&term, &job, recipient, &progress).await,
+            _ => remove(&term, &job).await,
+        };
+        let Err(error) = attempt else {
+            return;
+        };
+        progress.failed(writer::Activity::Upload, &error);
+        if began.elapsed() > RETRY.1 {
+            pause = RETRY.0;
+        }
+        pause_or_request(pause, &mut requests).await;
+        pause = (2 * pause).min(RETRY.1);
+    }
+}
+
+/// Deletes the files of a backup that was turned off.
+async fn remove(term: &Term, job: &Job) -> Result {
+    let empty = async |storage| {
+        let archive = job.open(storage).await?;
+        loop {
+            // An upload of the stopped writer may still arrive.
+            let index = archive.list().await?;
+            if index.0.is_empty() {
+                return Ok::<_, Error>(());
+            }
+            term.may_delete(job, &archive, &index).await?;
+            archive.delete(&index.names().collect::<Vec<_>>()).await?;
+        }
+    };
+    empty(job.storage()).await?;
+    // The backup may have begun there. The nodes do not have to reach that bucket any more.
+    if job.separate.is_some()
+        && let Err(error) = empty(&job.own).await
+    {
+        tracing::warn!(volume = job.name, %error, "an earlier backup may stay in the volume's bucket");
+    }
+    let removed = term.source.retain(job.volume, Change::BackupRemoved(true));
+    removed.await.map_err(Error::local)?;
+    tracing::info!(volume = job.name, "the backup was removed");
+    Ok(())
+}
+
+impl Term {
+    /// Proves that no later leader or cluster has written any file of `listed`.
+    async fn may_delete(
+        &self,
+        job: &Job,
+        archive: &Archive,
+        listed: &crate::index::Index,
+    ) -> Result {
+        job.check_owner(archive).await?;
+        job.check_epoch(listed.catalogs().next_back().unwrap_or_default().epoch)?;
+        match self.source.leads(self.number).await {
+            true => Ok(()),
+            false => Err(Error::local(
+                "this node cannot confirm that it is the leader",
+            )),
+        }
+    }
+}

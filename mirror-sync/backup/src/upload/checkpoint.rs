@@ -1,0 +1,128 @@
+//! Uploads all records of a volume as they are at one position.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use blockstore::AgeKey;
+use bytes::Bytes;
+use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1::{BackupManifest, BackupPieces, BackupRecords, CopyEnd};
+use meta_core::keys;
+use meta_core::records::{HeadRecord, Record};
+use meta_leader::clock::now;
+use meta_server::store::State;
+use tokio::sync::mpsc;
+
+use super::writer::Writer;
+use crate::codec::encode_piece;
+use crate::error::{Error, Result};
+use crate::index::{Name, Point};
+
+/// The compressed size at which a part is stored.
+const PART_BYTES: usize = 4 << 20;
+
+/// A checkpoint is due once the log since the last one is larger than it, so checkpoints cost a
+/// constant share of the work. These minimums keep small volumes from taking them all the time.
+const LOG_BYTES_MIN: u64 = 16 << 20;
+const OPERATIONS_MIN: u64 = 1_000_000;
+
+/// A log that compresses unusually well is limited by its operations: one for each of this many
+/// bytes of the checkpoint, which is about one for each file.
+const BYTES_PER_OPERATION: u64 = 32;
+
+/// How often the writer looks whether the proxies have uploaded a checkpoint's objects.
+const DIRTY_LOOK: Duration = Duration::from_millis(250);
+
+/// Whether a checkpoint is needed. `retention` is in nanoseconds.
+pub(super) fn is_due(writer: &Writer<'_>, retention: i64) -> bool {
+    let index = writer.index();
+    let newest = index
+        .checkpoints()
+        .next_back()
+        .filter(|_| writer.has_base());
+    let Some(newest) = newest.filter(|_| !writer.is_damaged.load(Ordering::Relaxed)) else {
+        return true;
+    };
+    let (bytes, log_bytes) = index.growth(newest.position);
+    let operations = writer.operations.load(Ordering::Relaxed);
+    // Files expire only up to a checkpoint, so the bucket holds at most one and a half periods.
+    let is_old = operations > 0 && now() - newest.time > retention / 2;
+    is_old
+        || log_bytes > bytes.max(LOG_BYTES_MIN)
+        || operations > (bytes / BYTES_PER_OPERATION).max(OPERATIONS_MIN)
+}
+
+/// Takes a checkpoint. It exists once its manifest does.
+pub(super) async fn take(writer: &Writer<'_>) -> Result {
+    let (source, volume) = (&writer.term.source, writer.job.volume);
+    let turn = writer.term.checkpoints.acquire().await;
+    let turn = turn.map_err(Error::local)?;
+    let operations = writer.operations.load(Ordering::Relaxed);
+    let (state, key) = (source.node().state.clone(), writer.key.clone());
+    let (sender, mut receiver) = mpsc::channel(1);
+    let read = tokio::task::spawn_blocking(move || read(&state, volume, key.as_deref(), &sender));
+    let mut parts = 0;
+    while let Some((position, pieces)) = receiver.recv().await {
+        let name = Name::Part(position, parts);
+        writer.write(name, &BackupPieces { pieces }).await?;
+        parts += 1;
+    }
+    let end = read.await??;
+    drop(turn);
+    let head = HeadRecord::decode(&keys::head(volume), &end.head)?;
+    while !source.is_in_bucket(volume, head.position) {
+        tokio::time::sleep(DIRTY_LOOK).await;
+    }
+    let at = Point {
+        position: head.position,
+        time: head.time.0,
+    };
+    let end = Some(end);
+    writer
+        .write(Name::Checkpoint(at), &BackupManifest { parts, end })
+        .await?;
+    writer.operations.fetch_sub(operations, Ordering::Relaxed);
+    writer.is_damaged.store(false, Ordering::Relaxed);
+    let position = at.position;
+    tracing::debug!(volume = writer.job.name, %position, parts, "stored a checkpoint");
+    Ok(())
+}
+
+/// Compresses the records into parts, until all are sent or the receiver is gone. Blocks.
+fn read(
+    state: &State,
+    volume: VolumeId,
+    key: Option<&AgeKey>,
+    parts: &mpsc::Sender<(Position, Vec<Bytes>)>,
+) -> Result<CopyEnd> {
+    let position = std::cell::Cell::new(Position::START);
+    let send = |pieces| parts.blocking_send((position.get(), pieces)).is_ok();
+    let (mut pieces, mut bytes, mut failed) = (Vec::new(), 0, None);
+    let begin = |at| {
+        position.set(at);
+        true
+    };
+    let page = |records| match encode_piece(&BackupRecords { records }, key) {
+        Ok(piece) => {
+            bytes += piece.len();
+            pieces.push(piece);
+            if bytes < PART_BYTES {
+                return !parts.is_closed();
+            }
+            bytes = 0;
+            send(std::mem::take(&mut pieces))
+        }
+        Err(error) => {
+            failed = Some(error);
+            false
+        }
+    };
+    let copied = state.copy(volume, begin, page).map_err(Error::local)?;
+    let copied = copied.filter(|_| pieces.is_empty() || send(pieces));
+    let copied = copied.ok_or_else(|| failed.unwrap_or(Error::local("the upload has stopped")))?;
+    Ok(CopyEnd {
+        digest: Bytes::copy_from_slice(&copied.digest.to_le_bytes()),
+        head: copied.head,
+        records: copied.records,
+    })
+}

@@ -1,0 +1,147 @@
+//! Verifies a backup on its schedule, and records damage.
+
+use std::convert::Infallible;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use blockstore::Bucket;
+use heliofs_proto::v1::BackupVerification;
+use meta_leader::clock::now;
+use meta_server::backup::Source;
+use nix::sys::statvfs::statvfs;
+
+use super::writer::Writer;
+use super::{LOOK_EVERY, catalog};
+use crate::archive::Archive;
+use crate::error::{Error, Result};
+use crate::replay::Reader;
+use crate::verify::verify;
+
+/// Below the node's data directory, whose disk is meant for a volume's records.
+const SCRATCH: &str = "backup-verify";
+
+/// A replay needs at most this many times the size of the backup's files.
+const SPACE_FACTOR: u64 = 4;
+
+/// A verification must not bring the node near the limit at which it rejects writes.
+const SPACE_SPARE: u64 = 2 << 30;
+
+/// The longest wait after a verification that could not be completed.
+const RETRY_MAX: Duration = Duration::from_secs(3600);
+
+fn scratch(source: &Source) -> PathBuf {
+    source.node().config.data_dir.join(SCRATCH)
+}
+
+/// Removes the replica of a verification that a crash has interrupted.
+pub(super) async fn remove_leftovers(source: &Source) {
+    match tokio::fs::remove_dir_all(scratch(source)).await {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "cannot remove the files of an interrupted verification");
+        }
+        _ => {}
+    }
+}
+
+pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
+    let started = now();
+    // Damage that `heliofs backup verify` reports needs a repair too.
+    let mut seen = last(writer).map(|it| it.time);
+    loop {
+        tokio::time::sleep(LOOK_EVERY).await;
+        let last = last(writer);
+        if let Some(last) = &last
+            && seen.replace(last.time) != Some(last.time)
+            && !last.error.is_empty()
+        {
+            repair(writer).await;
+        }
+        let settings = writer.retention().ok().and_then(|it| it.backup);
+        let interval = Duration::from_secs(settings.unwrap_or_default().verify_seconds);
+        let oldest = writer.index().checkpoints().next().map(|it| it.time);
+        let since = last.map_or(started.min(oldest.unwrap_or(started)), |it| it.time);
+        let waited = Duration::from_nanos((now() - since).max(0).unsigned_abs());
+        if interval.is_zero() || waited < interval || !writer.has_base() {
+            continue;
+        }
+        if let Err(error) = drill(writer).await {
+            tracing::warn!(volume = writer.job.name, %error, "cannot verify the volume's backup");
+            tokio::time::sleep(interval.min(RETRY_MAX)).await;
+        }
+    }
+}
+
+fn last(writer: &Writer<'_>) -> Option<BackupVerification> {
+    let state = &writer.term.source.node().state;
+    state.backup(writer.job.volume).verification
+}
+
+/// The damaged file cannot be replaced, but a new checkpoint makes later moments independent of it.
+async fn repair(writer: &Writer<'_>) {
+    writer.is_damaged.store(true, Ordering::Relaxed);
+    writer.catalog.lock().await.invalidate();
+    if let Err(error) = catalog::publish(writer).await {
+        tracing::debug!(%error, "the catalog will be written again");
+    }
+}
+
+async fn drill(writer: &Writer<'_>) -> Result {
+    let (source, job) = (&writer.term.source, writer.job);
+    let _turn = writer.term.drills.acquire().await.map_err(Error::local)?;
+    let scratch = scratch(source);
+    tokio::fs::create_dir_all(&scratch)
+        .await
+        .map_err(Error::local)?;
+    let disk = statvfs(&scratch).map_err(Error::local)?;
+    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    if writer.key.is_none() && free < SPACE_FACTOR * writer.index().bytes() + SPACE_SPARE {
+        return Err(Error::local(
+            "the node's disk has too little free space for a replay: run `heliofs backup verify` \
+             on another machine",
+        ));
+    }
+    let second = source
+        .node()
+        .state
+        .volume(job.volume)
+        .and_then(|it| it.second);
+    let mut buckets = vec![Bucket::open(&job.own, &job.prefix, &Archive::options())?];
+    // The former source's bucket may be gone. Its objects then count as missing.
+    buckets.extend(second.and_then(|it| Bucket::open(&it, &job.prefix, &Archive::options()).ok()));
+    let uploaded = writer.progress.uploaded();
+    let verified = async {
+        let reader = Reader {
+            contents: writer.archive.contents().await?,
+            archive: writer.archive.clone(),
+            key: None,
+            scratch,
+        };
+        verify(&reader, &buckets, uploaded).await
+    };
+    match verified.await {
+        Ok(verified) => {
+            tracing::info!(volume = job.name, "the volume's backup was verified");
+            record(writer, String::new(), verified.objects.is_some()).await
+        }
+        Err(damage @ (Error::Damaged { .. } | Error::Absent(_))) => damaged(writer, &damage).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// Logs and records that the backup is damaged.
+pub(super) async fn damaged(writer: &Writer<'_>, damage: &Error) -> Result {
+    tracing::error!(volume = writer.job.name, %damage, "the volume's backup is damaged");
+    writer.is_damaged.store(true, Ordering::Relaxed);
+    record(writer, damage.to_string(), false).await
+}
+
+async fn record(writer: &Writer<'_>, error: String, replayed: bool) -> Result {
+    let verification = BackupVerification {
+        time: now(),
+        error,
+        replayed,
+    };
+    let recorded = writer.term.source.verified(writer.job.volume, verification);
+    recorded.await.map_err(Error::local)
+}

@@ -1,0 +1,117 @@
+//! Uploads the changelog about once a second, and nothing while the volume is idle.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use heliofs_proto::v1::{self, BackupLog, BackupPieces, command::Op};
+use meta_leader::clock::now;
+use meta_server::backup::{Batch, Cursor};
+use tokio::time::Instant;
+
+use super::pause_or_request;
+use super::writer::{Activity, Writer};
+use crate::codec::encode_piece;
+use crate::error::{Error, Result};
+use crate::index::{Name, Point};
+
+/// A commit waits at most this long and for one upload. A shorter time would cost more requests:
+/// a volume that is always busy makes 86,400 a day.
+const UPLOAD_EVERY: Duration = Duration::from_secs(1);
+
+/// How soon the first commit after a pause is noticed.
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+
+/// The entries of one file, before compression.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Proxies with writeback normally upload within this time.
+const DIRTY_MAX: Duration = Duration::from_secs(60);
+
+/// Runs until a file cannot be stored or the log was trimmed.
+pub(super) async fn run(writer: &Writer<'_>, mut cursor: Cursor) -> Result {
+    let mut requests = writer.term.source.requests();
+    let (mut time, mut was_idle, mut advanced) = (0, false, Instant::now());
+    loop {
+        let (began, read_at, after) = (Instant::now(), now(), cursor.position());
+        let batch = cursor.read(BATCH_BYTES).await.map_err(Error::local)?;
+        let (is_current, is_empty) = (batch.digest.is_some(), batch.entries.is_empty());
+        if cursor.position().epoch != after.epoch {
+            // The next epoch gets a writer of its own, which begins with a checkpoint.
+            return std::future::pending().await;
+        }
+        if !is_empty {
+            time = batch
+                .entries
+                .iter()
+                .fold(time, |it, entry| it.max(entry.time));
+            let position = cursor.position();
+            let last = Point { position, time };
+            upload(writer, Name::Log { after, last }, batch).await?;
+        }
+        if !is_empty || is_current && !was_idle {
+            writer.ship(cursor.position(), if is_current { read_at } else { time });
+            writer.progress.succeeded(Activity::Upload);
+            writer.needs_upkeep.notify_one();
+        } else if is_current {
+            // If the next upload fails, the recovery point is now and not the last commit.
+            writer.progress.update(|progress| {
+                if progress.uploaded == Some(after.into()) {
+                    progress.recovery_point = read_at;
+                }
+            });
+        }
+        if is_current || !is_empty {
+            advanced = began;
+        } else if advanced.elapsed() > DIRTY_MAX {
+            let stalled = Error::local("proxies with writeback have not uploaded their data");
+            writer.progress.failed(Activity::Upload, &stalled);
+        }
+        was_idle = is_empty && is_current;
+        let pause = match (is_empty, is_current) {
+            (true, _) => LOOK_EVERY,
+            // Entries whose objects are still on proxies trickle in, and can wait too.
+            (false, false)
+                if writer
+                    .term
+                    .source
+                    .is_in_bucket(writer.job.volume, writer.head()) =>
+            {
+                continue;
+            }
+            (false, _) => UPLOAD_EVERY.saturating_sub(began.elapsed()),
+        };
+        pause_or_request(pause, &mut requests).await;
+    }
+}
+
+async fn upload(writer: &Writer<'_>, name: Name, batch: Batch) -> Result {
+    let commands = || batch.entries.iter().flat_map(|entry| &entry.command);
+    let sessions: BTreeSet<u64> = commands().map(|command| command.session).collect();
+    let operations = commands().map(operations).sum();
+    let (source, volume) = (&writer.term.source, writer.job.volume);
+    let log = BackupLog {
+        sessions: (sessions
+            .into_iter()
+            .filter_map(|it| source.client(volume, it)))
+        .collect(),
+        entries: batch.entries,
+        digest: batch.digest,
+    };
+    let key = writer.key.clone();
+    let piece = tokio::task::spawn_blocking(move || encode_piece(&log, key.as_deref()));
+    let pieces = vec![piece.await??];
+    writer.write(name, &BackupPieces { pieces }).await?;
+    writer.operations.fetch_add(operations, Ordering::Relaxed);
+    Ok(())
+}
+
+/// The backup's own commands do not count. Otherwise each checkpoint would lead to the next.
+fn operations(command: &v1::Command) -> u64 {
+    match &command.op {
+        Some(Op::Retain(_)) => 0,
+        Some(Op::Batch(batch)) => batch.changes.len() as u64,
+        Some(Op::Commit(commit)) => commit.files.len() as u64,
+        _ => 1,
+    }
+}

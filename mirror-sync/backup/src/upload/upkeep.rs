@@ -1,0 +1,234 @@
+//! Takes checkpoints, moves the horizon, and merges and expires files.
+//!
+//! These steps run one after the other, so none deletes what another one is writing. The log is
+//! uploaded meanwhile, and goes on if they fail.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt};
+use heliofs_proto::v1::{BackupPieces, retain::Change};
+use meta_leader::clock::now;
+use tokio::time::Instant;
+
+use super::writer::{Activity, Writer};
+use super::{Job, LOOK_EVERY, RETRY, Term, catalog, checkpoint};
+use crate::archive::PARALLEL;
+use crate::catalog::Contents;
+use crate::error::{Error, Result};
+use crate::index::{Index, Name, Point};
+
+/// The horizon moves in steps of a sixteenth of the retention period, within these bounds. A merged
+/// file covers one step, so objects are kept at most two steps longer than the period.
+const STEPS: u32 = 16;
+const STEP: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
+
+/// The largest merged file.
+const MERGED_BYTES: u64 = 4 << 20;
+
+fn nanos(time: Duration) -> i64 {
+    i64::try_from(time.as_nanos()).unwrap_or(i64::MAX)
+}
+
+fn step(retention: Duration) -> Duration {
+    (retention / STEPS).clamp(STEP.0, STEP.1)
+}
+
+pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
+    let (mut tidied, mut retired) = (None::<Instant>, writer.job.separate.is_none());
+    let mut retry_at = Instant::now();
+    loop {
+        let settings = writer.retention().ok().and_then(|it| it.backup);
+        // Without settings the backup was turned off, and this task is about to be stopped.
+        if let Some(settings) = settings {
+            let retention = Duration::from_secs(settings.retention_seconds);
+            if Instant::now() >= retry_at && checkpoint::is_due(writer, nanos(retention)) {
+                let taken = async {
+                    checkpoint::take(writer).await?;
+                    catalog::publish(writer).await.map(drop)
+                };
+                if !note(writer, Activity::Checkpoint, taken.await) {
+                    retry_at = Instant::now() + RETRY.1;
+                }
+            }
+            if tidied.is_none_or(|at| at.elapsed() >= step(retention)) {
+                let tidy = async {
+                    tidy(writer, retention).await?;
+                    retired = retired || delete_if_expired(writer.term, writer.job).await?;
+                    Ok(())
+                };
+                note(writer, Activity::Upkeep, tidy.await);
+                tidied = Some(Instant::now());
+            }
+        }
+        drop(tokio::time::timeout(LOOK_EVERY, writer.needs_upkeep.notified()).await);
+    }
+}
+
+/// Publishes an outcome, and returns whether it is a success.
+fn note(writer: &Writer<'_>, activity: Activity, outcome: Result) -> bool {
+    match &outcome {
+        Ok(()) => writer.progress.succeeded(activity),
+        Err(error) => writer.progress.failed(activity, error),
+    }
+    writer.show();
+    outcome.is_ok()
+}
+
+async fn tidy(writer: &Writer<'_>, retention: Duration) -> Result {
+    let index = list(writer).await?;
+    writer
+        .term
+        .may_delete(writer.job, &writer.archive, &index)
+        .await?;
+    advance(writer, &index, expiry(writer, retention)).await?;
+    writer
+        .delete(&index.expired(writer.horizon().position))
+        .await?;
+    writer.delete(&index.orphans()).await?;
+    for run in writer
+        .index()
+        .merges(nanos(step(retention)), MERGED_BYTES, now())
+    {
+        match merge(writer, &run).await {
+            // Verification reports it. The other files must still be merged.
+            Err(Error::Damaged { .. }) => {}
+            merged => merged?,
+        }
+    }
+    let counted = writer.term.source.count_retained(writer.job.volume);
+    counted.await.map_err(Error::local)
+}
+
+/// Moments before this time have expired.
+fn expiry(writer: &Writer<'_>, retention: Duration) -> i64 {
+    let mut clock = writer.progress.clock.lock();
+    let steady = clock
+        .as_mut()
+        .map(|it| it.read(now(), std::time::Instant::now(), retention));
+    steady.unwrap_or_default().saturating_sub(nanos(retention))
+}
+
+/// Moves the horizon although the catalog cannot be written. Its files stay, because it names them.
+pub(super) async fn release_unannounced(writer: &Writer<'_>) -> Result {
+    let (index, retention) = (writer.index(), writer.retention()?);
+    let Some((settings, recorded)) = retention.backup.zip(retention.horizon) else {
+        return Ok(());
+    };
+    let expiry = expiry(writer, Duration::from_secs(settings.retention_seconds));
+    let Some(to) = index
+        .horizon_at(expiry)
+        .filter(|to| to.position > recorded.at())
+    else {
+        return Ok(());
+    };
+    writer
+        .term
+        .may_delete(writer.job, &writer.archive, &index)
+        .await?;
+    writer.retain(Change::Advance(to.into())).await
+}
+
+/// Lists the bucket and compares it with the catalog, which must not be replaced in between.
+async fn list(writer: &Writer<'_>) -> Result<Index> {
+    let mut written = writer.catalog.lock().await;
+    let index = writer.list().await?;
+    if written.names().iter().any(|it| !index.0.contains_key(it)) {
+        written.invalidate();
+    }
+    let catalog = written.catalog.clone().unwrap_or_default();
+    drop(written);
+    let contents = Contents { catalog, index };
+    writer.expect_complete(&contents).await?;
+    Ok(contents.index)
+}
+
+/// Releases what was freed before `time`, as far as a later moment can be restored.
+async fn advance(writer: &Writer<'_>, index: &Index, time: i64) -> Result {
+    let retention = writer.retention()?;
+    let Some(recorded) = retention.horizon.as_ref().map(Point::from) else {
+        return Ok(());
+    };
+    let to = index
+        .horizon_at(time)
+        .unwrap_or_default()
+        .max(writer.horizon());
+    let state = &writer.term.source.node().state;
+    let freed = state
+        .oldest_deletion(writer.job.volume)
+        .map_err(Error::local)?;
+    // The move is a command, which is uploaded. An idle volume must come to rest.
+    let releases = freed.is_some_and(|freed| freed <= to.position)
+        || to.position.epoch > recorded.position.epoch
+        || retention.marks.iter().any(|mark| mark.at() < to.position)
+        || !index.expired(to.position).is_empty();
+    if to.position > recorded.position && releases {
+        // Readers of the bucket learn of it before any object is deleted.
+        *writer.horizon.lock() = to;
+        catalog::publish(writer).await?;
+        writer.retain(Change::Advance(to.into())).await?;
+    }
+    Ok(())
+}
+
+/// Replaces a run of log files by one. Pieces are copied as they are, so this needs no key.
+async fn merge(writer: &Writer<'_>, run: &[Name]) -> Result {
+    let last = run.iter().copied().filter_map(Name::end).max();
+    let (Some(&Name::Log { after, .. }), Some(last)) = (run.first(), last) else {
+        return Ok(());
+    };
+    let merged = Name::Log { after, last };
+    // An earlier merge may have been interrupted before it had deleted its inputs.
+    let is_done = run.contains(&merged);
+    let inputs = if is_done { &[merged][..] } else { run };
+    let files: Vec<BackupPieces> = futures::stream::iter(inputs.to_vec())
+        .map(|name| writer.archive.require(name, MERGED_BYTES))
+        .buffered(PARALLEL)
+        .boxed()
+        .try_collect()
+        .await?;
+    if !is_done {
+        let pieces = files.into_iter().flat_map(|file| file.pieces).collect();
+        writer.write(merged, &BackupPieces { pieces }).await?;
+    }
+    let replaced: Vec<_> = run.iter().copied().filter(|it| *it != merged).collect();
+    writer.delete(&replaced).await
+}
+
+/// For a backup in the volume's own bucket that is no longer written: deletes it once its objects
+/// are no longer retained. Returns whether nothing is left.
+async fn delete_if_expired(term: &Term, job: &Job) -> Result<bool> {
+    let archive = job.open(&job.own).await?;
+    let index = archive.list().await?;
+    let retention = term.source.retention(job.volume).map_err(Error::local)?;
+    let Some(horizon) = retention.horizon.map(|it| it.at()) else {
+        return Ok(index.0.is_empty());
+    };
+    if index.newest().is_some_and(|it| it.position >= horizon) {
+        return Ok(false);
+    }
+    term.may_delete(job, &archive, &index).await?;
+    archive.delete(&index.names().collect::<Vec<_>>()).await?;
+    Ok(true)
+}
+
+/// At a mirror with a replica bucket, which may have the backup of its time as the source.
+pub(super) async fn retire(term: &Term, job: &Job) {
+    loop {
+        let settings = term
+            .source
+            .retention(job.volume)
+            .ok()
+            .and_then(|it| it.backup);
+        let retention = Duration::from_secs(settings.unwrap_or_default().retention_seconds);
+        tokio::time::sleep(step(retention)).await;
+        match delete_if_expired(term, job).await {
+            Ok(true) => return,
+            Ok(false) => {}
+            // The nodes of a mirror do not have to reach its bucket.
+            Err(error) => {
+                tracing::debug!(volume = job.name, %error, "cannot expire a former backup")
+            }
+        }
+    }
+}

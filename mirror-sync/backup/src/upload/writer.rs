@@ -1,0 +1,332 @@
+//! What the tasks of one backup share, and how they start.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use blockstore::AgeKey;
+use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::v1::{self, retain::Change};
+use meta_leader::clock::now;
+use meta_server::backup::{Cursor, CursorError, Source};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::steady::SteadyClock;
+use super::{Job, Term, catalog, drill, ship, upkeep};
+use crate::archive::Archive;
+use crate::catalog::Contents;
+use crate::error::{Error, Result};
+use crate::index::{Index, Name, Point, Window};
+
+/// The work that can fail by itself, the most serious first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Activity {
+    Upload,
+    Checkpoint,
+    Upkeep,
+}
+
+/// The status of a backup. It outlives the attempts to write it.
+pub(super) struct Progress {
+    source: Source,
+    volume: VolumeId,
+    name: String,
+    state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
+    /// It is set when the backup is first listed.
+    pub(super) clock: Mutex<Option<SteadyClock>>,
+}
+
+impl Progress {
+    pub(super) fn new(term: &Term, job: &Job) -> Self {
+        let progress = Self {
+            source: term.source.clone(),
+            volume: job.volume,
+            name: job.name.clone(),
+            state: Mutex::default(),
+            clock: Mutex::default(),
+        };
+        progress.update(|it| it.started = now());
+        progress
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut v1::BackupProgress)) {
+        let (progress, problems) = &mut *self.state.lock();
+        change(progress);
+        progress.problem = problems.values().next().cloned().unwrap_or_default();
+        self.source.publish(self.volume, Some(progress.clone()));
+    }
+
+    pub(super) fn uploaded(&self) -> Option<Position> {
+        self.state.lock().0.uploaded.map(Position::from)
+    }
+
+    /// Logs only the first failure, because an outage lasts for many attempts.
+    pub(super) fn failed(&self, activity: Activity, error: &Error) {
+        let before = self.state.lock().1.insert(activity, error.to_string());
+        if before.is_none() {
+            let volume = &self.name;
+            tracing::warn!(volume, %error, "cannot keep the volume's backup up to date; retrying");
+        }
+        self.update(|_| {});
+    }
+
+    pub(super) fn succeeded(&self, activity: Activity) {
+        let before = self.state.lock().1.remove(&activity);
+        if before.is_some() {
+            tracing::info!(volume = self.name, "the volume's backup works again");
+            self.update(|_| {});
+        }
+    }
+}
+
+/// One attempt at writing a backup. It ends when the log or the catalog cannot be stored.
+pub(super) struct Writer<'a> {
+    pub(super) term: &'a Term,
+    pub(super) job: &'a Job,
+    pub(super) progress: &'a Progress,
+    pub(super) archive: Archive,
+    /// The public key for the pieces.
+    pub(super) key: Option<Arc<AgeKey>>,
+    index: Mutex<Index>,
+    /// The last position whose log was stored, and a time before which no later one was committed.
+    shipped: Mutex<(Position, i64)>,
+    /// It moves here, then in the catalog, and then in the volume's retention.
+    pub(super) horizon: Mutex<Point>,
+    /// Operations since the last checkpoint began. They decide how long a replay takes.
+    pub(super) operations: AtomicU64,
+    /// A file is damaged, so later moments need a new base.
+    pub(super) is_damaged: AtomicBool,
+    /// Wakes the task that takes checkpoints.
+    pub(super) needs_upkeep: Notify,
+    pub(super) catalog: tokio::sync::Mutex<catalog::Written>,
+}
+
+impl<'a> Writer<'a> {
+    /// Runs until it fails.
+    pub(super) async fn run(
+        term: &'a Term,
+        job: &'a Job,
+        recipient: &str,
+        progress: &'a Progress,
+    ) -> Result {
+        let key = Some(recipient).filter(|it| !it.is_empty());
+        let key = key.map(AgeKey::from_text).transpose()?.map(Arc::new);
+        let archive = job.open(job.storage()).await?;
+        let index = archive.list().await?;
+        let version = index.catalogs().next_back().unwrap_or_default();
+        job.check_epoch(version.epoch)?;
+        // This leader's own clock may be the wrong one.
+        let known = index.newest().map_or_else(now, |newest| newest.time);
+        let clock = SteadyClock::new(known, std::time::Instant::now());
+        progress.clock.lock().get_or_insert(clock);
+        let writer = Self {
+            term,
+            job,
+            progress,
+            archive,
+            key,
+            index: Mutex::new(index),
+            shipped: Mutex::default(),
+            horizon: Mutex::default(),
+            operations: AtomicU64::new(0),
+            is_damaged: AtomicBool::new(false),
+            needs_upkeep: Notify::new(),
+            catalog: tokio::sync::Mutex::new(catalog::Written::after(version)),
+        };
+        writer.take_over().await?;
+        let failed = writer.work().await;
+        // A full bucket needs the space that expired objects take.
+        if matches!(failed, Err(Error::Store(_)))
+            && let Err(error) = upkeep::release_unannounced(&writer).await
+        {
+            tracing::debug!(volume = job.name, %error, "cannot release expired objects");
+        }
+        failed
+    }
+
+    async fn work(&self) -> Result {
+        // The catalog of a newer state must not be replaced.
+        let newest = self.index.lock().newest().map(|it| it.position);
+        if let Some(newest) = newest.filter(|newest| *newest > self.head()) {
+            return Err(Error::Local(format!(
+                "the backup is at position {newest}, ahead of the volume at {}: if the nodes' \
+                 disks were rolled back, recover the volume from the backup",
+                self.head()
+            )));
+        }
+        // Only a backup that can be written retains objects. Otherwise a volume whose nodes never
+        // reach the bucket would never free any space.
+        catalog::publish(self).await?;
+        if self.retention()?.horizon.is_none() {
+            self.retain(Change::Begin(true)).await?;
+        }
+        let cursor = self.resume().await?;
+        tokio::select! {
+            failed = ship::run(self, cursor) => failed,
+            failed = catalog::run(self) => failed,
+            never = upkeep::run(self) => match never {},
+            never = drill::run(self) => match never {},
+        }
+    }
+
+    /// Learns what the previous writer has released and promised, before its catalog is replaced.
+    async fn take_over(&self) -> Result {
+        let contents = match self.archive.contents().await {
+            Ok(contents) => contents,
+            Err(Error::Absent(_)) => return Ok(()),
+            Err(damage @ Error::Damaged { .. }) => return drill::damaged(self, &damage).await,
+            Err(error) => return Err(error),
+        };
+        self.index.lock().clone_from(&contents.index);
+        // The volume may have been loaded from a dump with an older horizon.
+        *self.horizon.lock() = contents.horizon();
+        self.expect_complete(&contents).await
+    }
+
+    /// Reports the files that a catalog names and the bucket lacks.
+    pub(super) async fn expect_complete(&self, contents: &Contents) -> Result {
+        let problems = contents.lost();
+        if problems.is_empty() {
+            return Ok(());
+        }
+        let latest = contents.windows().last().map(|window| window.last);
+        drill::damaged(self, &Error::Damaged { problems, latest }).await
+    }
+
+    /// Continues the log where the bucket ends, or else from now on.
+    async fn resume(&self) -> Result<Cursor> {
+        let (source, volume) = (&self.term.source, self.job.volume);
+        let tip = self.windows().pop().map(|window| window.last);
+        let mut tip = tip.filter(|tip| tip.position.epoch == self.job.epoch);
+        if let Some(last) = tip
+            && self.has_diverged(last).await?
+        {
+            let problem = "the volume's history no longer continues it, as after a rollback of the \
+                           nodes' disks";
+            let (problems, latest) = (vec![problem.to_owned()], tip.take());
+            drill::damaged(self, &Error::Damaged { problems, latest }).await?;
+            // The new log must not begin at the position where the old one ends.
+            self.retain(Change::Begin(true)).await?;
+        }
+        let cursor = match source.cursor(volume, tip.map(|tip| tip.position)) {
+            Err(CursorError::Trimmed(after)) => {
+                let volume = &self.job.name;
+                tracing::warn!(volume, %after, "the log was trimmed, so the backup has a gap");
+                source.cursor(self.job.volume, None)
+            }
+            opened => opened,
+        };
+        let cursor = cursor.map_err(Error::local)?;
+        let known = tip.filter(|tip| tip.position == cursor.position());
+        self.ship(cursor.position(), known.map_or(0, |tip| tip.time));
+        Ok(cursor)
+    }
+
+    /// Whether the volume has committed the position of `tip` later than the backup has it.
+    async fn has_diverged(&self, tip: Point) -> Result<bool> {
+        let before = Position {
+            seq: tip.position.seq.saturating_sub(1),
+            ..tip.position
+        };
+        // Without that entry, the log cannot be compared.
+        let Ok(mut cursor) = self.term.source.cursor(self.job.volume, Some(before)) else {
+            return Ok(false);
+        };
+        let entries = cursor.read(1).await.map_err(Error::local)?.entries;
+        Ok(entries.first().is_some_and(|entry| entry.time > tip.time))
+    }
+
+    pub(super) fn head(&self) -> Position {
+        let head = self.term.source.node().state.head(self.job.volume);
+        head.map_or(Position::START, |head| head.0)
+    }
+
+    pub(super) fn retention(&self) -> Result<v1::Retention> {
+        self.term
+            .source
+            .retention(self.job.volume)
+            .map_err(Error::local)
+    }
+
+    pub(super) async fn retain(&self, change: Change) -> Result {
+        let retained = self.term.source.retain(self.job.volume, change);
+        retained.await.map_err(Error::local)
+    }
+
+    /// The later of the volume's horizon and the one that is being announced.
+    pub(super) fn horizon(&self) -> Point {
+        let recorded = self.retention().ok().and_then(|it| it.horizon);
+        let recorded = recorded.as_ref().map(Point::from).unwrap_or_default();
+        recorded.max(*self.horizon.lock())
+    }
+
+    pub(super) fn index(&self) -> Index {
+        self.index.lock().clone()
+    }
+
+    pub(super) fn windows(&self) -> Vec<Window> {
+        let horizon = self.horizon();
+        self.index.lock().windows(horizon)
+    }
+
+    /// Whether a checkpoint leads to the end of the stored log, or lies beyond it.
+    pub(super) fn has_base(&self) -> bool {
+        let shipped = self.shipped.lock().0;
+        let last = self.windows().pop();
+        last.is_some_and(|window| window.last.position >= shipped)
+    }
+
+    /// Notes that the log is stored up to `position`, and that no later entry precedes `time`.
+    pub(super) fn ship(&self, position: Position, time: i64) {
+        *self.shipped.lock() = (position, time);
+        self.show();
+    }
+
+    pub(super) async fn write(&self, name: Name, body: &impl prost::Message) -> Result {
+        let bytes = self.archive.write(name, body).await?;
+        self.index.lock().0.insert(name, bytes);
+        Ok(())
+    }
+
+    pub(super) async fn delete(&self, names: &[Name]) -> Result {
+        self.archive.delete(names).await?;
+        let mut index = self.index.lock();
+        for name in names {
+            index.0.remove(name);
+        }
+        Ok(())
+    }
+
+    /// Lists the bucket, so that files that somebody else has deleted are noticed.
+    pub(super) async fn list(&self) -> Result<Index> {
+        let before = self.index();
+        let mut listed = self.archive.list().await?;
+        let mut index = self.index.lock();
+        // The other tasks have written and deleted files meanwhile.
+        let written = index.0.iter().filter(|it| !before.0.contains_key(it.0));
+        listed.0.extend(written);
+        listed
+            .0
+            .retain(|it, _| index.0.contains_key(it) || !before.0.contains_key(it));
+        index.clone_from(&listed);
+        Ok(listed)
+    }
+
+    /// Publishes what can be restored now.
+    pub(super) fn show(&self) {
+        let (windows, bytes) = (self.windows(), self.index.lock().bytes());
+        let (shipped, until) = *self.shipped.lock();
+        let last = windows.last().map(|window| window.last);
+        self.progress.update(|progress| {
+            progress.recovery_point = match last {
+                // After a jump of some leader's clock, the volume's time can lie in the future.
+                Some(last) if last.position == shipped && until != 0 => until.min(now()),
+                other => other.map_or(0, |last| last.time.min(now())),
+            };
+            progress.uploaded = last.map(|last| last.position.into());
+            progress.windows = windows.iter().map(Into::into).collect();
+            progress.bytes = bytes;
+        });
+    }
+}

@@ -1,0 +1,50 @@
+//! What a volume's retention record means for its objects.
+
+use crate::ids::{Epoch, Position, SegmentId, UnixNanos};
+use crate::v1::{self, MirrorSlot, Moment, Retention};
+
+impl MirrorSlot {
+    /// What the slot of `dump --hold` reports as applied. It retains objects and needs no log.
+    pub const HAS_ALL_LOG: v1::Position = v1::Position {
+        epoch: 65_535,
+        seq: u64::MAX,
+    };
+}
+
+impl Moment {
+    /// A moment without a name.
+    pub fn new(position: Position, time: UnixNanos) -> Self {
+        Self {
+            position: Some(position.into()),
+            time: time.0,
+            ..Self::default()
+        }
+    }
+
+    /// Its position.
+    pub fn at(&self) -> Position {
+        self.position.map(Position::from).unwrap_or_default()
+    }
+}
+
+impl Retention {
+    /// Objects that lose their last reference after this position must be kept.
+    pub fn oldest(&self) -> Option<Position> {
+        let moments = self.horizon.iter().chain(&self.holds);
+        moments.map(Moment::at).min()
+    }
+
+    /// Whether an object must be kept that has no reference and is not in the deletion queue.
+    ///
+    /// The queue is local to a cluster. One that began to write in `epoch` does not know when the
+    /// objects of earlier epochs were freed, only that it was before.
+    pub fn may_need(&self, segment: SegmentId, epoch: Epoch) -> bool {
+        segment.epoch() < epoch && self.oldest().is_some_and(|oldest| oldest.epoch < epoch)
+    }
+
+    /// Whether an id that the records do not know was given out in a history that a recovery has
+    /// discarded.
+    pub fn has_abandoned(&self, segment: SegmentId) -> bool {
+        segment.epoch().0 < self.recovered_epoch
+    }
+}
