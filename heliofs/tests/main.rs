@@ -6,6 +6,7 @@
 /// The command under test.
 pub const HELIOFS: &str = env!("CARGO_BIN_EXE_heliofs");
 
+mod backup;
 mod cli;
 mod cluster;
 mod gateway;

@@ -72,6 +72,7 @@ fn the_rules_the_dashboard_and_the_guide_name_only_metrics_that_exist() {
     regions.give_bucket(&[]).success();
     let (cluster, url) = (&regions.source, regions.source.volume_url(VOLUME));
     cluster.run(&["config", &url, "--inodes", "1000"]).success();
+    cluster.run(&["backup", "create", &url]).success();
     token(cluster, "brief", &[VOLUME, "--expires", "1d"]);
     let mounted = Mount::of(cluster, VOLUME, &mount.flags());
     fs::write(mounted.join("file"), b"x").unwrap();

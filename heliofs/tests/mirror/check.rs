@@ -82,7 +82,15 @@ fn regions() -> Regions {
     let url = source.volume_url(VOLUME);
     let bucket = here.to_str().unwrap();
     source
-        .run(&["format", &url, "--bucket", bucket, "--deletion-grace", "0s"])
+        .run(&[
+            "format",
+            &url,
+            "--bucket",
+            bucket,
+            "--deletion-grace",
+            "0s",
+            "--no-backup",
+        ])
         .success();
     let mirror = mirror_of(&source, &source.url(), 1, &[]);
     catch_up(&source, &mirror, VOLUME);

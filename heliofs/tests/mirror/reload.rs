@@ -165,7 +165,15 @@ fn gc_after_a_reload_leaves_what_readers_are_still_shown() {
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
     let url = source.volume_url(VOLUME);
     let bucket = theirs.to_str().unwrap();
-    let format = ["format", &url, "--bucket", bucket, "--deletion-grace", "0s"];
+    let format = [
+        "format",
+        &url,
+        "--bucket",
+        bucket,
+        "--deletion-grace",
+        "0s",
+        "--no-backup",
+    ];
     source.run(&format).success();
     let mirror = mirror_of(&source, &source.url(), 1, &["--mirror-name", "east"]);
     let mount = source.mount(VOLUME);

@@ -32,7 +32,7 @@ impl Regions {
         let theirs = buckets.path().join("source");
         let mut all = vec!["format", &url, "--bucket", theirs.to_str().unwrap()];
         // What dies is to be deleted as soon as it may.
-        all.extend(["--deletion-grace", "0s"]);
+        all.extend(["--deletion-grace", "0s", "--no-backup"]);
         all.extend(format);
         source.run(&all).success();
         catch_up(&source, &mirror, VOLUME);

@@ -201,7 +201,7 @@ fn no_fault_of_the_store_costs_a_byte_or_hangs() {
     let format = |name: &str, codec: &[&str]| {
         let (url, bucket) = (cluster.url(), format!("{}/{name}", relay.url()));
         let format = ["format", &url, name, "--storage", "s3", "--bucket", &bucket];
-        let grace = ["--trash-days", "0", "--deletion-grace", "0s"];
+        let grace = ["--trash-days", "0", "--deletion-grace", "0s", "--no-backup"];
         cluster
             .run_with(&[&format[..], &grace, codec].concat(), |command| {
                 s3.keys(command)

@@ -149,6 +149,7 @@ fn a_key_that_may_not_list_is_enough_for_a_mount() {
         &bucket,
         "--deletion-grace",
         "1s",
+        "--no-backup",
     ];
     cluster.run_with(&arguments, keys).success();
     let mount = cluster.mount("photos");

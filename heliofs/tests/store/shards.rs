@@ -11,7 +11,7 @@ use crate::support::{Cluster, Ran, noise, scratch, wait_for};
 
 fn format(cluster: &Cluster, bucket: &Path, flags: &[&str]) -> Ran {
     let (url, bucket) = (cluster.volume_url("vol"), bucket.to_str().unwrap());
-    cluster.run(&[&["format", &url, "--bucket", bucket], flags].concat())
+    cluster.run(&[&["format", &url, "--bucket", bucket, "--no-backup"], flags].concat())
 }
 
 /// All files below a directory.

@@ -13,6 +13,15 @@ use super::{Lan, Mount, Process, S3, free_ports, scratch, wait_for};
 /// The command under test: the program that these files are part of knows it.
 pub use crate::HELIOFS;
 
+/// A node writes backups. For a volume without credentials, it must not ask the cloud that this
+/// machine may run in.
+const NO_HOST_IDENTITY: [(&str, &str); 4] = [
+    ("AWS_EC2_METADATA_DISABLED", "true"),
+    ("IDENTITY_ENDPOINT", "http://127.0.0.1:1/"),
+    ("GCE_METADATA_HOST", "127.0.0.1:1"),
+    ("GCE_METADATA_IP", "127.0.0.1:1"),
+];
+
 /// What a command left behind.
 #[derive(Debug)]
 pub struct Ran {
@@ -151,20 +160,31 @@ impl Cluster {
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
             _scratch: scratch,
         };
-        for index in 0..count {
-            cluster.start_node(index);
-        }
-        let first = cluster.nodes[0].url();
-        cluster.run(&["raft", "init", &first]).success();
-        for index in 1..count {
-            let node = &cluster.nodes[index];
-            let (id, address) = (node.id.to_string(), node.address());
-            cluster
-                .run(&["raft", "add", &first, &id, &address])
-                .success();
-        }
-        cluster.leader();
+        cluster.form();
         cluster
+    }
+
+    /// Starts empty nodes and makes a cluster of them.
+    fn form(&mut self) {
+        for index in 0..self.nodes.len() {
+            self.start_node(index);
+        }
+        let first = self.nodes[0].url();
+        self.run(&["raft", "init", &first]).success();
+        for node in &self.nodes[1..] {
+            let (id, address) = (node.id.to_string(), node.address());
+            self.run(&["raft", "add", &first, &id, &address]).success();
+        }
+        self.leader();
+    }
+
+    /// Kills every node, deletes its data, and forms an empty cluster at the same addresses.
+    pub fn wipe(&mut self) {
+        for index in 0..self.nodes.len() {
+            self.kill_node(index);
+            fs::remove_dir_all(&self.nodes[index].data_dir).unwrap();
+        }
+        self.form();
     }
 
     /// Starts node `index` (from 0) and waits until it answers.
@@ -212,7 +232,8 @@ impl Cluster {
                     .args(["--listen", &node.address()])
                     .arg("--token-file")
                     .arg(&self.token_file)
-                    .args(&self.flags);
+                    .args(&self.flags)
+                    .envs(NO_HOST_IDENTITY);
             },
         );
         self.nodes[index].process = Some(process);
@@ -339,7 +360,7 @@ impl Cluster {
             "--bucket",
             bucket.to_str().unwrap(),
         ];
-        arguments.extend(more);
+        arguments.extend(more.iter().chain(backup_flag(more)));
         self.run(&arguments).success();
     }
 
@@ -348,7 +369,7 @@ impl Cluster {
         let url = self.url();
         let bucket = s3.bucket_url(name);
         let mut arguments = vec!["format", &url, name, "--storage", "s3", "--bucket", &bucket];
-        arguments.extend(more);
+        arguments.extend(more.iter().chain(backup_flag(more)));
         self.run_with(&arguments, |command| s3.keys(command))
             .success();
     }
@@ -391,6 +412,12 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(100));
         }
     }
+}
+
+/// A test that sets the deletion grace expects objects to be deleted, which a backup would prevent.
+fn backup_flag(flags: &[&str]) -> Option<&'static &'static str> {
+    let has = |part| flags.iter().any(|flag| flag.contains(part));
+    (has("--deletion-grace") && !has("backup")).then_some(&"--no-backup")
 }
 
 /// Runs a command to its end.

@@ -143,6 +143,7 @@ impl Regions {
                 bucket.to_str().unwrap(),
                 "--deletion-grace",
                 "0s",
+                "--no-backup",
             ])
             .success();
         catch_up(&regions.source, &regions.mirror, VOLUME);

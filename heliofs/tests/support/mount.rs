@@ -55,6 +55,18 @@ impl Mount {
         Self::launch(&[HELIOFS], url, token_file, cache, flags)
     }
 
+    /// The volume as its backup in `bucket` has it at a time or a mark.
+    pub fn of_backup(bucket: &str, volume: &str, token_file: &Path, at: &str) -> Self {
+        let flags = ["--at", at, "--cache-size", "0"];
+        Self::launch(
+            &[HELIOFS],
+            &format!("{bucket} {volume}"),
+            token_file,
+            None,
+            &flags,
+        )
+    }
+
     /// Mounts through a program such as `unshare` or `env`, which `wrapper` names with its arguments.
     pub fn wrapped(wrapper: &[&str], cluster: &Cluster, volume: &str, flags: &[&str]) -> Self {
         let (program, url) = ([wrapper, &[HELIOFS]].concat(), cluster.volume_url(volume));
@@ -80,7 +92,8 @@ impl Mount {
             |command| {
                 command
                     .args(&program[1..])
-                    .args(["mount", url])
+                    .arg("mount")
+                    .args(url.split(' '))
                     .arg(&path)
                     .arg("--cache-dir")
                     .arg(cache.map_or_else(|| scratch.path().join("cache"), Path::to_owned))

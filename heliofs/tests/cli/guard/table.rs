@@ -32,7 +32,7 @@ fn no_destructive_command_changes_a_bucket_without_authority() {
         bucket,
         dump,
     } = &production;
-    cluster.format_file("other", &[]);
+    cluster.format_file("other", &["--no-backup"]);
     // A leaked object, so that `gc --delete` has work to do.
     let names = production.objects().into_keys();
     let ids = names.filter_map(|path| u64::from_str_radix(path.file_name()?.to_str()?, 16).ok());
@@ -84,6 +84,16 @@ fn no_destructive_command_changes_a_bucket_without_authority() {
         ),
         (
             format!("load {meta}/loaded {dump} --force"),
+            &source_token,
+            false,
+        ),
+        (
+            format!("backup create {url} --bucket {bucket}/backups"),
+            &source_token,
+            false,
+        ),
+        (
+            format!("backup recover {meta} {bucket} --force"),
             &source_token,
             false,
         ),

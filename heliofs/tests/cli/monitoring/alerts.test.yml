@@ -199,6 +199,42 @@ tests:
       - expr: count(ALERTS{alertname="HeliofsMirrorVerifyOverdue", alertstate="firing"})
         eval_time: 372m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsBackupBehind
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_backup_age_seconds{job="heliofs-meta", volume="photos"}
+        values: 1x9 121+60x9 1x9
+    alert_rule_test:
+      - { alertname: HeliofsBackupBehind, eval_time: 14m, exp_alerts: [] }
+      - { alertname: HeliofsBackupBehind, eval_time: 21m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsBackupBehind", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsBackupFails
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_backup_failing_bool{job="heliofs-meta", volume="photos"}
+        values: 0x9 1x39 0x9
+    alert_rule_test:
+      - { alertname: HeliofsBackupFails, eval_time: 39m, exp_alerts: [] }
+      - { alertname: HeliofsBackupFails, eval_time: 51m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsBackupFails", alertstate="firing"})
+        eval_time: 41m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsBackupDamaged
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_backup_verify_failed_bool{job="heliofs-meta", volume="photos"}
+        values: 0x9 1x9 0x9
+    alert_rule_test:
+      - { alertname: HeliofsBackupDamaged, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsBackupDamaged, eval_time: 21m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsBackupDamaged", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{ labels: "{}", value: 1 }]
   - name: HeliofsQuotaNearlyFull
     interval: 1m
     input_series:

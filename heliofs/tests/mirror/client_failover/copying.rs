@@ -50,6 +50,9 @@ fn read_only_tokens_copy_nothing_and_both_the_log_and_the_status_say_so() {
 fn a_running_mount_fills_and_cleans_a_new_replica_bucket_and_spares_the_source_bucket() {
     let site = Deployment::start();
     site.a
+        .run(&["backup", "rm", &url(&site.a), "--yes"])
+        .success();
+    site.a
         .run(&["config", &url(&site.a), "--deletion-grace", "0s"])
         .success();
     let source = site.mount(&url(&site.a), &["--no-bgjob"]);
