@@ -8,12 +8,12 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
 
-demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte compared; a mirror region takes over
+demo: ## A cluster, a mount, a leader killed in the middle of a copy, every byte compared; recovery from the backup; a mirror region takes over
 	@scripts/demo
 
 demo-edge: ## A region without a bucket of its own, 100 ms away: its mounts find a group of proxies and share what they read
@@ -133,6 +133,9 @@ promotion-pause: ## How long nobody writes while three nodes hand over to three 
 
 bench-copy: ## How fast objects are copied into a mirror's own bucket by one worker and by two, over a link
 	@benches/copy
+
+bench-backup: ## What a backup costs of the create rate, and the time and memory that recovering a million files takes
+	@benches/backup
 
 fill: ## A volume of 10 GiB is copied into a mirror's own bucket by two workers, and every byte compared
 	@HELIOFS_BENCH_MIB=10240 HELIOFS_BENCH_RTT=50 HELIOFS_BENCH_THREADS=8 HELIOFS_BENCH_WORKERS=2 benches/copy

@@ -131,18 +131,35 @@ s3_answers() { [[ $(curl -s -o /dev/null -w '%{http_code}' "$S3_URL/") != 000 ]]
 # Three metadata nodes with directories of their own. Sets META_URL, NODE_PORT[1..3], NODE_PID[1..3]. REGION: a prefix of their
 # names, for another cluster with the same token.
 start_cluster() {
-    local ports id
+    local ports
     mapfile -t ports < <(free_ports 3)
     NODE_PORT=(- "${ports[@]}")
     NODE_PID=(-)
     META_URL=helio://127.0.0.1:${ports[0]},127.0.0.1:${ports[1]},127.0.0.1:${ports[2]}
     [[ -e $WORK/token ]] || (umask 077 && head -c 24 /dev/urandom | base64 >"$WORK/token")
     export HELIOFS_TOKEN_FILE=$WORK/token
+    form_cluster
+}
+
+form_cluster() {
+    local id
     for id in 1 2 3; do start_node "$id"; done
-    "$HELIOFS" raft init "helio://127.0.0.1:${ports[0]}"
-    "$HELIOFS" raft add "$META_URL" 2 "127.0.0.1:${ports[1]}"
-    "$HELIOFS" raft add "$META_URL" 3 "127.0.0.1:${ports[2]}"
+    "$HELIOFS" raft init "helio://127.0.0.1:${NODE_PORT[1]}"
+    "$HELIOFS" raft add "$META_URL" 2 "127.0.0.1:${NODE_PORT[2]}"
+    "$HELIOFS" raft add "$META_URL" 3 "127.0.0.1:${NODE_PORT[3]}"
     wait_for 30 "the election of a leader" leader
+}
+
+# Kills the three nodes, deletes their data, and forms an empty cluster at the same addresses.
+wipe_cluster() {
+    local id
+    for id in 1 2 3; do
+        kill -KILL "${NODE_PID[id]}"
+        wait "${NODE_PID[id]}" 2>/dev/null || true
+        forget "${NODE_PID[id]}"
+        rm -r "${WORK:?}/${REGION:-}node-$id"
+    done
+    form_cluster >/dev/null
 }
 
 start_node() {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use heliofs_jepsen::{Kind, Recorder, Verdict};
 use nix::sys::pthread::Pthread;
 use nix::sys::signal::Signal;
+use parking_lot::RwLock;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
@@ -71,19 +72,24 @@ impl Stop {
     }
 }
 
+/// Each piece of work holds it for reading, so whoever holds it for writing has the threads at rest.
+pub(crate) type Gate = Arc<RwLock<()>>;
+
 pub(crate) struct Crew {
     /// Between two pieces of work of a thread.
     pause: Duration,
     user: User,
+    gate: Gate,
     stop: Stop,
     threads: Vec<(String, JoinHandle<()>)>,
 }
 
 impl Crew {
-    pub(crate) fn new(pause: Duration, user: User) -> Self {
+    pub(crate) fn new(pause: Duration, user: User, gate: Gate) -> Self {
         Self {
             pause,
             user,
+            gate,
             stop: Stop::default(),
             threads: Vec::new(),
         }
@@ -92,11 +98,13 @@ impl Crew {
     /// A process of the history; `work` is called again and again.
     pub(crate) fn hire(&mut self, name: &str, mut work: impl FnMut(&str) + Send + 'static) {
         let (stop, own, pause) = (self.stop.clone(), name.to_owned(), self.pause);
-        let user = self.user;
+        let (user, gate) = (self.user, self.gate.clone());
         let thread = spawn(move || {
             user.enter();
             while !stop.is_set() {
+                let working = gate.read();
                 work(&own);
+                drop(working);
                 sleep(pause);
             }
         });

@@ -5,6 +5,7 @@ mod clients;
 mod combined;
 mod compaction;
 mod cutoffs;
+mod disaster;
 mod disks;
 mod failpoints;
 mod network;
@@ -70,6 +71,7 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Nemesis> {
         clients::ALL,
         outage::ALL,
         region::ALL,
+        disaster::ALL,
         operator::ALL,
         combined::ALL,
     ]

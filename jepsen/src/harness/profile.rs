@@ -51,6 +51,8 @@ pub(crate) enum Feature {
     Gateway,
     /// Workloads access files as an unprivileged user.
     NonRoot,
+    /// The volume has a backup, with a retention period so short that objects expire within a run.
+    Backup,
 }
 
 /// The features of one run.

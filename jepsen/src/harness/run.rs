@@ -163,7 +163,11 @@ fn play(plan: &Plan, directory: &Path, played: &mut Played) -> io::Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    let mut crew = Crew::new(Duration::from_millis(plan.pause_ms), site.user);
+    let mut crew = Crew::new(
+        Duration::from_millis(plan.pause_ms),
+        site.user,
+        site.gate.clone(),
+    );
     let judges = workloads.map(|it| {
         (it.begin)(&mut Stage {
             name: it.name,

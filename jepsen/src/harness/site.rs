@@ -17,6 +17,7 @@ use nix::sys::pthread::Pthread;
 use nix::sys::signal::Signal;
 use parking_lot::RwLock;
 
+use super::crew::Gate;
 use super::gateway::Gateway;
 use super::hosts::{Hosts, MOUNTS, thread_on};
 use super::metrics::{METRICS_PORT, Target};
@@ -58,6 +59,7 @@ pub(crate) enum Needs {
     Mirror,
     /// A mirror, and clients that follow the volume there.
     Failover,
+    Backup,
     /// Objects whose content the relay can recognize.
     Plaintext,
     /// The nodes begin with it, as those that are upgraded later: the volume is one that both builds know.
@@ -96,6 +98,10 @@ pub(crate) struct Site {
     pub(crate) meanwhile: Option<Strike>,
     /// The threads that use the mounts.
     pub(crate) workers: Vec<Pthread>,
+    /// Brings the workloads to rest.
+    pub(crate) gate: Gate,
+    /// Whether the volume has a backup.
+    pub(crate) has_backup: bool,
     directory: PathBuf,
 }
 
@@ -176,6 +182,10 @@ impl Site {
             absences: Absences::default(),
             meanwhile: None,
             workers: Vec::new(),
+            gate: Gate::default(),
+            // Nodes of the other build may not know backups.
+            has_backup: (features.has(Feature::Backup) || needs.contains(&Needs::Backup))
+                && !needs.contains(&Needs::OtherBuild),
             directory: directory.to_owned(),
         };
         volume::format(&site, seed);
@@ -438,6 +448,7 @@ impl Site {
             cases.push(format!("objects have leaked: {leaks}"));
         }
         cases.extend(self.secrets.fsck(&self.cluster, "data").err());
+        cases.extend(volume::verify_backup(self).err());
         // The first mirror comes last, because its promotion ends the replication.
         for (number, mirror) in self.mirrors.iter().enumerate().rev() {
             let examined = mirror.examine(self).and_then(|()| match number {
@@ -456,8 +467,11 @@ impl Site {
             && match self.excused {
                 Excuse::Nothing => false,
                 // A write under a lock whose flush has failed gives way to the next lock holder.
-                // Its program got the error, so no successful close is lost.
-                Excuse::Leaks => named("/work/counter-") == named("/work/").max(1),
+                // Its program got the error, so no successful close is lost. The end of a ledger is
+                // lost with the cluster, and its nemesis has checked how much.
+                Excuse::Leaks => {
+                    named("/work/counter-") + named("/work/ledger-") == named("/work/").max(1)
+                }
                 Excuse::Closes => true,
             }
     }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::probe::store;
 use super::profile::Feature;
-use super::secrets::must;
+use super::secrets::{must, operate};
 use super::site::{Site, VOLUME};
 use super::user::User;
 use crate::support::cluster::run;
@@ -22,6 +22,10 @@ pub(crate) fn format(site: &Site, seed: u64) {
         secrets.bucket_flags(),
         // A wrong count of references loses data within the run.
         "--deletion-grace 0s".to_owned(),
+        match site.has_backup {
+            true => "--backup-retention 5s".to_owned(),
+            false => "--no-backup".to_owned(),
+        },
         features.flags(Feature::Encryption, "--encrypt"),
         secrets.passphrase_flag(),
         features.flags(Feature::Compression, format!("--compress {codec}")),
@@ -59,6 +63,19 @@ pub(crate) fn prepare(site: &Site) {
             );
         }
     }
+}
+
+/// Errors: the backup is not current or not sound.
+pub(crate) fn verify_backup(site: &Site) -> Result<(), String> {
+    if !site.has_backup {
+        return Ok(());
+    }
+    let (cluster, url) = (&site.cluster, site.cluster.volume_url(VOLUME));
+    // Nothing may expire during the verification.
+    operate(cluster, &format!("backup create {url} --retention 1000d"))?;
+    operate(cluster, &format!("backup mark {url} end"))?;
+    let passphrase = site.secrets.passphrase_flag();
+    operate(cluster, &format!("backup verify {url} {passphrase}")).map(drop)
 }
 
 /// Describes each secret that a node stores or logs as plaintext although a feature protects it.

@@ -69,6 +69,16 @@ fn operators_lose_nothing_with_every_feature_enabled() {
     assert!(ends_with(2, &mut jepsen(&directory, replay)).contains("used the production profile"));
 }
 
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn the_bucket_alone_restores_a_wiped_cluster_with_every_feature_enabled() {
+    let words = "--profile production run --nemesis wipe-cluster \
+                 --workload registers,stream,objects,prefix --time 1 --seed 3";
+    let directory = TempDir::new().unwrap();
+    let mut run = jepsen(&directory, &paced(words, 1000, 300));
+    assert!(ends_with(0, &mut run).contains(": 1 faults"));
+}
+
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
 const AS_NOBODY: &str = r#"
 set -e
