@@ -35,7 +35,11 @@ impl AdminService {
         Ok(holds.map(|hold| as_slot(volume, hold)).collect())
     }
 
-    fn hold(&self, volume: VolumeId, name: &str) -> Result<Option<v1::MirrorSlot>, Status> {
+    pub(super) fn hold(
+        &self,
+        volume: VolumeId,
+        name: &str,
+    ) -> Result<Option<v1::MirrorSlot>, Status> {
         Ok(self.holds(volume)?.into_iter().find(|it| it.name == name))
     }
 

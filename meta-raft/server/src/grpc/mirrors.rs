@@ -57,6 +57,13 @@ impl AdminService {
     pub(super) async fn slot_created(&self, ask: v1::CreateSlotRequest) -> Answer<v1::MirrorSlot> {
         check_name(&ask.mirror)?;
         let volume = self.named_now(&ask.volume).await?;
+        if self.hold(volume.id.into(), &ask.mirror)?.is_some() {
+            let why = format!(
+                "`{}` is the name of a held dump: choose another one",
+                ask.mirror
+            );
+            return Err(Status::invalid_argument(why));
+        }
         let create = v1::SlotCreate {
             slot: Some(v1::MirrorSlot {
                 volume: volume.id,
