@@ -211,6 +211,16 @@ impl Metrics {
         self.data_lost[cause as usize].inc();
     }
 
+    /// How many operations have ended, and their total latency in seconds. Lock requests are left
+    /// out, because one that waits for an hour says nothing about the file system.
+    pub(crate) fn operations(&self) -> (u64, f64) {
+        let counted = Op::ALL.iter().filter(|op| **op != Op::SetLock);
+        let counted = counted.map(|op| &self.seconds[*op as usize]);
+        counted.fold((0, 0.0), |(count, seconds), it| {
+            (count + it.get_sample_count(), seconds + it.get_sample_sum())
+        })
+    }
+
     /// An operation ended.
     pub fn ended(&self, op: Op, took: Duration, failed: bool) {
         self.seconds[op as usize].observe(took.as_secs_f64());

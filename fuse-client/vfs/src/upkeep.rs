@@ -5,8 +5,10 @@
 //! - `queries`: others want a delegated file's attributes; `reclaim`: takes delegations again for unflushed data
 //! - `segments`: deletes dead segments, compacts sparse ones
 //! - `feature_version`: notices when small files must be encrypted
+//! - `activity`: reports throughput and unflushed data to the leader
 //! - `space`: follows the limits and returns idle reservations
 
+mod activity;
 mod adopt;
 mod calls;
 mod feature_version;
@@ -58,6 +60,7 @@ impl Upkeep {
         runtime.spawn(upkeep.clone().run_events());
         runtime.spawn(upkeep.clone().run_abandoned(unnamed));
         runtime.spawn(upkeep.clone().run_calls());
+        cx.spawn_until_stop(upkeep.clone().run_activity());
         // A mirror's mounts clean up its own bucket, from which nobody else deletes.
         // It may get that bucket later.
         let has_replica = data.store().second_bucket().is_some() || cx.session().welcome().mirror;

@@ -15,6 +15,9 @@ use crate::error::ClusterError;
 /// Compacting reads and writes everything a node has.
 const COMPACT_WAIT: Duration = Duration::from_secs(3600);
 
+/// A node inspects for one caller at a time, so a call may have to wait for others.
+const INSPECT_WAIT: Duration = Duration::from_secs(30);
+
 /// Millions of files take minutes.
 const LOAD_WAIT: Duration = Duration::from_secs(24 * 3600);
 
@@ -410,6 +413,25 @@ impl Cluster {
                 _ => return Ok(all),
             }
         }
+    }
+
+    /// Reads usage, quotas, snapshots and paths of a volume without a session. It changes nothing
+    /// and disturbs no mount. The node works for up to five seconds, one call at a time.
+    ///
+    /// Errors: `Invalid` from nodes of an earlier release, among others.
+    pub async fn inspect(
+        &self,
+        ask: v1::InspectRequest,
+    ) -> Result<v1::InspectResponse, ClusterError> {
+        let call = |mut client: v1::admin_client::AdminClient<_>| {
+            let request = self.request(ask.clone());
+            async move {
+                let answer = client.inspect(request).await;
+                answer
+                    .map_err(|status| explain_lack(status, "cannot report this without a session"))
+            }
+        };
+        self.call_within("inspect", false, INSPECT_WAIT, call).await
     }
 
     /// Stores what an operator makes, in the place of revision `replaces` of it; 0: there is none yet. Of a new token also its text.

@@ -305,6 +305,11 @@ impl Session {
         self.shared().reconnect.notify_one();
     }
 
+    /// Sends `activity` to the leader with the next ping, for operators to see.
+    pub fn report_activity(&self, activity: v1::ClientActivity) {
+        self.shared().state.lock().activity = Some(activity);
+    }
+
     /// What the server said when the stream was last attached: lease, time-out, peers, storage, settings.
     pub fn welcome(&self) -> Arc<v1::Welcome> {
         self.shared().state.lock().welcome.clone()

@@ -92,6 +92,8 @@ struct Session {
     name_lifetime: Option<Duration>,
     /// See `Hello.follows_promotion`.
     follows_promotion: bool,
+    /// Its latest report.
+    activity: Option<v1::ClientActivity>,
     lock_waits: usize,
     storing: storing::Storing,
 }
@@ -107,6 +109,7 @@ impl Session {
             ending: false,
             name_lifetime: None,
             follows_promotion: false,
+            activity: None,
             lock_waits: 0,
             storing: storing::Storing::default(),
         }
@@ -418,6 +421,13 @@ impl Soft {
         }
     }
 
+    /// Keeps the session's report for operators.
+    pub(crate) fn note_activity(&mut self, session: u64, activity: v1::ClientActivity) {
+        if let Some(known) = self.sessions.get_mut(&session) {
+            known.activity = Some(activity);
+        }
+    }
+
     /// This process stood still: whatever sessions said meanwhile was not read, so their silence begins anew.
     pub fn excuse(&mut self, now: Instant) {
         for known in self.sessions.values_mut() {
@@ -536,6 +546,7 @@ impl Soft {
                 .then_some(known.follows_promotion || !known.facts.takes_directories),
             token: known.facts.token.clone(),
             proxies: known.facts.proxies.clone(),
+            activity: known.activity,
         };
         let mut all: Vec<_> = self.sessions.iter().map(status).collect();
         all.sort_unstable_by_key(|status| status.session);

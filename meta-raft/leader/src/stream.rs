@@ -168,6 +168,9 @@ impl SessionStream {
             if let Some(proxies) = frame.proxies {
                 soft.use_proxies(self.session, proxies);
             }
+            if let Some(activity) = frame.activity {
+                soft.note_activity(self.session, activity);
+            }
             for request in &frame.cancels {
                 soft.cancel(self.ticket(*request));
             }

@@ -12,6 +12,7 @@ pub(crate) mod checks;
 mod dirty;
 mod holds;
 mod inherit;
+mod inspect;
 mod loads;
 mod meta_stores;
 pub mod mirrors;

@@ -157,6 +157,8 @@ pub(super) struct State {
     pulse: Pulse,
     /// See `SessionOptions::proxies`.
     pub(super) proxies: Option<watch::Receiver<v1::ProxyUse>>,
+    /// See `Session::report_activity`.
+    pub(super) activity: Option<v1::ClientActivity>,
     /// Of the task that sends, while it has nothing to do.
     waker: Option<Waker>,
     /// The last failure to reach a leader, for messages.
@@ -188,6 +190,7 @@ impl State {
             locks: HeldLocks::default(),
             pulse: Pulse::new(now),
             proxies: None,
+            activity: None,
             waker: None,
             trouble: "the leader does not respond".to_owned(),
             refused: None,

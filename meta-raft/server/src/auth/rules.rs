@@ -34,6 +34,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/GetVolume", &[Volume, Proxy, Replication]),
     ("/heliofs.v1.Admin/Digest", &[Volume, Metrics, Replication]),
     ("/heliofs.v1.Admin/ListOpens", &[Volume]),
+    ("/heliofs.v1.Admin/Inspect", &[Volume]),
     ("/heliofs.v1.Admin/CreateSlot", &[Replication]),
     ("/heliofs.v1.Admin/ListSlots", &[Metrics]),
     ("/heliofs.v1.Admin/ChangeSlot", ADMINS),
@@ -75,6 +76,7 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
 const OF_DIRECTORIES: &[&str] = &[
     "/heliofs.v1.Admin/Status",
     "/heliofs.v1.Admin/GetVolume",
+    "/heliofs.v1.Admin/Inspect",
     "/heliofs.v1.Admin/ListProxyGroups",
     "/heliofs.v1.Admin/SettleDirty",
     "/heliofs.v1.Admin/MirrorWait",

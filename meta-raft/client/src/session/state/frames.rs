@@ -66,6 +66,7 @@ impl State {
         {
             frame.proxies = Some(proxies.borrow_and_update().clone());
         }
+        frame.activity = self.activity.take_if(|_| frame.ping != 0);
         let empty = frame.requests.is_empty() && frame.cancels.is_empty() && frame.ping == 0;
         (!empty).then_some(frame)
     }
