@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use heliofs_admin::mirror::verify::{Found, Volumes};
-use heliofs_proto::v1::{MirrorOf, MirrorState, Volume};
+use heliofs_proto::v1::{MirrorComparison, MirrorOf, MirrorState, Volume};
 use meta_client::{Cluster, ClusterOptions, Dial, Token};
 use meta_server::NodeContext;
 use mirror_sync::Sources;
@@ -127,7 +127,22 @@ impl Verifier {
         volumes.filter_map(with_record).collect()
     }
 
+    /// Makes the results part of the mirrors' status.
+    fn publish(&self, history: &History) {
+        let all = history.iter().map(|(name, record)| {
+            let comparison = MirrorComparison {
+                completed: record.compared.unwrap_or(0),
+                differing_records: record.differing,
+                failures: record.failures,
+                due: record.due(self.interval),
+            };
+            (name.clone(), comparison)
+        });
+        self.node.mirrors.set_comparisons(all.collect());
+    }
+
     async fn remember(&self, history: &History) {
+        self.publish(history);
         if *self.history.lock() == *history {
             return;
         }

@@ -16,6 +16,8 @@ pub struct MirrorBoard {
     told: Arc<Mutex<BTreeMap<VolumeId, (v1::MirrorStatus, Instant)>>>,
     holds: ReplayHolds,
     unmirrored: Arc<Mutex<BTreeMap<String, String>>>,
+    /// By the name of the volume.
+    comparisons: Arc<Mutex<BTreeMap<String, v1::MirrorComparison>>>,
     /// The mirrors of this cluster's volumes, by cluster id. They repeat it to each new leader.
     announced: Arc<Mutex<BTreeMap<VolumeId, BTreeMap<u32, Announced>>>>,
 }
@@ -61,6 +63,15 @@ impl MirrorBoard {
         let all = self.unmirrored.lock().clone().into_iter();
         all.map(|(name, why)| v1::Unmirrored { name, why })
             .collect()
+    }
+
+    /// Replaces the results of the periodic comparisons with the sources, by the volume's name.
+    pub fn set_comparisons(&self, all: BTreeMap<String, v1::MirrorComparison>) {
+        *self.comparisons.lock() = all;
+    }
+
+    pub(crate) fn comparison(&self, name: &str) -> Option<v1::MirrorComparison> {
+        self.comparisons.lock().get(name).copied()
     }
 
     /// Notes a mirror's address. Only clusters that have one of the volume's `slots` are kept.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
-use heliofs_proto::v1::{TokenKind, admin_object::Is};
+use heliofs_proto::v1::{AccessToken, TokenKind, admin_object::Is};
 use ipnet::IpNet;
 use meta_leader::clock::now;
 use subtle::ConstantTimeEq;
@@ -152,6 +152,17 @@ impl Authority {
         }
         let found = found.map_err(Refusal::status)?;
         Ok(Grant::new(found, hash, from, self.clone()))
+    }
+
+    /// The stored token with this hash. The node's own text has no limits, even if it is stored.
+    pub(super) fn stored(&self, hash: &Bytes) -> Option<AccessToken> {
+        if *self.own.borrow() == *hash {
+            return None;
+        }
+        match &self.objects.borrow().token(hash)?.is {
+            Some(Is::Token(token)) => Some(token.clone()),
+            _ => None,
+        }
     }
 
     fn keeps_tokens(&self) -> bool {

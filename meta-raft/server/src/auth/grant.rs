@@ -89,6 +89,23 @@ impl Grant {
         self.rights.disclose(volume)
     }
 
+    /// What the caller may know about its own token. `name_of` names a volume.
+    pub(crate) fn describe(&self, name_of: impl FnOnce(VolumeId) -> String) -> v1::CallerToken {
+        let stored = self.authority.stored(&self.hash).unwrap_or_default();
+        v1::CallerToken {
+            name: self.name.clone(),
+            kind: self.rights.kind.into(),
+            volume: match self.rights.sees_all() {
+                true => String::new(),
+                false => name_of(self.rights.volume),
+            },
+            read_only: self.rights.read_only,
+            directory: self.rights.directory.is_some(),
+            expires: stored.expires,
+            networks: stored.networks,
+        }
+    }
+
     /// Whether the token is one of these, or an admin's.
     pub(super) fn is_one_of(&self, kinds: &[TokenKind]) -> bool {
         self.is_admin() || kinds.contains(&self.rights.kind)

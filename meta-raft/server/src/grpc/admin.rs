@@ -245,6 +245,7 @@ impl Admin for AdminService {
         let sees = |volume| grant.sees(VolumeId(volume)) && grant.directory().is_none();
         status.sessions.retain(|session| sees(session.volume));
         status.rot.retain(|rot| sees(rot.volume));
+        status.caller = Some(grant.describe(|volume| self.ctx.state.name(volume)));
         if !grant.is_admin() {
             status.token.clear();
             for session in &mut status.sessions {
@@ -537,6 +538,11 @@ impl Admin for AdminService {
         Ok(Response::new(held))
     }
 
+    async fn inspect(&self, ask: Request<v1::InspectRequest>) -> Answer<v1::InspectResponse> {
+        let grant = Grant::of(&ask)?;
+        self.inspected(ask.into_inner(), &grant).await
+    }
+
     async fn create_slot(&self, ask: Request<v1::CreateSlotRequest>) -> Answer<v1::MirrorSlot> {
         let (grant, ask) = (Grant::of(&ask)?, ask.into_inner());
         if !grant.is_admin() {
@@ -591,6 +597,10 @@ impl Admin for AdminService {
         let mut status = self.mirrors_shown(ask).await?;
         let mirrors = &mut status.get_mut().mirrors;
         mirrors.retain(|mirror| grant.sees(VolumeId(mirror.volume)));
+        if !grant.rights().sees_all() {
+            // These are about volumes that the cluster lacks, so none is the token's.
+            status.get_mut().unmirrored.clear();
+        }
         Ok(status)
     }
 

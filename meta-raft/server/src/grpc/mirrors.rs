@@ -230,6 +230,7 @@ impl AdminService {
             });
             Some(v1::MirrorStatus {
                 volume: volume.id,
+                comparison: self.ctx.mirrors.comparison(&volume.name),
                 name: volume.name,
                 mirror: volume.mirror,
                 applied: Some(applied.into()),
