@@ -95,7 +95,8 @@ pub async fn status(cluster: &Cluster) -> Result<Nodes> {
 }
 
 impl Nodes {
-    pub(super) fn from_answers(answers: &[NodeAnswer]) -> Self {
+    /// Combines the responses of [`ask_each`].
+    pub fn from_answers(answers: &[NodeAnswer]) -> Self {
         let leader = leader(answers);
         let members = leader.map_or(&[][..], |leader| &leader.nodes);
         let nodes = answers.iter().map(|(address, answer)| match answer {
@@ -174,12 +175,18 @@ pub fn leader(answers: &[NodeAnswer]) -> Option<&StatusResponse> {
 ///
 /// No node responds.
 pub async fn ask_all(cluster: &Cluster) -> Result<Vec<NodeAnswer>> {
-    let mut answers = cluster.status_all().await;
+    let answers = ask_each(cluster).await;
     if let Some((_, Err(error))) = answers.iter().find(|(_, answer)| answer.is_err())
         && answers.iter().all(|(_, answer)| answer.is_err())
     {
         return Err(error.clone().into());
     }
+    Ok(answers)
+}
+
+/// Like [`ask_all`], but returns each node's error even if no node responds.
+pub async fn ask_each(cluster: &Cluster) -> Vec<NodeAnswer> {
+    let mut answers = cluster.status_all().await;
     // A node is listed under the address that the cluster knows, once.
     answers.sort_by_key(|(address, answer)| {
         (
@@ -191,5 +198,5 @@ pub async fn ask_all(cluster: &Cluster) -> Result<Vec<NodeAnswer>> {
         (Ok(a), Ok(b)) => a.node == b.node,
         _ => false,
     });
-    Ok(answers)
+    answers
 }

@@ -14,6 +14,7 @@ use super::{
     Incomplete, LOOK_WITHIN, Loss, Options, Reached, checks, credentials, incomplete, mirrors,
     reach_buckets, status_of,
 };
+use crate::volume::Lazy;
 
 /// The forecast for one volume.
 #[derive(Clone, Debug, Serialize)]
@@ -36,7 +37,7 @@ pub struct Report {
     /// How many objects the replica bucket lacks.
     #[serde(rename = "objects_at_source_only")]
     pub source_only: u64,
-    /// The files that need them, unless the search failed.
+    /// The files that need them, unless the search failed or was skipped.
     #[serde(flatten, serialize_with = "incomplete::as_fields")]
     pub incomplete: Option<Incomplete>,
     /// The clients, tokens, proxy groups and mirrors that would be affected.
@@ -68,10 +69,82 @@ pub async fn all(cluster: &Cluster, url: &MetaUrl, options: &Options) -> Result<
     join_all(each).await.into_iter().collect()
 }
 
+/// Reports what a planned promotion from `source` would do, cheaply enough to repeat.
+///
+/// Unlike [`one`], it does not search for incomplete files, and it never contacts an address that
+/// the mirror names. A mirror therefore cannot divert the source's token.
+///
+/// # Errors
+///
+/// `target` is not a mirror that the caller may promote.
+pub async fn planned(target: &Target, source: &Target) -> Result<Report> {
+    let (status, here) = (status_of(target).await?, checks::mirror(target).await?);
+    let options = without_source_access();
+    Ok(Report::check(&options, Source::Asked(source), (target, &here), &status).await)
+}
+
+/// Like [`planned`], for the forced promotion that would follow if the source failed now. A source
+/// that still responds is no blocker. Without `source`, its clients and tokens are not checked.
+///
+/// # Errors
+///
+/// `target` is not a mirror that the caller may promote.
+pub async fn if_source_fails(target: &Target, source: Option<&Target>) -> Result<Report> {
+    let (status, here) = (status_of(target).await?, checks::mirror(target).await?);
+    let options = Options {
+        force: true,
+        i_know_the_source_is_dead: here.fence.is_none(),
+        ..without_source_access()
+    };
+    Ok(Report::check(
+        &options,
+        Source::PresumedDead(source),
+        (target, &here),
+        &status,
+    )
+    .await)
+}
+
+fn without_source_access() -> Options {
+    Options::new(Lazy::with(|| Err(unasked())))
+}
+
+fn unasked() -> Error {
+    Error::new("the source was not asked")
+}
+
+/// How a dry run treats the source.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    /// As the promotion would.
+    Asked(&'a Target),
+    /// It is only asked what depends on it, if at all.
+    PresumedDead(Option<&'a Target>),
+}
+
 impl Report {
     async fn gather(options: &Options, target: &Target, status: &v1::MirrorStatus) -> Result<Self> {
         let here = checks::mirror(target).await?;
         let source = checks::source(options, status).await?;
+        let mut report =
+            Self::check(options, Source::Asked(&source), (target, &here), status).await;
+        if report.source_only > 0 {
+            let found = tokio::time::timeout(LOOK_WITHIN, Incomplete::find(target)).await;
+            let found = found.unwrap_or_else(|_| Err(Error::new("the search timed out")));
+            report.incomplete = found
+                .inspect_err(|failure| report.impact.unknown("incomplete files", failure))
+                .ok();
+        }
+        Ok(report)
+    }
+
+    /// Everything but the search for incomplete files, which reads all of the volume's extents.
+    async fn check(
+        options: &Options,
+        source: Source<'_>,
+        (target, here): (&Target, &v1::Volume),
+        status: &v1::MirrorStatus,
+    ) -> Self {
         let copies = status.copies.clone().unwrap_or_default();
         let mut report = Self {
             volume: target.volume.clone(),
@@ -86,31 +159,31 @@ impl Report {
             incomplete: Some(Incomplete::default()),
             impact: Impact::default(),
         };
+        if report.source_only > 0 {
+            report.incomplete = None;
+        }
         // A forced promotion is usually rehearsed while the source can still be asked.
-        let theirs = checks::planned(&source, &here).await;
-        match &theirs {
-            Ok(theirs) => {
-                report
-                    .impact
-                    .compare(&source, theirs, target, options.force)
-                    .await
+        let theirs = match source {
+            Source::Asked(source) | Source::PresumedDead(Some(source)) => {
+                let theirs = checks::planned(source, here).await;
+                if let Ok(theirs) = &theirs {
+                    let impact = &mut report.impact;
+                    impact.compare(source, theirs, target, options.force).await;
+                }
+                theirs
             }
-            Err(failure) => report.impact.unknown(
+            Source::PresumedDead(None) => Err(unasked()),
+        };
+        if let Err(failure) = &theirs {
+            report.impact.unknown(
                 "the source's clients, tokens, proxy groups and other mirrors",
                 failure,
-            ),
+            );
         }
-        Box::pin(report.find_blockers(options, (&source, theirs), (target, &here), status)).await;
+        Box::pin(report.find_blockers(options, (source, theirs), (target, here), status)).await;
         report.possible = report.blockers.is_empty();
-        report.impact.buckets(&here, &copies, options.force);
-        if report.source_only > 0 {
-            let found = tokio::time::timeout(LOOK_WITHIN, Incomplete::find(target)).await;
-            let found = found.unwrap_or_else(|_| Err(Error::new("the search timed out")));
-            report.incomplete = found
-                .inspect_err(|failure| report.impact.unknown("incomplete files", failure))
-                .ok();
-        }
-        Ok(report)
+        report.impact.buckets(here, &copies, options.force);
+        report
     }
 
     fn require<T>(&mut self, checked: Result<T>) -> Option<T> {
@@ -120,47 +193,53 @@ impl Report {
     async fn find_blockers(
         &mut self,
         options: &Options,
-        (source, theirs): (&Target, Result<v1::Volume>),
+        (source, theirs): (Source<'_>, Result<v1::Volume>),
         (target, here): (&Target, &v1::Volume),
         status: &v1::MirrorStatus,
     ) {
         let mirror = here.mirror.clone().unwrap_or_default();
         let applied = status.applied.unwrap_or_default().into();
-        let (fence, theirs) = if options.force {
-            // The age of the last contact has grown during the wait for a dead source.
-            let current = self.require(status_of(target).await);
-            let mut status = current.unwrap_or_else(|| status.clone());
-            if let Ok(theirs) = theirs {
-                (status.source_head, status.contact_ms) = (theirs.position, Some(0));
-            }
-            self.loss = Loss::known(&status, applied);
-            self.require(expect_dead(&source.cluster, &source.volume, &mirror).await);
-            (checks::forced(options, here), None)
-        } else if mirror.was_handed_over() {
-            self.require(expect_not_promoted(source, applied).await);
-            if mirror.sealed && here.fence.is_none() {
-                self.blockers.push(Error::new(format!(
-                    "the hand-over to {} is final",
-                    mirror.source
-                )));
-            }
-            (options.fence.or_known(here.fence.clone()), None)
-        } else {
-            let Some(theirs) = self.require(theirs) else {
-                return;
-            };
-            self.require(checks::no_third_bucket(options, source, &theirs, here, status).await);
-            match &theirs.mirror {
-                None => {
-                    self.require(expect_close(target).await);
+        let (fence, theirs) = match source {
+            Source::Asked(source) if !options.force && mirror.was_handed_over() => {
+                self.require(expect_not_promoted(source, applied).await);
+                if mirror.sealed && here.fence.is_none() {
+                    self.blockers.push(Error::new(format!(
+                        "the hand-over to {} is final",
+                        mirror.source
+                    )));
                 }
-                Some(it) if it.was_handed_over() && it.source == target.url.to_string() => {}
-                Some(it) => self.blockers.push(Error::new(format!(
-                    "the source does not write the volume: {} does",
-                    it.source
-                ))),
+                (options.fence.or_known(here.fence.clone()), None)
             }
-            (options.fence.or_known(theirs.fence.clone()), Some(theirs))
+            Source::Asked(source) if !options.force => {
+                let Some(theirs) = self.require(theirs) else {
+                    return;
+                };
+                self.require(checks::no_third_bucket(options, source, &theirs, here, status).await);
+                match &theirs.mirror {
+                    None => {
+                        self.require(expect_close(target).await);
+                    }
+                    Some(it) if it.was_handed_over() && it.source == target.url.to_string() => {}
+                    Some(it) => self.blockers.push(Error::new(format!(
+                        "the source does not write the volume: {} does",
+                        it.source
+                    ))),
+                }
+                (options.fence.or_known(theirs.fence.clone()), Some(theirs))
+            }
+            Source::Asked(_) | Source::PresumedDead(_) => {
+                // The age of the last contact has grown during the wait for a dead source.
+                let current = self.require(status_of(target).await);
+                let mut status = current.unwrap_or_else(|| status.clone());
+                if let Ok(theirs) = theirs {
+                    (status.source_head, status.contact_ms) = (theirs.position, Some(0));
+                }
+                self.loss = Loss::known(&status, applied);
+                if let Source::Asked(source) = source {
+                    self.require(expect_dead(&source.cluster, &source.volume, &mirror).await);
+                }
+                (checks::forced(options, here), None)
+            }
         };
         let fence = self.require(fence).flatten();
         if let Some(store) = &fence {
