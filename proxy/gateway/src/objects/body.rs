@@ -272,6 +272,7 @@ impl Writer<'_> {
         } = std::mem::take(&mut self.frame);
         self.frame.offset = offset + bytes.len() as u64;
         let fs = Arc::clone(&self.objects.fs);
+        fs.metrics().written_bytes.inc_by(bytes.len() as u64);
         self.storing.push_back(tokio::spawn(async move {
             let _lease = lease;
             Ok(fs.place(offset, vec![bytes.into()]).await?)
@@ -286,6 +287,8 @@ impl Writer<'_> {
 
     async fn finish(mut self) -> Result<Written, Error> {
         if self.written.length <= self.objects.fs.inline_bytes_max() {
+            let metrics = self.objects.fs.metrics();
+            metrics.written_bytes.inc_by(self.written.length);
             self.written.inline = self.frame.bytes.into();
         } else if !self.frame.bytes.is_empty() {
             self.store().await?;

@@ -248,6 +248,7 @@ impl Reader {
 
 /// The pages of a piece, and their memory.
 async fn fetch(fs: &Fs, budget: &Budget, part: Part) -> Result<(Vec<Bytes>, Option<Lease>), Stop> {
+    fs.metrics().read_bytes.inc_by(part.length);
     let range = match part.source {
         Source::Inline(bytes) => return Ok((vec![bytes], None)),
         Source::Hole => {
