@@ -1,11 +1,12 @@
-//! `heliofs up`: everything in one process: a metadata node, a directory as bucket, a mount.
+//! `heliofs up`: everything in one process: a metadata node, a directory as bucket, a mount, a console.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use heliofs_admin::backup;
-use heliofs_admin::volume::format;
+use heliofs_admin::volume::{ClusterAccess, format};
+use heliofs_console::{ClusterConfig, Console};
 use heliofs_proto::ids::NodeId;
 use heliofs_proto::v1::{StorageConfig, VolumeCreate, VolumeSettings};
 use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl, Region, Token};
@@ -13,6 +14,7 @@ use meta_server::NodeConfig;
 use serde_json::json;
 
 use crate::directories::data_home;
+use crate::service::console::{self, Bound, Served};
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::mount::finish;
@@ -42,6 +44,12 @@ pub(crate) struct Options {
     /// Address of the metadata node, which other mounts can use too. Port 0 picks a free port.
     #[arg(long, default_value = "127.0.0.1:0", value_name = "ADDR")]
     listen: SocketAddr,
+    /// Loopback address of the web console. Port 0 picks a free port.
+    #[arg(long, default_value = "127.0.0.1:0", value_name = "ADDR")]
+    console: SocketAddr,
+    /// Do not start the web console.
+    #[arg(long, conflicts_with = "console")]
+    no_console: bool,
     #[command(flatten)]
     serving: Serving,
 }
@@ -94,6 +102,10 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     let mut stop = Stop::catch()?;
     let (token, token_file) = token(data_dir)?;
     let mount_point = check_mount_point(&options.mount.to_string_lossy())?;
+    let console = match options.no_console {
+        true => None,
+        false => Some(console::bind(options.console, None).await?),
+    };
     let mut config = NodeConfig::new(NodeId(1), data_dir.join("meta"), connect::secret_of(&token));
     config.raises_core_levels = true;
     config.listen = options.listen;
@@ -107,10 +119,12 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
         let address = node.local_addr().to_string();
         node::form(&node).await?;
         let peers = vec![address];
-        let cluster = Cluster::new(peers.clone(), token, ClusterOptions::default());
+        let cluster = Cluster::new(peers.clone(), token.clone(), ClusterOptions::default());
         let url = MetaUrl { peers, volume: Some(VOLUME.to_owned()) };
         let target = Target { cluster: cluster.clone(), url: url.clone(), volume: VOLUME.to_owned() };
         ensure_volume(&target, data_dir).await?;
+        let console = console.map(|it| start_console(it, &url.peers, token)).transpose()?;
+        let link = console.as_ref().map(|(_, link)| link);
         let mut note = MountNote {
             mount_point,
             url: url.to_string(),
@@ -132,7 +146,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
         let _noted = note.leave()?;
         let control = Control::listen(&note, counts);
         if json {
-            output::line(json!({ "ready": { "mount_point": note.mount_point, "url": note.url, "token_file": token_file } }))?;
+            output::line(json!({ "ready": { "mount_point": note.mount_point, "url": note.url, "token_file": token_file, "console": link } }))?;
         } else {
             output::line(format_args!(
                 "heliofs is mounted at {}\ndata is stored in {}; Ctrl-C unmounts and stops\n\
@@ -142,6 +156,9 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
                 note.url,
                 token_file.display()
             ))?;
+            if let Some(link) = link {
+                output::line(format_args!("the web console is at {link}"))?;
+            }
         }
         tokio::select! {
             ended = finish(&mounted, &control, &mut stop) => ended.inspect_err(|failure| note.leave_end(failure)),
@@ -153,6 +170,23 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
     .await;
     let stopped = node.shutdown().await;
     outcome.and(stopped.while_("stop the metadata node cleanly"))
+}
+
+/// Returns the console, and a link that signs in without revealing the token.
+fn start_console(bound: Bound, peers: &[String], token: Token) -> Outcome<(Served, String)> {
+    let url = MetaUrl {
+        peers: peers.to_vec(),
+        volume: None,
+    };
+    let access = ClusterAccess {
+        token,
+        options: ClusterOptions::default(),
+    };
+    let mut console = Console::start(vec![ClusterConfig::new(Some("localhost"), url, access)?])?;
+    let path = console.enable_link();
+    let served = bound.serve(console);
+    let link = format!("{}{path}", served.url);
+    Ok((served, link))
 }
 
 /// Creates the volume at the first start.
