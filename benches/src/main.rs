@@ -8,6 +8,7 @@
 //! - [`mirror`]: how far a mirror is behind over a slow link, and how quickly it comes back
 //! - [`null`]: a FUSE server that does almost nothing, as a limit for `benches/compare`
 //! - [`scale`]: millions of inodes, a file of a million extents, and others' latencies meanwhile
+//! - [`sessions`]: many sessions for the console to show
 //! - [`table`]: medians of repeated runs and their ratios
 
 mod filer;
@@ -17,6 +18,7 @@ mod load;
 mod mirror;
 mod null;
 mod scale;
+mod sessions;
 mod table;
 
 use std::path::PathBuf;
@@ -61,6 +63,8 @@ enum Command {
     MirrorCatchUp(mirror::CatchUp),
     /// Serve a FUSE file system that does almost nothing, at each path on standard input.
     Null(null::Options),
+    /// Attach many sessions that report activity, and keep them until stopped.
+    Sessions(sessions::Options),
     /// Compare two files of JSON lines in a table. The ratio is first / second.
     Table(table::Options),
 }
@@ -78,6 +82,7 @@ fn main() -> anyhow::Result<()> {
         Command::FilerLag(options) => filer::lag(&options),
         Command::MirrorCatchUp(options) => mirror::catch_up(&options),
         Command::Null(options) => null::serve(&options),
+        Command::Sessions(options) => sessions::run(&options),
         Command::Table(options) => table::print(&options),
     }
 }
