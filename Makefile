@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -142,6 +142,9 @@ fill: ## A volume of 10 GiB is copied into a mirror's own bucket by two workers,
 
 bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, and how quickly it catches up
 	@benches/mirror
+
+bench-console: ## How long each page of the console takes to load with 1,000 sessions and 100 volumes
+	@benches/console
 
 lint: ## rustfmt, clippy, shellcheck, ruff and mypy
 	@scripts/lint

@@ -43,7 +43,7 @@ pub(crate) struct Cli {
 /// The commands.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Run a metadata node, a local bucket and a mount in one process, with no setup.
+    /// Run a metadata node, a local bucket, a mount and a web console in one process, with no setup.
     Up(commands::up::Options),
     /// Run a metadata node.
     Meta(commands::meta::Options),
@@ -74,6 +74,8 @@ pub(crate) enum Command {
     Umount(commands::umount::Options),
     /// Show a cluster's nodes, volumes and mounts.
     Status(commands::status::Options),
+    /// Serve a read-only web console that shows health, replication lag and what a failover loses.
+    Console(commands::console::Options),
     /// Show a mount's live operation rate, throughput, cache hits and unflushed data.
     Stats(commands::stats::Options),
     /// Show the count and latency of a mount's operations, by type.
@@ -160,6 +162,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Mount(options) => return commands::mount::run(options, bucket_ca, json, verbose),
         Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
         Command::Gateway(options) => return commands::gateway::run(options, json, verbose),
+        Command::Console(options) => return commands::console::run(options, json, verbose),
         Command::MountGuard {
             mount_point,
             parent,
@@ -213,6 +216,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         | Command::Mount(_)
         | Command::Proxy(_)
         | Command::Gateway(_)
+        | Command::Console(_)
         | Command::MountGuard { .. } => unreachable!("handled above"),
     }
 }

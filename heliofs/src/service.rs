@@ -2,6 +2,7 @@
 
 pub(crate) mod allocator;
 pub(crate) mod background;
+pub(crate) mod console;
 pub(crate) mod executor;
 pub(crate) mod fstab;
 pub(crate) mod log;

@@ -9,6 +9,7 @@ pub const HELIOFS: &str = env!("CARGO_BIN_EXE_heliofs");
 mod backup;
 mod cli;
 mod cluster;
+mod console;
 mod gateway;
 mod mirror;
 mod mount;
