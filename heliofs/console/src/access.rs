@@ -13,7 +13,6 @@ use heliofs_sdk::internal::units::random_hex;
 use ipnet::IpNet;
 use meta_client::Token;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::assess::{Deployment, Hidden, Region};
 use crate::collect::Watch;
@@ -26,8 +25,8 @@ pub(crate) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// The holder of one token can displace only its own older sessions.
 const SESSIONS_PER_TOKEN_MAX: usize = 64;
 
-/// Each attempt may open connections to the clusters.
-const SIGN_INS_AT_ONCE: usize = 8;
+/// Of one address. Each attempt may open connections to the clusters.
+const SIGN_INS_AT_ONCE: usize = 4;
 
 /// A session's access to one cluster.
 #[derive(Clone)]
@@ -56,7 +55,8 @@ pub(crate) struct Access {
     clusters: Vec<Watched>,
     /// By the value of the cookie.
     sessions: Mutex<HashMap<String, Session>>,
-    signing_in: Semaphore,
+    /// Each running attempt holds a reference.
+    signing_in: Mutex<HashMap<IpAddr, Arc<()>>>,
 }
 
 impl Watched {
@@ -110,7 +110,7 @@ impl Access {
         let access = Arc::new(Self {
             clusters: each.collect(),
             sessions: Mutex::default(),
-            signing_in: Semaphore::new(SIGN_INS_AT_ONCE),
+            signing_in: Mutex::default(),
         });
         tokio::spawn(maintain(Arc::downgrade(&access)));
         access
@@ -130,7 +130,14 @@ impl Access {
         earlier: Option<&str>,
         from: IpAddr,
     ) -> Result<String, Vec<String>> {
-        let _turn = self.signing_in.acquire().await;
+        let is_own = |token: &Token| self.clusters.iter().any(|it| it.own().uses(token));
+        let turn = self.take_turn(from);
+        // Strangers behind the same address must not lock out the holder of the console's token.
+        if turn.is_none() && !tokens.iter().flatten().all(is_own) {
+            return Err(vec![
+                "Your address has too many sign-ins in progress. Try again.".to_owned(),
+            ]);
+        }
         let each = self.clusters.iter().zip(tokens).map(|(cluster, entered)| {
             // This sends the cluster nothing that the console does not send it anyway.
             let same_as_own = || tokens.iter().flatten().find(|it| cluster.own().uses(it));
@@ -152,26 +159,35 @@ impl Access {
             let tried = seen.hidden.into_iter().filter(|it| it.has_token);
             return Err(tried.map(|it| format!("{}: {}", it.name, it.why)).collect());
         }
+        let mut began = Instant::now();
         if let Some(earlier) = earlier.and_then(|it| self.sessions.lock().remove(it))
             && earlier.began.elapsed() < SESSION_LIFETIME
         {
             for (seat, kept) in seats.iter_mut().zip(earlier.seats) {
                 if matches!((&*seat, &kept), (Seat::Empty, Seat::Taken(_))) {
-                    *seat = kept;
+                    // Otherwise a cookie could keep a token alive that its holder does not know.
+                    (*seat, began) = (kept, earlier.began);
                 }
             }
         }
-        Ok(self.admit(seats))
+        Ok(self.admit(seats, began))
+    }
+
+    fn take_turn(&self, from: IpAddr) -> Option<Arc<()>> {
+        let mut running = self.signing_in.lock();
+        running.retain(|_, it| Arc::strong_count(it) > 1);
+        let turns = running.entry(from).or_default();
+        (Arc::strong_count(turns) <= SIGN_INS_AT_ONCE).then(|| Arc::clone(turns))
     }
 
     /// Starts a session that sees what the console's own tokens see, and returns its cookie.
     pub(crate) async fn sign_in_as_console(&self) -> String {
         let own: Vec<_> = self.clusters.iter().map(Watched::own).collect();
         join_all(own.iter().map(|it| it.first_poll())).await;
-        self.admit(own.into_iter().map(Seat::Taken).collect())
+        self.admit(own.into_iter().map(Seat::Taken).collect(), Instant::now())
     }
 
-    fn admit(&self, seats: Vec<Seat>) -> String {
+    fn admit(&self, seats: Vec<Seat>, began: Instant) -> String {
         let mut sessions = self.sessions.lock();
         for watch in seats.iter().filter_map(Seat::watch) {
             let shares = |it: &Session| {
@@ -186,7 +202,7 @@ impl Access {
                 sessions.remove(&oldest);
             }
         }
-        let (cookie, began) = (random_hex() + &random_hex(), Instant::now());
+        let cookie = random_hex() + &random_hex();
         sessions.insert(cookie.clone(), Session { began, seats });
         cookie
     }

@@ -319,6 +319,7 @@ impl Mirror<'_> {
             "following" => (Level::Ok, "following"),
             "catching-up" => (Level::Warning, "catching up"),
             "starting" => (Level::Warning, "starting"),
+            "waiting" => (Level::Warning, "waiting"),
             "loading" => (Level::Warning, "loading"),
             "paused" => (Level::Warning, "paused"),
             "retrying" => (Level::Critical, "retrying"),
@@ -326,7 +327,8 @@ impl Mirror<'_> {
             "refused" => (Level::Critical, "rejected"),
             "stopped" => (Level::Critical, "stopped"),
             "upgrade" => (Level::Critical, "needs an upgrade"),
-            _ => (Level::Unknown, "unknown"),
+            // A later release may have more states, and none of them is "following".
+            _ => (Level::Warning, "not following"),
         }
     }
 

@@ -67,7 +67,6 @@ pub(crate) fn contents(cluster_id: u32, volumes: Vec<Volume>) -> Contents {
             mirrors: true,
             slots: true,
             proxy_groups: true,
-            quotas: true,
             admin: true,
         },
     }

@@ -83,8 +83,6 @@ pub(crate) struct Scope {
     pub(crate) mirrors: bool,
     pub(crate) slots: bool,
     pub(crate) proxy_groups: bool,
-    /// It is also false for nodes of earlier releases, which report quotas only to a session.
-    pub(crate) quotas: bool,
     pub(crate) admin: bool,
 }
 
@@ -135,6 +133,14 @@ impl Volume {
         self.mirror_of.as_ref().filter(is_following)
     }
 
+    /// The former source's bucket, if the volume was promoted before all objects were copied.
+    pub(crate) fn needs_second_bucket(&self) -> Option<&str> {
+        let copies = self.replication.as_ref()?.copies.as_ref()?;
+        let is_filling = copies.first_walk || copies.pending_segments > 0;
+        let bucket = self.second_bucket.as_deref();
+        bucket.filter(|_| is_filling && self.mirror_of.is_none())
+    }
+
     /// How old a mirror's metadata is at most. `None` if its leader cannot tell.
     pub(crate) fn lag(&self) -> Option<Duration> {
         let status = self.follows().and(self.replication.as_ref())?;
@@ -154,6 +160,8 @@ impl Volume {
 pub(crate) struct Extras {
     /// `None`: they were not read yet.
     pub(crate) at: Option<Instant>,
+    /// Whether the last attempt to read `quotas` succeeded.
+    pub(crate) has_quotas: bool,
     /// The fullest quotas.
     pub(crate) quotas: Vec<v1::Quota>,
     pub(crate) backup: BackupState,

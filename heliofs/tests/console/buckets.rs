@@ -5,7 +5,8 @@ use crate::gateway::served::Gateway;
 use crate::support::Cluster;
 use crate::support::mirror::{VOLUME, catch_up, mirror_of};
 use crate::support::odd_s3::OddS3;
-use crate::support::token::token;
+use crate::support::s3::{ACCESS_KEY, S3, SECRET_KEY};
+use crate::support::token::{keep, token};
 
 const CREDENTIALS: [&str; 2] = ["the-access-key", "the-secret-key"];
 
@@ -54,4 +55,34 @@ fn dry_runs_write_nothing_to_the_bucket_and_pages_hide_credentials_and_foreign_n
         assert_eq!(gateway.ask("GET", "bucket/key", &[]).0, 200);
         page.matches("iB/s").count() == 2
     });
+}
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn credentials_that_only_the_operator_has_do_not_block_the_dry_run() {
+    let (s3, source) = (OddS3::start(&[]), Cluster::with_dirs(1, |_, _| None, &[]));
+    let (url, bucket, fence_store) = (source.volume_url(VOLUME), s3.url("data"), S3::start());
+    let fence = fence_store.bucket_url("fence");
+    let secret = source.directory.join("reader-secret");
+    keep(&secret, "reader-secret");
+    let format = format!(
+        "format {url} --storage s3 --bucket {bucket} --access-key writer --secret-key secret \
+         --read-only-access-key reader --read-only-secret-key-file {} \
+         --fence-store {fence} --fence-access-key {ACCESS_KEY} --fence-secret-key {SECRET_KEY}",
+        secret.display()
+    );
+    source.run(&Vec::from_iter(format.split(' '))).success();
+    let replication = token(&source, "replication", &["--for", "replication"]);
+    let (of, file) = (source.url(), replication.to_str().unwrap());
+    let flags = ["--mirror-of", &of, "--mirror-token-file", file];
+    let mirror = Cluster::with_dirs(1, |_, _| None, &flags);
+    catch_up(&source, &mirror, VOLUME);
+    let console = Console::start(&[("oslo", &mirror.url(), &mirror.token_file)], &[]);
+    let reminders = [
+        "HELIOFS_ACCESS_KEY_FENCE",
+        "the promotion needs --access-key",
+    ];
+    let admin = console.signed_in(0, &mirror.token_file);
+    let shown = admin.sees("/mirrors/oslo/photos", &reminders);
+    assert!(!shown.contains("would be rejected"), "{shown}");
 }

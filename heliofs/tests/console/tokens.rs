@@ -1,12 +1,14 @@
 //! What each kind of token sees, and that looking changes nothing.
 
+use std::time::Duration;
+
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::FileKind;
 
 use super::Client;
 use super::served::{Console, Visitor, secret};
-use crate::support::Cluster;
 use crate::support::token::{keep, token};
+use crate::support::{Cluster, wait_for};
 
 /// Two volumes, each with a client. The console's own token is an admin's.
 struct Tenants {
@@ -129,6 +131,16 @@ fn a_limited_token_sees_only_its_scope_and_nobody_changes_anything() {
     let directory = inside.runtime.block_on(lookup).unwrap().0.ino;
     inside.create(Ino(directory), "team-file", FileKind::File);
     let positions = || ["ours", "theirs"].map(|it| cluster.volume(it)["position"].clone());
+    // Counting the quota and ending the commands' sessions are changes too.
+    wait_for("the quota's count", Duration::from_secs(60), || {
+        let quotas = cluster.run(&["quota", "list", &url, "--json"]).success();
+        (!quotas.out.contains("counting")).then_some(())
+    });
+    wait_for(
+        "the commands' sessions' end",
+        Duration::from_secs(60),
+        || (cluster.status()["mounts"].as_array()?.len() == 3).then_some(()),
+    );
     let before = positions();
 
     // The admin fills every cache first.

@@ -207,6 +207,22 @@ pub(crate) fn with_mirror(mirror: &Mirror) -> Exposure {
     exposure
 }
 
+/// What a promoted volume loses with the bucket of `former`, which no longer writes it.
+pub(crate) fn of_successor(former: &Region, region: &Region, volume: &Volume) -> Option<Exposure> {
+    let bucket = volume.needs_second_bucket()?;
+    former
+        .copy_of(volume)
+        .filter(|it| it.bucket == bucket && former.index != region.index)?;
+    let bytes = volume.replication.as_ref()?.copies.as_ref()?.pending_bytes;
+    let loss = format!("At least {} of file data", text::size(bytes));
+    let mut exposure = Exposure::new(Level::Warning, loss);
+    exposure.survivor = Some(format!("It is written in {}", region.name));
+    exposure
+        .notes
+        .push(format!("These objects exist only in {bucket}."));
+    Some(exposure)
+}
+
 /// The source's knowledge of a mirror whose cluster the viewer does not see.
 fn with_slot(volume: &Volume, slot: &Slot) -> Exposure {
     let behind = volume.position.seq.saturating_sub(slot.applied.seq);

@@ -232,7 +232,7 @@ fn unmirrored(list: &mut List, region: &Region) {
 /// Problems of who writes the volume.
 fn role(list: &mut List, all: &Deployment, region: &Region, volume: &Volume) {
     let (name, place, meta) = (&volume.name, &region.name, region.meta_of(volume));
-    let rejoin = |of: &str| format!("mirror rejoin {meta} --of {of} --export lost-changes.json");
+    let rejoin = |of: &str| format!("mirror rejoin {meta} --of {of}");
     if let Some(of) = volume
         .mirror_of
         .as_ref()
@@ -273,6 +273,22 @@ fn role(list: &mut List, all: &Deployment, region: &Region, volume: &Volume) {
             .run(
                 "Make the former source a mirror",
                 rejoin(&other.meta_of(copy)),
+            );
+    } else if let Some((other, copy)) = all.copies(region, volume).find(|(other, copy)| {
+        let writes = |it: &Volume| it.mirror_of.is_none() && it.fenced.is_none();
+        let is_same_epoch = copy.position.epoch == volume.position.epoch;
+        writes(volume) && writes(copy) && is_same_epoch && region.index < other.index
+    }) {
+        let title = format!("Two regions accept writes to {name}");
+        list.add(Level::Critical, "superseded", title)
+            .detail(format!(
+                "{place} and {} both write it in epoch {}. Stop the clients of one of them. Its \
+                 changes will not be merged.",
+                other.name, copy.position.epoch.0
+            ))
+            .run(
+                "To give up the first of the two",
+                rejoin(&other.meta_of(copy)) + " --force",
             );
     } else if let Some(why) = &volume.fenced {
         list.add(
@@ -382,7 +398,7 @@ fn slots(list: &mut List, region: &Region, volume: &Volume) {
         let arguments = format!(
             "{} {} {}",
             region.meta(),
-            volume.name,
+            text::quote(&volume.name),
             text::quote(&slot.name)
         );
         let delete = format!("mirror delete {arguments}");
@@ -421,7 +437,7 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
     };
     let title = match state {
         "partitioned" => format!("The mirror of {name} in {place} is partitioned from {source}"),
-        "rejected" => format!("{source} rejects the mirror of {name} in {place}"),
+        "rejected" => format!("The mirror of {name} in {place} cannot follow {source}"),
         "needs an upgrade" => format!("The mirror of {name} in {place} needs an upgrade"),
         _ => format!("The mirror of {name} in {place} is {state}"),
     };
@@ -442,9 +458,9 @@ fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
             format!("mirror resume {source_meta} {theirs} {slot}"),
         ),
         "stopped" => problem.run("Load a fresh copy", format!("mirror reload {meta}")),
-        "rejected" => problem.run(
+        "rejected" if status.detail.contains("token") => problem.run(
             "Create a token for the mirror's --mirror-token-file",
-            format!("admin create token {source_meta} --for replication"),
+            format!("admin create token {source_meta} {theirs} --for replication"),
         ),
         "partitioned" => problem
             .run(
@@ -504,7 +520,18 @@ fn copies(list: &mut List, region: &Region, volume: &Volume, status: &v1::Mirror
         format!("{} in {}", volume.name, region.name),
         region.meta_of(volume),
     );
-    if copies.pending_segments > 0 && status.copy_clients == Some(0) {
+    if let Some(bucket) = volume.needs_second_bucket() {
+        let bytes = text::size(copies.pending_bytes);
+        list.add(
+            Level::Warning,
+            "backlog",
+            format!("{who} still needs its former source's bucket"),
+        )
+        .detail(format!(
+            "At least {bytes} of file data exists only in {bucket}."
+        ))
+        .run("Copy it", format!("mirror worker {meta}"));
+    } else if copies.pending_segments > 0 && status.copy_clients == Some(0) {
         let bytes = text::size(copies.pending_bytes);
         list.add(
             Level::Warning,

@@ -7,5 +7,5 @@ use crate::model::BackupState;
 /// Called about twice a minute for each volume that the cluster writes. `target` has the viewer's
 /// token. An error becomes [`BackupState::Unknown`], and never [`BackupState::None`].
 pub(super) async fn read(_target: &Target) -> BackupState {
-    BackupState::None
+    BackupState::Unknown("This build cannot read backups.".to_owned())
 }

@@ -35,6 +35,16 @@ pub(super) fn rejection(error: &ClusterError) -> Option<String> {
     }
 }
 
+/// A single node proves nothing, because one with an empty disk knows no token. A node without a
+/// quorum never calls a token wrong, so a majority does once it is revoked.
+fn rejection_by_nodes(answers: &[NodeAnswer]) -> Option<String> {
+    let errors = answers.iter().filter_map(|(_, it)| it.as_ref().err());
+    let rejections: Vec<_> = errors.filter(|it| rejection(it).is_some()).collect();
+    let is_majority = rejections.len() * 2 > answers.len();
+    let mut proofs = rejections.into_iter();
+    rejection(proofs.find(|it| is_majority || matches!(it, ClusterError::Denied(_)))?)
+}
+
 /// Everything that the token has read is dropped with it.
 pub(super) fn rejected(why: String) -> Observation {
     Observation {
@@ -46,9 +56,7 @@ pub(super) fn rejected(why: String) -> Observation {
 pub(super) async fn poll(watch: &Watch, before: &Observation) -> Observation {
     let answers = nodes::ask_each(&watch.cluster).await;
     let leader = nodes::leader(&answers);
-    let errors = || answers.iter().filter_map(|(_, it)| it.as_ref().err());
-    // A node that is joining knows no tokens, and a partitioned one misses revocations.
-    if let (None, Some(why)) = (leader, errors().find_map(rejection)) {
+    if let (None, Some(why)) = (leader, rejection_by_nodes(&answers)) {
         return rejected(why);
     }
     let first = leader.or_else(|| answers.iter().find_map(|(_, it)| it.as_ref().ok()));
@@ -178,10 +186,8 @@ async fn contents(
         }),
         (None, _) => None,
     };
-    let kind = status.caller.as_ref().map(v1::CallerToken::kind);
     let scope = Scope {
         admin,
-        quotas: !directory && matches!(kind, Some(TokenKind::Admin | TokenKind::Volume)),
         directory,
         mirrors: mirrors.is_some(),
         slots: slots.is_some(),
@@ -195,7 +201,10 @@ async fn contents(
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
     let (at, clients) = (Instant::now(), clients(status, before));
     if !directory {
-        refresh_extras(watch, &leader, &mut volumes, scope.quotas).await;
+        // Nodes of earlier releases report quotas only to a session.
+        let kind = status.caller.as_ref().map(v1::CallerToken::kind);
+        let with_quotas = matches!(kind, Some(TokenKind::Admin | TokenKind::Volume));
+        refresh_extras(watch, &leader, &mut volumes, with_quotas).await;
     }
     Ok(Contents {
         at,
@@ -324,11 +333,11 @@ async fn read_extras(target: Target, extras: &mut Extras, with_quotas: bool) {
             false => Ok(Vec::new()),
         }
     };
-    // The node may be busy with a large directory, and a poll must not wait for that.
     let (quotas, backup) = tokio::join!(
-        tokio::time::timeout(CALL_WITHIN / 3, quotas),
+        tokio::time::timeout(CALL_WITHIN, quotas),
         tokio::time::timeout(CALL_WITHIN, backup::read(&target)),
     );
+    extras.has_quotas = with_quotas && matches!(quotas, Ok(Ok(_)));
     match quotas {
         Ok(Ok(quotas)) => extras.quotas = quotas,
         Ok(Err(error)) => tracing::debug!(%error, "cannot read the quotas; the earlier ones stay"),
@@ -388,6 +397,20 @@ mod tests {
             }),
             ..v1::SessionStatus::default()
         }
+    }
+
+    #[test]
+    fn one_empty_node_does_not_revoke_a_token_during_an_outage() {
+        let verdict = |refusing: usize| {
+            let each = (0..3).map(|node| match node < refusing {
+                true => Err(ClusterError::TokenRefused {
+                    peer: String::new(),
+                }),
+                false => Ok(v1::StatusResponse::default()),
+            });
+            rejection_by_nodes(&each.map(|it| (String::new(), it)).collect::<Vec<_>>())
+        };
+        assert!(verdict(1).is_none() && verdict(2).is_some());
     }
 
     #[test]

@@ -22,7 +22,11 @@ const ROWS: usize = 100;
 
 /// The files that a client's page lists. Each takes a search for its name.
 const FILES_MAX: usize = 100;
-const FILES_FRESH_FOR: Duration = Duration::from_secs(5);
+const FILES_FRESH_FOR: Duration = Duration::from_secs(10);
+
+/// The leader lists the open files of a whole volume, and serves nobody while it looks at them.
+/// This many fit into one of its pages.
+const VOLUME_OPENS_MAX: u64 = 10_000;
 
 const OUT_OF_SCOPE: Denial = Denial::OutOfScope("Clients", "a token for a whole volume");
 
@@ -225,17 +229,25 @@ async fn files(region: &Region, volume: &Volume, session: u64) -> Section {
         section.say("They need an admin token or a token of this volume.");
         return section;
     };
+    let command = Command::new(
+        "List those of all clients",
+        format!("lsof {}", region.meta_of(volume)),
+    );
+    section.commands.push(command);
+    let opens = region
+        .clients_of(volume)
+        .map(|it| it.status.opens + it.status.locks);
+    if opens.sum::<u64>() > VOLUME_OPENS_MAX {
+        section
+            .say("This volume has so many open files that listing them would delay its clients.");
+        return section;
+    }
     let fetch = (watch.leader()).map(|it| read_files(it, volume.name.clone(), session).boxed());
     let need = Need::subject(FILES_FRESH_FOR);
     let cached = watch
         .open_files
         .get((volume.key(), session), need, fetch)
         .await;
-    let command = Command::new(
-        "List those of all clients",
-        format!("lsof {}", region.meta_of(volume)),
-    );
-    section.commands.push(command);
     let Some(files) = section.unpack(&cached, region) else {
         return section;
     };

@@ -119,7 +119,7 @@ fn health(all: &Deployment, problems: &[Problem]) -> Answer {
         text::count(all.regions.len() as u64, "region")
     );
     let written = || all.volumes().filter(|(_, it)| it.mirror_of.is_none());
-    let lacks_quotas = written().any(|(region, _)| !region.scope().quotas);
+    let lacks_quotas = written().any(|(_, it)| !it.extras.has_quotas);
     let lacks_backups =
         written().any(|(_, it)| matches!(it.extras.backup, BackupState::Unknown(_)));
     match (lacks_quotas, lacks_backups) {
@@ -303,6 +303,16 @@ fn losses(all: &Deployment, region: &Region, exposed: &[Exposed]) -> Option<Sect
             .iter()
             .map(|(it, exposure)| (it.region, it.volume, exposure)),
     );
+    let moved = all.volumes().filter_map(|(place, volume)| {
+        Some((
+            place,
+            volume,
+            exposure::of_successor(region, place, volume)?,
+        ))
+    });
+    let moved: Vec<Exposed> = moved.collect();
+    rows.extend(moved.iter().map(|it| (it.0, it.1, &it.2)));
+    rows.sort_by_key(|it| Reverse(it.2.level));
     for (place, volume, exposure) in rows.iter().take(LOSSES_MAX) {
         let survivor = match &exposure.survivor {
             Some(survivor) => Cell::new(survivor).link(exposure.href.clone()),
@@ -355,6 +365,42 @@ mod tests {
         );
         let html = page(&all).render().unwrap();
         assert!(html.contains("r2 is unreachable. Its data is as of "));
+    }
+
+    #[test]
+    fn it_is_not_healthy_while_a_mirror_waits_or_two_regions_write_one_epoch() {
+        let first_problem = |other| {
+            let all = deployment(vec![vec![volume("photos")], vec![other]]);
+            page(&all).groups[0].shown[0].title.clone()
+        };
+        let waiting = first_problem(mirror("photos", "waiting", 0));
+        assert_eq!(waiting, "The mirror of photos in r2 is waiting");
+        assert!(first_problem(mirror("photos", "novel", 0)).ends_with("is not following"));
+        assert_eq!(
+            first_problem(volume("photos")),
+            "Two regions accept writes to photos"
+        );
+    }
+
+    #[test]
+    fn a_promoted_volume_with_a_copy_backlog_still_depends_on_its_former_source() {
+        let (mut former, mut promoted) = (volume("photos"), mirror("photos", "promoted", 0));
+        former.bucket = "old".to_owned();
+        (promoted.mirror_of, promoted.second_bucket) = (None, Some("old".to_owned()));
+        promoted.position.epoch.0 = 1;
+        let status = promoted.replication.as_mut().unwrap();
+        let copies = status.copies.as_mut().unwrap();
+        (copies.pending_segments, copies.pending_bytes) = (1, 4096);
+        let html = page(&deployment(vec![vec![former], vec![promoted]]))
+            .render()
+            .unwrap();
+        for expected in [
+            "If r1 fails now",
+            "At least 4.0 KiB of file data<",
+            "r2 still needs",
+        ] {
+            assert!(html.contains(expected), "{expected}");
+        }
     }
 
     #[test]

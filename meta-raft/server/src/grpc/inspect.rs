@@ -5,7 +5,7 @@
 
 mod usage;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -42,8 +42,10 @@ const PATH_BYTES_MAX: usize = 4096;
 const SNAPSHOTS: &[u8] = b".snapshots";
 const SNAPSHOT_SOURCE: &[u8] = b"trusted.heliofs.source";
 
-/// However many people look, inspections take at most one core from the node.
-static TURN: Semaphore = Semaphore::const_new(1);
+/// However many people look, inspections take at most two cores from the node. Reads of quotas
+/// have a turn of their own, so that walks of large trees cannot hide a full one.
+static WALKS: Semaphore = Semaphore::const_new(1);
+static QUOTA_READS: Semaphore = Semaphore::const_new(1);
 
 impl AdminService {
     pub(super) async fn inspected(
@@ -64,7 +66,9 @@ impl AdminService {
         self.ctx.catch_up().await?;
         let volume = VolumeId(self.ctx.seen(&ask.volume, grant)?.id);
         let top = grant.directory().unwrap_or(Ino::ROOT);
-        let turn = TURN.acquire().await.map_err(internal)?;
+        let walks = ask.usage_of.is_some() || ask.snapshots || !ask.paths_of.is_empty();
+        let turns = if walks { &WALKS } else { &QUOTA_READS };
+        let turn = turns.acquire().await.map_err(internal)?;
         let mut reader = Reader {
             state: self.ctx.state.clone(),
             volume,
@@ -122,12 +126,7 @@ impl Reader {
             answer.snapshot_count = answer.snapshots.len() as u64;
             answer.snapshots.truncate(LISTED_MAX);
         }
-        let mut known = HashMap::from([(Ino::ROOT.0, Bytes::new())]);
-        for ino in &ask.paths_of {
-            if let Some(path) = self.path_of(Ino(*ino), &mut known)? {
-                answer.paths.insert(*ino, path);
-            }
-        }
+        answer.paths = self.paths(&ask.paths_of)?;
         if let Some(path) = &ask.usage_of {
             let directory = self.directory(top, path)?;
             answer.usage = Some(usage::measure(&directory, |ino, after| {
@@ -222,47 +221,43 @@ impl Reader {
         Ok(all)
     }
 
-    /// `known` has the paths that were found before, so that each directory is looked up once.
-    fn path_of(
-        &mut self,
-        ino: Ino,
-        known: &mut HashMap<u64, Bytes>,
-    ) -> Result<Option<Bytes>, Corruption> {
-        let (mut below, mut at) = (Vec::new(), ino);
-        let mut path = loop {
-            if let Some(path) = known.get(&at.0) {
-                break path.clone();
+    /// Reads each directory on the way once, however many of the inodes are below it.
+    fn paths(&mut self, inos: &[u64]) -> Result<HashMap<u64, Bytes>, Corruption> {
+        let (mut parents, mut wanted) = (HashMap::new(), BTreeMap::<u64, HashSet<u64>>::new());
+        for mut at in inos.iter().copied() {
+            while at != Ino::ROOT.0 && !parents.contains_key(&at) && !self.is_spent() {
+                let Some(attr) = self.attr(Ino(at))?.filter(|it| it.nlink > 0) else {
+                    break;
+                };
+                self.records_left -= 1;
+                parents.insert(at, attr.parent);
+                wanted.entry(attr.parent).or_default().insert(at);
+                at = attr.parent;
             }
-            let Some(attr) = self.attr(at)?.filter(|it| it.nlink > 0) else {
-                return Ok(None);
-            };
-            let Some(name) = self.name_in(Ino(attr.parent), at)? else {
-                return Ok(None);
-            };
-            below.push((at, name));
-            at = Ino(attr.parent);
+        }
+        let mut names = HashMap::new();
+        for (directory, mut children) in wanted {
+            let mut after = 0;
+            while !children.is_empty() {
+                let page = self.children(Ino(directory), after)?;
+                let Some(last) = page.last() else { break };
+                after = last.cookie;
+                let found = page.into_iter().filter(|it| children.remove(&it.ino.0));
+                names.extend(found.map(|it| (it.ino.0, it.name)));
+            }
+        }
+        let path_of = |mut at: u64| {
+            let mut path = Vec::new();
+            // The limit also ends a cycle, which renames during the search can make.
+            while at != Ino::ROOT.0 && path.len() <= PATH_BYTES_MAX {
+                path = [&b"/"[..], &names.get(&at)?[..], &path[..]].concat();
+                at = *parents.get(&at)?;
+            }
+            (path.len() <= PATH_BYTES_MAX).then(|| Bytes::from(path))
         };
-        for (ino, name) in below.into_iter().rev() {
-            path = [&path[..], b"/", &name[..]].concat().into();
-            if path.len() > PATH_BYTES_MAX {
-                return Ok(None);
-            }
-            known.insert(ino.0, path.clone());
-        }
-        Ok(Some(path))
-    }
-
-    fn name_in(&mut self, directory: Ino, ino: Ino) -> Result<Option<Bytes>, Corruption> {
-        let mut after = 0;
-        loop {
-            let page = self.children(directory, after)?;
-            let Some(last) = page.last() else {
-                return Ok(None);
-            };
-            after = last.cookie;
-            if let Some(child) = page.into_iter().find(|it| it.ino == ino) {
-                return Ok(Some(child.name));
-            }
-        }
+        Ok(inos
+            .iter()
+            .filter_map(|ino| Some((*ino, path_of(*ino)?)))
+            .collect())
     }
 }

@@ -85,24 +85,30 @@ pub async fn planned(target: &Target, source: &Target) -> Result<Report> {
 
 /// Like [`planned`], for the forced promotion that would follow if the source failed now. A source
 /// that still responds is no blocker. Without `source`, its clients and tokens are not checked.
+/// Credentials that only the operator has are findings, and no blockers.
 ///
 /// # Errors
 ///
 /// `target` is not a mirror that the caller may promote.
 pub async fn if_source_fails(target: &Target, source: Option<&Target>) -> Result<Report> {
     let (status, here) = (status_of(target).await?, checks::mirror(target).await?);
+    let store = here.fence.as_ref().and_then(|it| it.store.as_ref());
+    let locked = store.filter(|it| it.write_withheld);
     let options = Options {
         force: true,
-        i_know_the_source_is_dead: here.fence.is_none(),
+        i_know_the_source_is_dead: here.fence.is_none() || locked.is_some(),
         ..without_source_access()
     };
-    Ok(Report::check(
-        &options,
-        Source::PresumedDead(source),
-        (target, &here),
-        &status,
-    )
-    .await)
+    let source = Source::PresumedDead(source);
+    let mut report = Report::check(&options, source, (target, &here), &status).await;
+    if let Some(store) = locked {
+        report.impact.not_checked.push(format!(
+            "the fence store {}: the mirror has no credentials for it, so set \
+             HELIOFS_ACCESS_KEY_FENCE and HELIOFS_SECRET_KEY_FENCE when you promote",
+            store.bucket
+        ));
+    }
+    Ok(report)
 }
 
 fn without_source_access() -> Options {
@@ -246,7 +252,12 @@ impl Report {
             self.require(checks::opens_fence(&target.cluster, Some(store)).await);
             self.require(read_fence_marker(store, here).await);
         }
-        let chosen = self.require(credentials::choose(options, here, theirs.as_ref()));
+        let chosen = credentials::choose(options, here, theirs.as_ref());
+        let chosen = match source {
+            Source::Asked(_) => self.require(chosen),
+            // `Impact::buckets` says that the promotion needs other credentials.
+            Source::PresumedDead(_) => chosen.ok(),
+        };
         let buckets = reach_buckets(chosen.as_ref().unwrap_or(here)).await;
         self.require(checks::own_bucket(options, &buckets));
         for Reached { name, whole, .. } in &buckets {
