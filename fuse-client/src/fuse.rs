@@ -9,6 +9,7 @@ mod access_log;
 mod arguments;
 mod capabilities;
 mod dispatch;
+mod gate;
 mod interrupts;
 mod listing;
 #[cfg(test)]
@@ -41,11 +42,13 @@ use heliofs_vfs::fs::data::{Allocation, Seek, WriteHow};
 use heliofs_vfs::fs::lock::LockRange;
 use heliofs_vfs::fs::namespace::{Looked, NewNode};
 use heliofs_vfs::fs::xattr::SetXattrHow;
+use heliofs_vfs::handoff::first_handle;
 use heliofs_vfs::metrics::Op;
 
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
 use arguments::{bytes, caller, kind_of_mode, lock_kind, locking, open_how, set_time};
 use dispatch::Requests;
+pub(crate) use gate::Gate;
 use scope::{Kind, Scope};
 
 /// Shortest entries of listings: fuse_direntplus or fuse_dirent with a name of up to 8 bytes.
@@ -57,6 +60,7 @@ pub(crate) struct Adapter {
     fs: Arc<Fs>,
     access_log: Arc<AccessLog>,
     requests: Arc<Requests>,
+    gate: Arc<Gate>,
 }
 
 impl Adapter {
@@ -90,12 +94,19 @@ impl Adapter {
         });
     }
 
-    pub(crate) fn new(fs: Arc<Fs>) -> Self {
+    /// `generation` counts the processes that were started for this mount before.
+    pub(crate) fn new(fs: Arc<Fs>, gate: Arc<Gate>, generation: u64) -> Self {
         Self {
             fs,
-            access_log: Arc::default(),
+            access_log: Arc::new(AccessLog::new(first_handle(generation))),
             requests: Arc::default(),
+            gate,
         }
+    }
+
+    /// The volume's number for an inode that may be the mount's root.
+    fn real(&self, ino: INodeNo) -> INodeNo {
+        INodeNo(self.fs.coherence().translate(ino.0))
     }
 
     /// The kernel asks for an operation.
@@ -110,10 +121,10 @@ impl Adapter {
     }
 
     fn read_access_log(&self, handle: FileHandle, size: u32, reply: ReplyData) {
-        let (fs, log) = (self.fs.clone(), self.access_log.clone());
+        let (fs, log, gate) = (self.fs.clone(), self.access_log.clone(), self.gate.clone());
         self.run(async move {
             let lines = tokio::select! {
-                lines = log.read(handle.0, size as usize) => lines,
+                lines = log.read(handle.0, size as usize, gate.closed()) => lines,
                 // The mount ends, and with it the file.
                 () = fs.kernel_side().stopped() => Ok(Bytes::new()),
             };
@@ -129,6 +140,7 @@ impl Adapter {
         node: NewNode,
         reply: ReplyEntry,
     ) {
+        let parent = self.real(parent);
         let (caller, name) = (caller(request), bytes(name));
         let arguments = format_args!("{parent},{},0{:o}", Name(&name), node.mode);
         let asked = self.asked(request, op, arguments);
@@ -143,6 +155,7 @@ impl Adapter {
     }
 
     fn remove(&self, op: Op, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let parent = self.real(parent);
         let (caller, name) = (caller(request), bytes(name));
         let asked = self.asked(request, op, format_args!("{parent},{}", Name(&name)));
         let scope = Scope::of(Kind::Change).name(parent, &name);
@@ -169,6 +182,7 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let parent = self.real(parent);
         let (name, thread) = (bytes(name), request.pid());
         let arguments = format_args!("{parent},{}", Name(&name));
         let asked = self.asked(request, Op::Lookup, arguments);
@@ -186,10 +200,12 @@ impl Filesystem for Adapter {
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
+        let ino = self.real(ino);
         self.fs.coherence().kernel_dropped(ino.0, lookups);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let ino = self.real(ino);
         if ino.0 == access_log::INO {
             return reply.attr(&Duration::ZERO, &access_log::attr());
         }
@@ -242,6 +258,7 @@ impl Filesystem for Adapter {
         kill_suidgid: bool,
         reply: ReplyAttr,
     ) {
+        let ino = self.real(ino);
         if ino.0 == access_log::INO {
             return reply.error(fuser::Errno::EPERM);
         }
@@ -352,6 +369,7 @@ impl Filesystem for Adapter {
         _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
+        let (parent, newparent) = (self.real(parent), self.real(newparent));
         let known = RenameFlags::RENAME_NOREPLACE | RenameFlags::RENAME_EXCHANGE;
         let (caller, name, newname) = (caller(request), bytes(name), bytes(newname));
         let arguments = format_args!(
@@ -395,6 +413,7 @@ impl Filesystem for Adapter {
         newname: &OsStr,
         reply: ReplyEntry,
     ) {
+        let newparent = self.real(newparent);
         let (caller, name) = (caller(request), bytes(newname));
         let arguments = format_args!("{ino},{newparent},{}", Name(&name));
         let asked = self.asked(request, Op::Link, arguments);
@@ -451,6 +470,7 @@ impl Filesystem for Adapter {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
+        let parent = self.real(parent);
         let (caller, name) = (caller(request), bytes(name));
         let how = open_how(flags, kill_suidgid);
         let exclusive = flags & libc::O_EXCL != 0;
@@ -481,6 +501,7 @@ impl Filesystem for Adapter {
         _owner: Owner,
         reply: ReplyCreate,
     ) {
+        let parent = self.real(parent);
         let (caller, modes) = (caller(request), (mode & 0o7777, umask));
         let exclusive = flags & libc::O_EXCL != 0;
         let asked = self.asked(request, Op::Create, format_args!("{parent},,0{mode:o}"));
@@ -532,7 +553,10 @@ impl Filesystem for Adapter {
     ) {
         let arguments = format_args!("{ino},{},{offset}", data.len());
         let asked = self.asked(request, Op::Write, arguments);
-        let file = match self.fs.file(handle.0) {
+        // The crashed process may have appended this data already.
+        let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
+        let file = self.fs.file(handle.0);
+        let file = match file.and_then(|file| (!is_in_doubt).then_some(file).ok_or(Errno::IO)) {
             Ok(file) => file,
             Err(error) => {
                 self.answered(asked, &Err::<(), _>(error));
@@ -632,6 +656,7 @@ impl Filesystem for Adapter {
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        let ino = self.real(ino);
         let asked = self.asked(request, Op::OpenDir, format_args!("{ino}"));
         let handle = FileHandle(self.fs.open_dir(ino.0));
         reply.opened(handle, FopenFlags::empty());
@@ -646,6 +671,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectory,
     ) {
+        let ino = self.real(ino);
         let entries_max = reply.remaining_capacity() / DIRENT_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
         let scope = Scope::of(Kind::Query).inode(ino);
@@ -667,6 +693,7 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
+        let ino = self.real(ino);
         let entries_max = reply.remaining_capacity() / DIRENT_PLUS_BYTES + 1;
         let asked = self.asked(request, Op::ReadDir, format_args!("{ino},{offset}"));
         let scope = Scope::of(Kind::Query).inode(ino);
@@ -688,6 +715,7 @@ impl Filesystem for Adapter {
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        self.fs.kernel_side().reopen_dir(handle.0, ino.0);
         let asked = self.asked(request, Op::ReleaseDir, format_args!("{ino}"));
         let done = self.fs.release_dir(handle.0);
         reply::empty(reply)(&self.fs, done);
@@ -702,6 +730,7 @@ impl Filesystem for Adapter {
         _datasync: bool,
         reply: ReplyEmpty,
     ) {
+        let ino = self.real(ino);
         let asked = self.asked(request, Op::FsyncDir, format_args!("{ino}"));
         let scope = Scope::of(Kind::Write).inode(ino);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
@@ -718,6 +747,11 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        if self.gate.is_waker(request.pid()) {
+            reply.error(fuser::Errno::EAGAIN);
+            return self.gate.pass();
+        }
+        let ino = self.real(ino);
         let asked = self.asked(request, Op::StatFs, format_args!("{ino}"));
         self.answer(asked, reply::statfs(reply), move |fs| async move {
             fs.stat_fs(ino.0).await
@@ -734,6 +768,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
+        let ino = self.real(ino);
         let (caller, name, value) = (caller(request), bytes(name), Bytes::copy_from_slice(value));
         let arguments = format_args!("{ino},{},{},{flags}", Name(&name), value.len());
         let asked = self.asked(request, Op::SetXattr, arguments);
@@ -759,6 +794,7 @@ impl Filesystem for Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
+        let ino = self.real(ino);
         if ino.0 == access_log::INO {
             return reply.error(fuser::Errno::ENODATA);
         }
@@ -777,6 +813,7 @@ impl Filesystem for Adapter {
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let ino = self.real(ino);
         if ino.0 == access_log::INO {
             return reply::xattr(reply, size)(&self.fs, Ok(Bytes::new()));
         }
@@ -788,6 +825,7 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ino = self.real(ino);
         let (caller, name) = (caller(request), bytes(name));
         let arguments = format_args!("{ino},{}", Name(&name));
         let asked = self.asked(request, Op::RemoveXattr, arguments);

@@ -18,6 +18,8 @@
 //! # Ok(()) }
 //! ```
 
+#[doc(hidden)]
+pub mod descriptors;
 mod fuse;
 pub mod mount;
 pub mod options;

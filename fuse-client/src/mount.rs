@@ -1,42 +1,45 @@
 //! Mounts a volume, takes it down, and cleans up after a mount that died.
 //!
 //! - [`device`]: mounting as root, so that the type is `fuse.heliofs`; [`fusermount`]: unmounting as another user
+//! - `start`, `channel`: start serving a new or an inherited connection; `handoff`: pauses for a successor
 //! - [`ending`]: what is stored before a mount ends
 //! - [`guard`], [`connection`]: end what a killed process left
 //! - [`table`]: what is mounted where
 
+#[doc(hidden)]
+pub mod channel;
 mod connection;
 mod device;
 mod ending;
 pub mod fusermount;
 pub mod guard;
+#[doc(hidden)]
+pub mod handoff;
+#[doc(hidden)]
+pub mod start;
 mod table;
 
 use std::io;
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::JoinHandle;
 
 use blockstore::SegmentStore;
 use connection::Connection;
 use ending::Orders;
 use fuser::{Config, MountOption, SessionACL};
 use futures::future::BoxFuture;
-use guard::Guard;
 use heliofs_vfs::coherence::Coherence;
 use heliofs_vfs::fs::Fs;
-use heliofs_vfs::metrics::Metrics;
 use heliofs_vfs::shutdown::Shutdown;
 pub use heliofs_vfs::shutdown::{Unstored, listed};
-use heliofs_vfs::write::staging::{Staging, StagingError};
+use heliofs_vfs::write::staging::StagingError;
 use meta_client::Session;
 use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
 use tokio::sync::{oneshot, watch};
 
-use crate::fuse::Adapter;
+use crate::fuse::Gate;
 use crate::options::{AtimePolicy, MountOptions};
 
 /// What `mount` shows as the type: `fuse.heliofs`.
@@ -128,6 +131,10 @@ pub struct Mounted {
     orders: Orders,
     shutdown: Shutdown,
     ended: watch::Receiver<Option<Result<(), MountError>>>,
+    gate: Arc<Gate>,
+    /// The number of event loops.
+    loops: usize,
+    can_resend: bool,
 }
 
 /// Mounts a volume. `session` must have `coherence` as its watcher. Operations and the background run on `runtime`.
@@ -142,84 +149,15 @@ pub fn mount<'a>(
     options: MountOptions,
 ) -> BoxFuture<'a, Result<Mounted, MountError>> {
     Box::pin(async move {
-        let mount_point = prepare(mount_point, options.nonempty)?;
-        let metrics = Metrics::new(&options.volume, options.registry.as_ref())
-            .map_err(|error| MountError::Metrics(error.to_string()))?;
-        let config = config(&options);
-        let staging = options.fs.staging.clone().map(Staging::open).transpose()?;
-        let (staging, found) = staging.flatten().unzip();
-        let fs = Fs::start(
-            runtime, session, coherence, store, staging, options.fs, metrics,
-        );
-        // Before anybody can look: what fsync confirmed is to be seen at once.
-        let resumed = fs.resume(found.unwrap_or_default()).await;
-        let (notifiers, receiver) = resumed
-            .map_err(|error| MountError::NotResumed(error.to_string()))
-            .and_then(|()| serve(&fs, &mount_point, &config, options.guard))
-            .inspect_err(|_| {
-                fs.stop();
-                fs.coherence().close();
-            })?;
-        set_kernel_read_ahead(&mount_point, options.kernel_read_ahead_kib);
-        let (sender, ended) = watch::channel(None);
-        let orders = Orders::default();
-        let shutdown = Shutdown::new(fs.clone());
-        let end = ending::finish(
-            shutdown.clone(),
-            receiver,
-            mount_point.clone(),
-            notifiers,
-            options.flush_marker,
-            orders.clone(),
-        );
-        runtime.spawn(async move { sender.send_replace(Some(end.await)) });
-        Ok(Mounted {
-            fs,
-            connection: Connection::of(&mount_point),
-            mount_point,
-            orders,
-            shutdown,
-            ended,
-        })
+        let parts = (session, coherence, store);
+        start::connect(runtime, parts, mount_point, options, None)
+            .await?
+            .serve()
     })
 }
 
 /// How the kernel's connection ended.
 type Disconnected = oneshot::Receiver<io::Result<()>>;
-
-/// Connects `fs` to the kernel. Returns the notifiers' threads, too.
-fn serve(
-    fs: &Arc<Fs>,
-    mount_point: &Path,
-    config: &Config,
-    guard: Option<PathBuf>,
-) -> Result<(Vec<JoinHandle<()>>, Disconnected), MountError> {
-    let session = device::connect(Adapter::new(fs.clone()), mount_point, config)
-        .map_err(|error| refused(mount_point, "mount", error))?;
-    let not_started = |error| refused(mount_point, "start threads", error);
-    let notifiers = fs
-        .coherence()
-        .start_notifiers(&session.notifier(), session.as_fd())
-        .map_err(not_started)?;
-    let (sender, receiver) = oneshot::channel();
-    let place = mount_point.to_owned();
-    // A thread of its own, since fuser's loop blocks; it ends when the kernel ends the connection.
-    std::thread::Builder::new()
-        .name("heliofs-fuse".to_owned())
-        .spawn(move || {
-            let guard = guard.map(|program| Guard::start(&program, &place));
-            if let Some(Err(error)) = &guard {
-                tracing::warn!(%error, "cannot start the mount's guard process: if this process is killed, programs that use the mount may hang until you run `heliofs umount --force`");
-            }
-            let ended = session.run();
-            drop(guard);
-            device::clear(&place, ended.is_err());
-            // Nobody listens any more when the runtime is gone.
-            let _ = sender.send(ended);
-        })
-        .map_err(not_started)?;
-    Ok((notifiers, receiver))
-}
 
 impl Mounted {
     /// The file system behind the mount.
@@ -286,6 +224,22 @@ impl Drop for Mounted {
 /// Major and minor number of the file system that is mounted at `mount_point`, with a colon between. Asks it nothing.
 pub fn device_at(mount_point: &Path) -> Option<String> {
     mounted_at(mount_point).map(|info| info.device)
+}
+
+/// Aborts the connection and unmounts, if the file system `device` is still at `mount_point`.
+#[doc(hidden)]
+pub fn abandon(mount_point: &Path, device: &str) -> Result<(), MountError> {
+    let Some(connection) = Connection::of(mount_point).filter(|it| it.device() == device) else {
+        return Ok(());
+    };
+    // Only root may always do so. The connection also ends when its descriptors are closed.
+    if let Err(error) = connection.abort() {
+        tracing::debug!(%error, "cannot abort the connection");
+    }
+    match connection.is_there() {
+        true => unmount(mount_point, true),
+        false => Ok(()),
+    }
 }
 
 /// Unmounts what is mounted at `mount_point`, in whatever process. `force`: detaches it even if it is in use.
@@ -390,13 +344,19 @@ fn config(options: &MountOptions) -> Config {
         true => SessionACL::All,
         false => SessionACL::Owner,
     };
+    config.n_threads = Some(threads(options));
+    // The loops share one clone, because a keeper has to hold every descriptor that is read from.
+    config.clone_fd = false;
+    config
+}
+
+/// The number of event loops.
+fn threads(options: &MountOptions) -> usize {
     let processors = std::thread::available_parallelism().map_or(THREADS_MIN, usize::from);
-    config.n_threads = Some(match options.threads {
+    match options.threads {
         0 => processors.clamp(THREADS_MIN, THREADS_MAX),
         threads => threads,
-    });
-    config.clone_fd = true;
-    config
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@
 //! pages come from the bucket. Only the writer thread adds and evicts, so budgets have one owner.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -12,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
@@ -32,6 +31,9 @@ const PENDING_BYTES_MAX: u64 = 64 << 20;
 
 /// Files evicted at most per file written when the disk is short of space: the cache gives way, but not at a reader's cost.
 const EVICTIONS_PER_WRITE_MAX: usize = 8;
+
+/// How often the writer looks whether the previous process has let go of an inherited slot.
+const SLOT_POLL: Duration = Duration::from_millis(10);
 
 /// The disk tier of one store.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ struct Inner {
     can_read_cached: AtomicBool,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
-    _lock: File,
+    slot: slots::Slot,
 }
 
 #[derive(Debug)]
@@ -97,10 +99,10 @@ impl DiskTier {
                 options.directory.display()
             ))
         };
-        let (directory, lock) = slots::take(&options.directory, volume_name).map_err(invalid)?;
+        let slot = slots::take(&options.directory, volume_name).map_err(invalid)?;
         slots::empty_old(&options.directory, volume_name);
         let inner = Arc::new(Inner {
-            directory,
+            directory: slot.path.clone(),
             volume,
             options: options.clone(),
             index: Mutex::new(Index {
@@ -114,7 +116,7 @@ impl DiskTier {
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
             metrics,
-            _lock: lock,
+            slot,
         });
         let (jobs, queue) = channel();
         let writer = std::thread::Builder::new()
@@ -364,6 +366,17 @@ impl Index {
 
 impl Inner {
     fn run(&self, queue: &Receiver<Job>) {
+        loop {
+            match self.slot.try_lock() {
+                Ok(true) => break,
+                Ok(false) if self.stopping.load(Ordering::Relaxed) => return,
+                Ok(false) => std::thread::sleep(SLOT_POLL),
+                Err(error) => {
+                    tracing::error!(directory = %self.directory.display(), %error, "cannot lock the disk cache");
+                    return;
+                }
+            }
+        }
         if let Err(error) = self.scan() {
             tracing::warn!(directory = %self.directory.display(), %error, "the disk cache starts empty");
         }

@@ -6,23 +6,76 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use parking_lot::Mutex;
+
 /// Mounts that may share one cache directory.
 const SLOTS_MAX: u32 = 64;
 
 /// The cache of a mount is emptied when none has begun to use it for so long, and none does.
 const SLOT_KEPT: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// The slots that this process uses. Like their locks, this is a matter of the whole process.
+static IN_USE: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// The slots of the process that this one replaces.
+static INHERITED: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+/// The slots that this process uses, for [`inherit`] in its successor.
+#[doc(hidden)]
+pub fn in_use() -> Vec<PathBuf> {
+    IN_USE.lock().clone()
+}
+
+/// Makes the stores that are opened from now on choose these slots although another process still
+/// has them. They start caching once it has exited. A free slot would mean a cold cache.
+#[doc(hidden)]
+pub fn inherit(slots: Vec<PathBuf>) {
+    *INHERITED.lock() = slots;
+}
+
+/// A slot, and the file whose lock makes it ours.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) path: PathBuf,
+    lock: File,
+}
+
+impl Slot {
+    fn new(path: PathBuf, lock: File) -> Self {
+        IN_USE.lock().push(path.clone());
+        Self { path, lock }
+    }
+
+    /// Whether the slot is ours by now. Only an inherited one is not from the start.
+    pub(super) fn try_lock(&self) -> io::Result<bool> {
+        try_lock(&self.lock)
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        IN_USE.lock().retain(|path| *path != self.path);
+    }
+}
+
 fn path_of(directory: &Path, volume_name: &str, slot: u32) -> PathBuf {
     directory.join(format!("{volume_name}.{slot}"))
 }
 
-/// The first free slot below `directory`, and the lock that keeps it ours.
-pub(super) fn take(directory: &Path, volume_name: &str) -> io::Result<(PathBuf, File)> {
+/// The inherited slot below `directory`, or else the first free one.
+pub(super) fn take(directory: &Path, volume_name: &str) -> io::Result<Slot> {
     std::fs::create_dir_all(directory)?;
+    let is_here =
+        |path: &mut PathBuf| (0..SLOTS_MAX).any(|it| *path == path_of(directory, volume_name, it));
+    let inherited = INHERITED.lock().extract_if(.., is_here).next();
+    if let Some(path) = inherited {
+        let lock = open_lock(&path)?;
+        return Ok(Slot::new(path, lock));
+    }
     for slot in 0..SLOTS_MAX {
         let path = path_of(directory, volume_name, slot);
         if let Some(lock) = lock(&path)? {
-            return Ok((path, lock));
+            return Ok(Slot::new(path, lock));
         }
     }
     Err(io::Error::other(format!(
@@ -42,12 +95,20 @@ pub fn lock_all(directory: &Path, volume_name: &str) -> io::Result<Vec<Option<Fi
 
 /// Creates the slot if need be. `None`: it is in use.
 fn lock(slot: &Path) -> io::Result<Option<File>> {
+    let lock = open_lock(slot)?;
+    Ok(try_lock(&lock)?.then_some(lock))
+}
+
+fn open_lock(slot: &Path) -> io::Result<File> {
     // It holds what is in the volume's files, whoever may read those.
     DirBuilder::new().recursive(true).mode(0o700).create(slot)?;
-    let lock = File::create(slot.join("lock"))?;
+    File::create(slot.join("lock"))
+}
+
+fn try_lock(lock: &File) -> io::Result<bool> {
     match lock.try_lock() {
-        Ok(()) => Ok(Some(lock)),
-        Err(TryLockError::WouldBlock) => Ok(None),
+        Ok(()) => Ok(true),
+        Err(TryLockError::WouldBlock) => Ok(false),
         Err(TryLockError::Error(error)) => Err(error),
     }
 }

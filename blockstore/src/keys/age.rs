@@ -128,6 +128,20 @@ impl AgeKey {
         }
     }
 
+    /// A new random identity, in the form that [`AgeKey::from_text`] reads.
+    ///
+    /// Errors: `Invalid`, if the system has no random numbers.
+    pub fn generate_identity() -> Result<Zeroizing<String>, StoreError> {
+        let mut secret = Zeroizing::new([0; KEY_BYTES]);
+        aws_lc_rs::rand::fill(&mut secret[..])
+            .map_err(|_| invalid("the system's random number generator failed"))?;
+        let hrp = Hrp::parse(IDENTITY.trim_end_matches('1')).expect("it is plain ASCII");
+        let text = bech32::encode_upper::<Bech32>(hrp, &secret[..]);
+        Ok(Zeroizing::new(
+            text.expect("32 bytes are well below the limit"),
+        ))
+    }
+
     /// The recipient, `age1…`; not secret.
     pub fn recipient(&self) -> String {
         let hrp = Hrp::parse("age").expect("three letters");

@@ -87,6 +87,12 @@ impl Unread {
 }
 
 impl AccessLog {
+    pub(super) fn new(first_handle: u64) -> Self {
+        let log = Self::default();
+        log.readers.start_at(first_handle);
+        log
+    }
+
     /// An operation begins.
     pub(super) fn begin(
         self: &Arc<Self>,
@@ -132,16 +138,36 @@ impl AccessLog {
         Ok(())
     }
 
-    /// Up to `bytes_max` bytes of what has happened since the last read.
-    pub(super) async fn read(&self, handle: u64, bytes_max: usize) -> FsResult<Bytes> {
-        let reader = self.readers.get(handle & !HANDLE)?;
+    /// The reader of a handle, which an earlier process may have given to the kernel.
+    fn reader(&self, handle: u64) -> Arc<Reader> {
+        self.readers.get(handle & !HANDLE).unwrap_or_else(|_| {
+            let reader = Arc::<Reader>::default();
+            self.readers.insert_as(handle & !HANDLE, reader.clone());
+            self.count.fetch_add(1, Ordering::Relaxed);
+            reader
+        })
+    }
+
+    /// Up to `bytes_max` bytes of what has happened since the last read. It waits no longer once
+    /// `hurry` ends.
+    pub(super) async fn read(
+        &self,
+        handle: u64,
+        bytes_max: usize,
+        hurry: impl Future<Output = ()>,
+    ) -> FsResult<Bytes> {
+        let (reader, mut hurry) = (self.reader(handle), std::pin::pin!(hurry));
         let until = tokio::time::Instant::now() + SILENCE_MAX;
         loop {
             if let Some(lines) = reader.unread.lock().take(bytes_max) {
                 return Ok(lines);
             }
             let rung = reader.rung.notified();
-            if tokio::time::timeout_at(until, rung).await.is_err() {
+            let is_rung = tokio::select! {
+                rung = tokio::time::timeout_at(until, rung) => rung.is_ok(),
+                () = &mut hurry => false,
+            };
+            if !is_rung {
                 reader.unread.lock().lines.extend_from_slice(NOTHING);
             }
         }

@@ -28,13 +28,19 @@ impl Adapter {
     /// Runs an operation: here as far as it gets, then on the runtime.
     pub(super) fn run(&self, operation: impl Future<Output = ()> + Send + 'static) {
         let runtime = self.fs.runtime();
-        let _entered = runtime.enter();
+        let entered = runtime.enter();
         let mut operation = Box::pin(operation);
         let mut context = Context::from_waker(Waker::noop());
         if operation.as_mut().poll(&mut context).is_pending() {
             // Its wakers are registered anew when it is polled there.
-            runtime.spawn(operation);
+            let running = self.gate.count();
+            runtime.spawn(async move {
+                operation.await;
+                drop(running);
+            });
         }
+        drop(entered);
+        self.gate.pass();
     }
 
     /// Like [`Adapter::answer_in`], for a query that may overtake abandoned requests.
@@ -61,10 +67,16 @@ impl Adapter {
     {
         let (fs, requests) = (self.fs.clone(), self.requests.clone());
         let (op, origin, kind) = (asked.op, asked.origin, scope.kind);
+        // The crashed process may have applied it. A repetition could fail with EEXIST although the
+        // call had succeeded, or take effect twice.
+        let is_in_doubt = origin.is_resent() && scope.mutates();
         let earlier = requests.abandoned.before(&scope, origin.thread);
         self.run(cancel::scope(async move {
             let fs = &fs;
             let mut work = pin!(async {
+                if is_in_doubt {
+                    return Err(Errno::IO);
+                }
                 let _asking = fs.kernel_side().asking(origin.thread, op);
                 let turn = async {
                     fs.kernel_side().admit(origin.thread, op).await;

@@ -34,6 +34,11 @@ pub(super) struct Origin {
 }
 
 impl Origin {
+    /// Whether an earlier process had read the request already (FUSE_UNIQUE_RESEND).
+    pub(super) fn is_resent(self) -> bool {
+        self.id & 1 << 63 != 0
+    }
+
     pub(super) fn of(request: &Request) -> Self {
         Self {
             id: request.request_id().0,

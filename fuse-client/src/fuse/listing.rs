@@ -37,6 +37,7 @@ pub(super) async fn page(
     entries_max: usize,
     plus: bool,
 ) -> FsResult<DirPage> {
+    fs.kernel_side().reopen_dir(handle, ino);
     let parent = match offset {
         0 | 1 => fs.parent_of(ino).await?,
         _ => 0,
@@ -59,9 +60,10 @@ fn dot_attr(ino: u64) -> FileAttr {
 
 /// The answer to readdir.
 pub(super) fn names(mut reply: ReplyDirectory, directory: u64) -> impl Reply<DirPage> {
-    move |_, page| match page {
+    move |fs, page| match page {
         Ok(page) => {
             for (ino, cookie, name) in page.dots(directory) {
+                let ino = fs.coherence().translate(ino);
                 if reply.add(INodeNo(ino), cookie, FileType::Directory, name) {
                     return reply.ok();
                 }
@@ -85,6 +87,7 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
             let coherence = fs.coherence();
             let _gate = coherence.gate();
             for (ino, cookie, name) in page.dots(directory) {
+                let ino = coherence.translate(ino);
                 let (lifetime, attr) = (Duration::ZERO, dot_attr(ino));
                 if reply.add(INodeNo(ino), cookie, name, &lifetime, &attr, GENERATION) {
                     return reply.ok();

@@ -92,8 +92,11 @@ fn with_lifetime(
     name: Option<(u64, &[u8])>,
     answer: impl FnOnce(Lifetimes, &FileAttr),
 ) {
-    let attr = file_attr(&entry.attr);
     let coherence = fs.coherence();
+    let attr = FileAttr {
+        ino: INodeNo(coherence.translate(entry.attr.ino)),
+        ..file_attr(&entry.attr)
+    };
     let _gate = coherence.gate();
     if name.is_some() {
         coherence.kernel_given(entry.attr.ino);
@@ -114,7 +117,7 @@ pub(super) fn entry(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl 
 pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Looked> {
     move |fs, looked| match looked {
         Ok(Looked::Found(found)) => entry(reply, parent, name)(fs, Ok(found)),
-        Ok(Looked::Absent) if parent == INodeNo::ROOT.0 && name == access_log::NAME => {
+        Ok(Looked::Absent) if parent == fs.coherence().root() && name == access_log::NAME => {
             reply.entry(&Duration::ZERO, &access_log::attr(), GENERATION);
         }
         Ok(Looked::Absent) => match fs.kernel_side().missing_lifetime(parent, &name) {

@@ -1,7 +1,7 @@
 //! The connection to the kernel.
 //!
 //! Root mounts by itself: fuser would show the type `fuse`, and `mount`, `df -t` and fstab know volumes by `fuse.heliofs`.
-//! Whoever may not mount goes through fuser and the setuid helper `fusermount3`, or whichever [`super::fusermount`] names.
+//! Whoever may not mount goes through the setuid helper `fusermount3`, or whichever [`super::fusermount`] names.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -10,9 +10,10 @@ use std::path::Path;
 
 use fuser::{Config, MountOption, Session, SessionACL};
 use nix::errno::Errno;
-use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::mount::{MsFlags, mount};
 
-use super::SUBTYPE;
+use super::channel::Channel;
+use super::{SUBTYPE, fusermount};
 use crate::fuse::Adapter;
 
 /// Links are not followed. Source: mount(8), "FILESYSTEM-INDEPENDENT MOUNT OPTIONS".
@@ -23,19 +24,44 @@ pub(super) fn connect(
     adapter: Adapter,
     mount_point: &Path,
     config: &Config,
-) -> io::Result<Session<Adapter>> {
-    match mount_as_root(mount_point, config)? {
-        Some(device) => Session::from_fd(adapter, device, config.acl, config.clone())
-            .inspect_err(|_| clear(mount_point, true)),
-        None => Session::new(adapter, mount_point, config),
-    }
+) -> io::Result<(Channel, Session<Adapter>)> {
+    let device = match mount_directly(mount_point, config)? {
+        Some(device) => device,
+        None => fusermount::mount(mount_point, &helper_options(config))?,
+    };
+    let connected = Channel::new(device).and_then(|mut channel| {
+        let session = channel.session(adapter, config)?;
+        Ok((channel, session))
+    });
+    connected.inspect_err(|_| clear(mount_point, true))
+}
+
+/// The options as the setuid helper takes them. Source: mount.fuse3(8).
+fn helper_options(config: &Config) -> String {
+    let escaped = |text: &str| text.replace('\\', r"\\").replace(',', r"\,");
+    let options = config.mount_options.iter().filter_map(|option| {
+        let flag = match option {
+            MountOption::FSName(name) => return Some(format!("fsname={}", escaped(name))),
+            MountOption::Subtype(name) => return Some(format!("subtype={name}")),
+            MountOption::CUSTOM(name) => name,
+            MountOption::DefaultPermissions => "default_permissions",
+            MountOption::RO => "ro",
+            MountOption::Dev => "dev",
+            MountOption::NoDev => "nodev",
+            MountOption::Suid => "suid",
+            MountOption::NoSuid => "nosuid",
+            MountOption::NoExec => "noexec",
+            MountOption::NoAtime => "noatime",
+            _ => return None,
+        };
+        Some(flag.to_owned())
+    });
+    let others = (config.acl != SessionACL::Owner).then(|| "allow_other".to_owned());
+    options.chain(others).collect::<Vec<_>>().join(",")
 }
 
 /// `None`: not permitted.
-fn mount_as_root(mount_point: &Path, config: &Config) -> io::Result<Option<OwnedFd>> {
-    if !nix::unistd::geteuid().is_root() {
-        return Ok(None);
-    }
+fn mount_directly(mount_point: &Path, config: &Config) -> io::Result<Option<OwnedFd>> {
     let device = OpenOptions::new()
         .read(true)
         .write(true)
@@ -76,7 +102,7 @@ fn mount_as_root(mount_point: &Path, config: &Config) -> io::Result<Option<Owned
         Some(data.as_str()),
     ) {
         Ok(()) => Ok(Some(OwnedFd::from(device))),
-        // Root of a container that may not mount.
+        // Another user, or root of a container that may not mount.
         Err(Errno::EPERM) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -84,7 +110,7 @@ fn mount_as_root(mount_point: &Path, config: &Config) -> io::Result<Option<Owned
 
 /// The connection ended. If it broke, the mount is still there and answers nothing: it is detached.
 pub(super) fn clear(mount_point: &Path, broke: bool) {
-    if broke && let Err(error) = umount2(mount_point, MntFlags::MNT_DETACH) {
+    if broke && let Err(error) = super::unmount(mount_point, true) {
         tracing::warn!(mount_point = %mount_point.display(), %error, "cannot remove the dead mount");
     }
 }

@@ -23,6 +23,8 @@ pub(super) struct Orders {
     pub(super) leave: CancellationToken,
     /// What is not stored by now is given up.
     pub(super) give_up: CancellationToken,
+    /// The last task tells this one: the connection has ended, or is no longer served.
+    unmounted: CancellationToken,
 }
 
 /// The last task of a mount: waits for its end, stores what is left, and ends everything.
@@ -42,6 +44,7 @@ pub(super) async fn finish(
         },
         () = orders.leave.cancelled() => {}
     }
+    orders.unmounted.cancel();
     let files = shutdown.unflushed_count();
     tracing::info!(
         mount_point = %mount_point.display(),
@@ -54,6 +57,12 @@ pub(super) async fn finish(
 }
 
 impl Mounted {
+    /// Waits until it is unmounted. Its data may not be flushed yet.
+    #[doc(hidden)]
+    pub async fn unmounted(&self) {
+        self.orders.unmounted.cancelled().await;
+    }
+
     /// Stores everything that was written before the call, and tries again until `within` is over; the mount goes on. What is not
     /// stored by then. With writeback what is staged counts as stored, unless `in_bucket`.
     pub fn store(&self, within: Duration, in_bucket: bool) -> BoxFuture<'_, Vec<Unstored>> {

@@ -9,6 +9,7 @@
 //! the thread that started it is gone, whatever becomes of the others.
 
 use std::io;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -23,13 +24,16 @@ use super::connection::Connection;
 const DEATH: Signal = Signal::SIGUSR1;
 
 /// The guard's process, as long as the mount needs it.
-pub(super) struct Guard(Child);
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Guard(Child);
 
 impl Guard {
     /// `program` is called with `mount-guard`, the mount point and this process's id, and calls [`stand`]. It hears of the end of
     /// the calling thread, which has to live as long as the mount.
-    pub(super) fn start(program: &Path, mount_point: &Path) -> io::Result<Self> {
+    pub fn start(program: &Path, mount_point: &Path) -> Option<Self> {
         let child = Command::new(program)
+            .arg0("heliofs")
             .arg("mount-guard")
             .arg(mount_point)
             .arg(std::process::id().to_string())
@@ -39,7 +43,10 @@ impl Guard {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        child.map(Self)
+        if let Err(error) = &child {
+            tracing::warn!(%error, "cannot start the mount's guard process: if this process is killed, programs that use the mount may hang until you run `heliofs umount --force`");
+        }
+        child.ok().map(Self)
     }
 }
 

@@ -1,5 +1,6 @@
 //! What the FUSE adapter needs beyond [`Fs`]. It is not a stable API.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -124,7 +125,15 @@ impl KernelSide<'_> {
 
     /// How long the kernel may cache that `name` does not exist, which it is about to be told.
     pub fn missing_lifetime(self, parent: u64, name: &[u8]) -> Duration {
-        self.0.cx.session.load().lend_missing(Ino(parent), name)
+        match self.0.cx.is_uncached.load(Ordering::SeqCst) {
+            true => Duration::ZERO,
+            false => self.0.cx.session.load().lend_missing(Ino(parent), name),
+        }
+    }
+
+    /// Makes sure that `handle` is known, which an earlier process may have given to the kernel.
+    pub fn reopen_dir(self, handle: u64, ino: u64) {
+        self.0.kernel.names.reopen_dir(handle, ino);
     }
 
     /// Records a reply and decides how long the kernel may cache it. Call it under the gate.

@@ -32,13 +32,13 @@ use std::io::ErrorKind;
 use std::num::NonZeroUsize;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use heliofs_proto::ids::Position;
+use heliofs_proto::ids::{Ino, Position};
 use heliofs_proto::planted::Bug;
 use heliofs_proto::v1;
 use lru::LruCache;
@@ -52,6 +52,7 @@ use crate::deferred::ahead::Ahead;
 use crate::dir_handle::DirHandle;
 use crate::inode::{InodeTable, Privileges};
 use crate::invalidation::Device;
+use crate::journal::Journal;
 use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
 use crate::notices::{Notices, Outdated};
@@ -153,6 +154,10 @@ pub struct Coherence {
     gate: RwLock<()>,
     told: Mutex<Told>,
     pub(crate) dentries: Arc<SharedDentries>,
+    /// Only a mount with a keeper has one.
+    pub(crate) journal: OnceLock<Journal>,
+    /// The directory that is mounted, if it is not the volume's root.
+    root: OnceLock<u64>,
     /// False for a file system that is used without a mount.
     has_kernel: AtomicBool,
     /// Inodes of which the kernel may still know a name that another mount has taken away, and since when.
@@ -191,6 +196,8 @@ impl Coherence {
             gate: RwLock::new(()),
             told: Mutex::new(Told::new(Instant::now())),
             dentries: Arc::default(),
+            journal: OnceLock::new(),
+            root: OnceLock::new(),
             has_kernel: AtomicBool::new(false),
             unnamed: Mutex::new(LruCache::new(UNNAMED_MAX)),
             calls: watch::Sender::new(0),
@@ -199,6 +206,33 @@ impl Coherence {
             notified,
             holder_notices: Mutex::new(Some(holder_notices)),
         })
+    }
+
+    pub(crate) fn journal(&self) -> Journal {
+        self.journal.get().cloned().unwrap_or_default()
+    }
+
+    /// Makes a directory the root of the mount. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_root(&self, ino: u64) {
+        self.root.get_or_init(|| ino);
+    }
+
+    /// The directory that is mounted.
+    #[doc(hidden)]
+    pub fn root(&self) -> u64 {
+        self.root.get().copied().unwrap_or(Ino::ROOT.0)
+    }
+
+    /// Translates between the volume's inode numbers and the kernel's, in either direction. The
+    /// kernel knows the root of every mount as inode 1, so the two roots swap their numbers.
+    #[doc(hidden)]
+    pub fn translate(&self, ino: u64) -> u64 {
+        match ino {
+            _ if ino == Ino::ROOT.0 => self.root(),
+            _ if ino == self.root() => Ino::ROOT.0,
+            _ => ino,
+        }
     }
 
     /// Held while an answer is checked and written to the kernel.
@@ -437,7 +471,7 @@ impl Coherence {
     /// it knows the inode.
     fn tell_inode(&self, device: &Device, ino: u64, offset: i64) -> std::io::Result<()> {
         loop {
-            match device.outdate(ino, offset) {
+            match device.outdate(self.translate(ino), offset) {
                 Err(error)
                     if error.kind() == ErrorKind::NotFound
                         && self.told.lock().has(ino, Instant::now()) =>

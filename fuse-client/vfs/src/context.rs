@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub(crate) stop: CancellationToken,
     /// The mount ends while programs use it: they can't change anything any more.
     is_ending: AtomicBool,
+    /// A hand-off is near, so the kernel may not cache names and attributes.
+    pub(crate) is_uncached: AtomicBool,
     /// Lines of the log that wait for a file's path.
     lines: Sender<(u64, paths::Line)>,
 }
@@ -67,6 +69,7 @@ impl Context {
             runtime: runtime.clone(),
             stop: CancellationToken::new(),
             is_ending: AtomicBool::new(false),
+            is_uncached: AtomicBool::new(false),
             lines,
         });
         runtime.spawn(cx.clone().run_lines(written));

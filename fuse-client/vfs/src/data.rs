@@ -53,7 +53,7 @@ pub(crate) struct Data {
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
     /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
-    dropped: Mutex<VecDeque<u64>>,
+    pub(crate) dropped: Mutex<VecDeque<u64>>,
     /// Data of some file was given up: see [`crate::inode::InodeTable::lost`].
     pub(crate) has_lost: AtomicBool,
     losses: Arc<write::loss::Losses>,

@@ -55,6 +55,11 @@ impl Errno {
     /// The mount is being taken down.
     pub const SHUTDOWN: Self = Self(libc::ESHUTDOWN);
 
+    /// The inverse of [`Errno::number`]. 0 is no error.
+    pub(crate) fn from_number(number: i32) -> Option<Self> {
+        (number > 0).then_some(Self(number))
+    }
+
     /// The number, positive.
     pub fn number(self) -> i32 {
         self.0

@@ -28,7 +28,7 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::data::write::whole::Placed;
-use crate::errno::FsResult;
+use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::kernel::Kernel;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
@@ -326,7 +326,11 @@ impl Fs {
 
     /// fsync: once this is `Ok`, everything that was written before is stored and committed, or staged.
     pub async fn sync(&self, file: &FileHandle) -> FsResult<()> {
-        self.kernel.sync(file).await
+        let synced = self.kernel.sync(file).await;
+        match file.is_unsyncable {
+            true => Err(Errno::IO),
+            false => synced,
+        }
     }
 
     /// fallocate.

@@ -33,9 +33,25 @@ impl<T> Handles<T> {
 
     /// A number for `handle`.
     pub fn insert(&self, handle: Arc<T>) -> u64 {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.shard(number).lock().insert(number, handle);
+        let number = self.next_number();
+        self.insert_as(number, handle);
         number
+    }
+
+    pub(crate) fn next_number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds a handle that already has a number.
+    #[doc(hidden)]
+    pub fn insert_as(&self, number: u64, handle: Arc<T>) {
+        self.shard(number).lock().insert(number, handle);
+    }
+
+    /// Gives out numbers from `first` on, because earlier processes have used the others.
+    #[doc(hidden)]
+    pub fn start_at(&self, first: u64) {
+        self.next.store(first, Ordering::Relaxed);
     }
 
     /// The handle of a number. `BADF` if there is none.

@@ -17,6 +17,7 @@ use crate::buffer::budget::{Budget, Share};
 use crate::buffer::extents::ExtentMap;
 use crate::buffer::pieces::Pieces;
 use crate::errno::Errno;
+use crate::journal::{Journal, Kind, Mark};
 use crate::staging::StagedRecord;
 
 pub use crate::buffer::stored::Uploaded;
@@ -39,6 +40,8 @@ pub struct Inode {
     pub(crate) was_synced: AtomicBool,
     /// Locked after `state`, never before.
     pub(crate) promise: Mutex<Promise>,
+    /// It is set while a crash would lose data, and changes only under the lock of `state`.
+    unsynced: Mutex<Option<Mark>>,
     budget: Arc<Budget>,
 }
 
@@ -179,7 +182,22 @@ impl Inode {
             is_linked: AtomicBool::default(),
             was_synced: AtomicBool::default(),
             promise: Mutex::default(),
+            unsynced: Mutex::default(),
             budget,
+        }
+    }
+
+    /// Records in the journal that a crash would lose data. The caller has locked the state.
+    pub(crate) fn mark_unsynced(&self, journal: &Journal) {
+        let mut unsynced = self.unsynced.lock();
+        unsynced.get_or_insert_with(|| journal.mark(Kind::Data, self.ino, 0));
+    }
+
+    /// Erases that record, because everything that is left is committed or staged. It stays for
+    /// data that was lost, so that `fsync` does not start to succeed after a crash.
+    pub(crate) fn mark_synced(&self, state: &InodeState) {
+        if state.lost().is_none() {
+            *self.unsynced.lock() = None;
         }
     }
 
@@ -490,6 +508,19 @@ impl InodeTable {
         match self.shard(ino).lock().get(&ino) {
             Some(inode) => inode.lock().lost(),
             None => self.lost.lock().peek(&ino)?.lost(),
+        }
+    }
+
+    /// The losses of inodes that have left the table.
+    pub(crate) fn closed_losses(&self) -> Vec<(u64, Trouble)> {
+        let lost = self.lost.lock();
+        lost.iter().map(|(ino, trouble)| (*ino, *trouble)).collect()
+    }
+
+    pub(crate) fn restore_closed_losses(&self, losses: HashMap<u64, Trouble>) {
+        let mut lost = self.lost.lock();
+        for (ino, trouble) in losses {
+            lost.put(ino, trouble);
         }
     }
 

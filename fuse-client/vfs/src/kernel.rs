@@ -9,6 +9,7 @@ mod close;
 pub mod content;
 pub mod file;
 pub mod lock;
+mod lock_waits;
 mod moves;
 mod reopen;
 mod tmpfile;
@@ -16,6 +17,7 @@ mod vanished;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use heliofs_proto::ids::Position;
@@ -28,6 +30,7 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::handles::Handles;
+use crate::journal::{Journal, Marks};
 use crate::names::Names;
 use crate::outbox::Outbox;
 use crate::types::{Entry, KERNEL_LIFETIME_MAX};
@@ -66,10 +69,15 @@ pub(crate) struct Kernel {
     sent_back: SentBack,
     looking_again: LookingAgain,
     locks: lock::FileLocks,
+    pub(crate) lock_waits: lock_waits::LockWaits,
+    journal: Journal,
+    /// The inodes that the journal lists as locked.
+    locked: Mutex<Marks>,
 }
 
 impl Kernel {
     pub(crate) fn new(names: &Arc<Names>) -> Arc<Self> {
+        let journal = names.cx.coherence.journal();
         Arc::new(Self {
             cx: names.cx.clone(),
             outbox: names.outbox.clone(),
@@ -81,6 +89,9 @@ impl Kernel {
             sent_back: SentBack::default(),
             looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
+            lock_waits: lock_waits::LockWaits::default(),
+            locked: Mutex::new(Marks::of(&journal)),
+            journal,
         })
     }
 
@@ -90,7 +101,10 @@ impl Kernel {
 
     /// Records a reply and decides how long the kernel may cache it. Call it under the gate.
     pub(crate) fn lifetimes(&self, entry: &Entry, name: Option<(u64, &[u8])>) -> Lifetimes {
-        let lease = self.cx.session.load().lease_left().min(KERNEL_LIFETIME_MAX);
+        let lease = match self.cx.is_uncached.load(Ordering::SeqCst) {
+            true => Duration::ZERO,
+            false => self.cx.session.load().lease_left().min(KERNEL_LIFETIME_MAX),
+        };
         // First, so that whoever ends the lease or corrects the cache after the check sees it.
         let granted = self.cx.coherence.grant(&entry.attr, name, lease);
         let attr = self.fresh_for(entry, name).min(lease);

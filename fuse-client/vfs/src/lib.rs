@@ -28,8 +28,11 @@ pub mod errno;
 mod fixtures;
 pub mod fs;
 pub mod handles;
+#[doc(hidden)]
+pub mod handoff;
 pub mod inode;
 mod invalidation;
+mod journal;
 mod kernel;
 pub mod meta_cache;
 pub mod metrics;

@@ -56,6 +56,19 @@ impl Nameless {
         self.changed.lock().remove(&ino);
     }
 
+    /// The last attributes of all of them, for a successor.
+    pub(crate) fn all(&self) -> Vec<v1::Attr> {
+        let mut all: Vec<_> = self
+            .last
+            .lock()
+            .iter()
+            .rev()
+            .map(|(_, attr)| *attr)
+            .collect();
+        all.extend(self.changed.lock().values().map(|removed| removed.attr));
+        all
+    }
+
     /// Changes a removed inode whose last attributes in the cluster were `attr`.
     pub(crate) fn change<T>(&self, attr: v1::Attr, change: impl FnOnce(&mut Removed) -> T) -> T {
         let xattrs = BTreeMap::new();

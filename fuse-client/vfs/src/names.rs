@@ -28,7 +28,7 @@ pub(crate) struct Names {
     pub(crate) cx: Arc<Context>,
     pub(crate) outbox: Arc<Outbox>,
     pub(crate) data: Arc<Data>,
-    dirs: Handles<DirHandle>,
+    pub(crate) dirs: Handles<DirHandle>,
     walk: Mutex<walk::Walk>,
 }
 

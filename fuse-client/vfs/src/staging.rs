@@ -23,7 +23,7 @@ pub mod record;
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -100,7 +100,7 @@ pub struct Staging {
     options: StagingOptions,
     disk: Disk,
     /// Held as long as the folder is in use.
-    _lock: File,
+    pub(crate) lock: File,
     next: AtomicU64,
     records: Mutex<BTreeMap<u64, Listed>>,
     /// What they take.
@@ -115,6 +115,8 @@ pub struct Staging {
 
 /// Runs work that blocks on a staging folder, without waiting for it.
 pub type Disk = fn(Box<dyn FnOnce() + Send>);
+
+const BLOCKING_THREADS: Disk = |work| drop(tokio::task::spawn_blocking(work));
 
 /// A folder that was taken, and the records that were in it.
 pub type Opened = (Arc<Staging>, Vec<PathBuf>);
@@ -151,7 +153,20 @@ impl Staging {
     /// Takes the folder, and lists the records that are in it, in the order in which they were staged. `None` when it is not to
     /// be used actively and is missing, empty or in use.
     pub fn open(options: StagingOptions) -> Result<Option<Opened>, StagingError> {
-        Self::open_on(options, |work| drop(tokio::task::spawn_blocking(work)))
+        Self::open_on(options, BLOCKING_THREADS)
+    }
+
+    /// Like [`Staging::open`], with the `lock` that the mount's previous process had. The folder is
+    /// then never free in between. The lock of another folder is ignored.
+    #[doc(hidden)]
+    pub fn inherit(options: StagingOptions, lock: File) -> Result<Option<Opened>, StagingError> {
+        let directory = options.directory.clone();
+        let id = |found: io::Result<fs::Metadata>| found.ok().map(|it| (it.dev(), it.ino()));
+        if id(lock.metadata()) != id(fs::metadata(directory.join("lock"))) {
+            return Self::open(options);
+        }
+        let opened = Self::take_over(options, BLOCKING_THREADS, lock, true);
+        opened.map_err(|error| StagingError::Io { directory, error })
     }
 
     /// As [`Staging::open`], where work does not get threads of its own: in a simulation.
@@ -161,7 +176,7 @@ impl Staging {
             return Ok(None);
         }
         let opened = match locked(&directory) {
-            Ok(Some(lock)) => Self::take_over(options, disk, lock),
+            Ok(Some(lock)) => Self::take_over(options, disk, lock, false),
             Ok(None) if options.active => return Err(StagingError::Taken(directory)),
             Ok(None) => Ok(None),
             Err(error) => Err(error),
@@ -169,7 +184,13 @@ impl Staging {
         opened.map_err(|error| StagingError::Io { directory, error })
     }
 
-    fn take_over(options: StagingOptions, disk: Disk, lock: File) -> io::Result<Option<Opened>> {
+    /// An inherited folder keeps its mount id, because the previous process may yet carry on.
+    fn take_over(
+        options: StagingOptions,
+        disk: Disk,
+        lock: File,
+        is_inherited: bool,
+    ) -> io::Result<Option<Opened>> {
         let directory = &options.directory;
         let mut found = BTreeMap::new();
         // Numbers of records that were put aside aren't given again either.
@@ -198,7 +219,7 @@ impl Staging {
             };
             records.insert(*number, listed);
         }
-        let left = |name| left(&directory.join(name), !found.is_empty());
+        let left = |name| left(&directory.join(name), is_inherited || !found.is_empty());
         let notes = notes::read(&left("notes")?);
         let mount = match left("mount")?.try_into() {
             Ok(id) => MountId(u64::from_le_bytes(id)),
@@ -207,7 +228,7 @@ impl Staging {
         let staging = Self {
             options,
             disk,
-            _lock: lock,
+            lock,
             next: AtomicU64::new(last + 1),
             bytes: AtomicU64::new(records.values().map(|listed| listed.bytes).sum()),
             records: Mutex::new(records),

@@ -15,7 +15,9 @@ pub mod units;
 pub mod whole_file;
 
 pub use self::buckets::{BucketAccess, credential_pair};
-pub use self::client::{Attached, Client, Deferral, Role, Setup, attach, encode_metrics};
+pub use self::client::{
+    Attached, Client, Deferral, Role, Setup, UnlockedKey, Worker, attach, attach_as, encode_metrics,
+};
 pub use self::key::KeySource;
 pub use self::target::{
     BUILD, Connected, Target, cluster_options, host_name, locate, meta_store_at, token_for_each,

@@ -1,6 +1,7 @@
 //! `heliofs mount`: serves a volume at a directory until it is unmounted.
 
 mod past;
+pub(crate) mod worker;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -9,13 +10,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures::future::join_all;
 use meta_client::url::show_list;
-use meta_client::{ClusterError, MetaUrl};
+use meta_client::{ClusterError, MetaUrl, Region};
 use serde_json::json;
 
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
-use crate::service::mount::finish;
 use crate::service::mount::options::{self, Serving, check_mount_point};
+use crate::service::mount::{finish, keeper, program, subdir};
 use crate::service::signals::Stop;
 use crate::service::{background, service_manager};
 use crate::show::failure::{Failure, Outcome, While};
@@ -50,18 +51,118 @@ pub(crate) struct Options {
     at: Option<String>,
     #[command(flatten)]
     serving: Serving,
+    #[command(flatten)]
+    own: Own,
     /// Log to this file [default with -d: /var/log/heliofs.log, or ~/.local/state/heliofs/mount.log
     /// for other users than root].
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
 }
 
+/// The options that `up` and `gateway` do not share.
+#[derive(Args, Clone, Debug)]
+struct Own {
+    /// Mount only this directory of the volume. It must exist. This limits what the mount shows,
+    /// but not what its access token can reach.
+    #[arg(long, value_name = "PATH", value_parser = subdir::parse)]
+    subdir: Option<PathBuf>,
+    /// Upgrade the mount, as `heliofs upgrade` does, whenever its program file is replaced.
+    #[arg(long)]
+    auto_upgrade: bool,
+    /// Serve the mount in a single process. It can then neither be upgraded nor recover from a crash.
+    #[arg(long)]
+    no_keeper: bool,
+    /// The path by which the parent of a background mount was started.
+    #[arg(long, hide = true)]
+    installed_as: Option<PathBuf>,
+}
+
+impl Own {
+    fn take(&mut self, name: &str, value: Option<&str>) -> Option<Result<(), String>> {
+        match name {
+            "subdir" => {
+                return Some(
+                    subdir::parse(value.unwrap_or_default()).map(|it| self.subdir = Some(it)),
+                );
+            }
+            "auto-upgrade" | "no-auto-upgrade" => self.auto_upgrade = name == "auto-upgrade",
+            "no-keeper" => self.no_keeper = true,
+            _ => return None,
+        }
+        Some(Ok(()))
+    }
+}
+
 impl Options {
+    /// Why the mount runs without a keeper, which is also why it cannot be upgraded.
+    fn without_keeper(&self) -> Option<&'static str> {
+        if self.at.is_some() {
+            return Some("it shows a backup, which is served from inside its process");
+        }
+        self.own
+            .no_keeper
+            .then_some("it was mounted with --no-keeper")
+    }
+
     /// Takes what `-o` says.
     ///
-    /// Errors: an option that no mount has.
+    /// Errors: an option that no mount has, or options that contradict each other.
     pub(crate) fn take_options(&mut self) -> Outcome {
-        self.serving.take_options(&mut self.access)
+        let own = &mut |name: &str, value: Option<&str>| self.own.take(name, value);
+        self.serving.take_options_with(&mut self.access, own)?;
+        match self.without_keeper() {
+            Some(why) if self.own.auto_upgrade => Err(Failure::usage(format!(
+                "--auto-upgrade does not work for this mount: {why}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies the `-o` list of an upgrade.
+    fn change(&mut self, list: &str) -> Outcome {
+        self.serving.change(list, &mut self.access);
+        self.take_options()
+    }
+
+    fn mount_point(&self) -> &str {
+        self.third.as_ref().unwrap_or(&self.second)
+    }
+
+    /// Adds what `heliofs auth` has saved, if the volume is named by a saved name. Returns whether
+    /// the token comes from there.
+    fn use_saved(&mut self) -> Outcome<bool> {
+        let Some(saved) = saved::find(&self.first)?.filter(|_| self.third.is_none()) else {
+            return Ok(false);
+        };
+        self.serving.buckets = self.serving.buckets.clone().or_saved(&self.first)?;
+        self.access = self
+            .access
+            .or_file(Some(saved.token_file))
+            .or_ca(saved.tls_ca);
+        Ok(self.access.token.is_none())
+    }
+
+    fn targets(&self) -> Outcome<Vec<Target>> {
+        let name = self.third.as_ref().map(|_| self.second.as_str());
+        self.access.targets(&self.first, name)
+    }
+
+    fn log_file(&self) -> Option<PathBuf> {
+        let default = || background::is_child().then(options::default_log_file);
+        self.log_file.clone().or_else(default)
+    }
+
+    /// The mount's note, without what is only known once it is mounted.
+    fn note(&self, mount_point: PathBuf) -> Outcome<MountNote> {
+        Ok(MountNote {
+            mount_point,
+            pid: std::process::id(),
+            token_file: self.access.token_file.clone().map(absolute).transpose()?,
+            tls_ca: self.access.tls_ca.clone().map(absolute).transpose()?,
+            log_file: self.log_file(),
+            subdir: self.own.subdir.clone().filter(|it| it.parent().is_some()),
+            ..MountNote::default()
+        })
     }
 }
 
@@ -72,35 +173,40 @@ pub(crate) fn run(
     verbose: u8,
 ) -> Outcome {
     options.take_options()?;
-    let (url, second) = (options.first.clone(), options.second.clone());
-    let (name, mount_point) = match options.third.clone() {
-        Some(third) => (Some(second), third),
-        None => (None, second),
-    };
+    let child = background::is_child();
+    if child {
+        background::leave_directory()?;
+    }
+    if options.without_keeper().is_none() && (child || !options.background) {
+        // The worker reads the secrets, which may come from a pipe, and reports what is wrong.
+        log::start(Role::Service, verbose, options.log_file().as_deref())?;
+        let program = options
+            .own
+            .installed_as
+            .clone()
+            .map_or_else(program::installed, Ok)?;
+        return keeper::run(
+            program,
+            absolute(options.mount_point().into())
+                .unwrap_or_default()
+                .into(),
+        );
+    }
     // The background process finds it for itself, so that no secret is in its arguments.
-    let typed = match saved::find(&url)? {
-        Some(saved) if name.is_none() => {
-            options.serving.buckets = options.serving.buckets.or_saved(&url)?;
-            let given = options.access.token.is_some();
-            let access = options.access.or_file(Some(saved.token_file));
-            options.access = access.or_ca(saved.tls_ca);
-            (!given).then(|| url.clone())
-        }
-        _ => None,
-    };
+    let typed = options.use_saved()?.then(|| options.first.clone());
     // What is wrong here is said before anything runs.
     let targets = match options.at {
         Some(_) => Vec::new(),
-        None => options.access.targets(&url, name.as_deref())?,
+        None => options.targets()?,
     };
-    let url = show_urls(&targets);
-    let mount_point = check_mount_point(&mount_point)?;
-    if options.background && !background::is_child() {
+    let mount_point = check_mount_point(options.mount_point())?;
+    if options.background && !child {
         let place = match &options.at {
             Some(at) => past::child_arguments(&options, at)?,
-            None => vec![typed.unwrap_or(url).into()],
+            None => vec![typed.unwrap_or_else(|| show_urls(&targets)).into()],
         };
-        let arguments = child_arguments(&options, place, &mount_point, verbose);
+        let mut arguments = child_arguments(&options, place, &mount_point, verbose);
+        arguments.extend(["--installed-as".into(), program::installed()?.into()]);
         let mut environment = options.serving.buckets.to_environment();
         environment.extend(absolute_cloud_files()?);
         if let Some(file) = bucket_ca {
@@ -114,36 +220,14 @@ pub(crate) fn run(
         }
         return output::line(format_args!("{} (process {pid})", show_ready(&ready)));
     }
-    let child = background::is_child();
-    let log_file = options
-        .log_file
-        .clone()
-        .or_else(|| child.then(options::default_log_file));
-    if child {
-        background::leave_directory()?;
-    }
-    log::start(Role::Service, verbose, log_file.as_deref())?;
-    let note = MountNote {
-        mount_point,
-        url,
-        pid: std::process::id(),
-        token_file: options
-            .access
-            .token_file
-            .clone()
-            .map(absolute)
-            .transpose()?,
-        tls_ca: options.access.tls_ca.clone().map(absolute).transpose()?,
-        log_file,
-        device: None,
-        at: None,
-    };
+    log::start(Role::Service, verbose, options.log_file().as_deref())?;
+    let note = options.note(mount_point)?;
     let runtime = runtime(service_threads())?;
     if let Some(at) = &options.at {
         return runtime.block_on(past::mount(&options, at, note, json));
     }
     log::name_volume(&targets[0].volume);
-    runtime.block_on(serve(&options, targets, note, json))
+    runtime.block_on(serve_alone(&options, targets, note, json))
 }
 
 fn show_ready(ready: &serde_json::Value) -> String {
@@ -204,21 +288,47 @@ fn child_arguments(
     if let Some(file) = &options.log_file {
         arguments.extend(["--log-file".into(), path(file).into()]);
     }
+    if let Some(path) = &options.own.subdir {
+        arguments.extend(["--subdir".into(), path.into()]);
+    }
+    arguments.extend(options.own.auto_upgrade.then(|| "--auto-upgrade".into()));
+    arguments.extend(options.own.no_keeper.then(|| "--no-keeper".into()));
     arguments.extend(options.serving.to_arguments());
     arguments.extend(place);
     arguments.push(mount_point.into());
     arguments
 }
 
-async fn serve(
+/// Serves a mount that has no keeper.
+async fn serve_alone(
     options: &Options,
     targets: Vec<Target>,
     mut note: MountNote,
     json: bool,
 ) -> Outcome {
-    let child = background::is_child();
     let mut stop = Stop::catch()?;
     let volume = targets[0].volume.clone();
+    let regions = locate(options, targets, &mut note, &mut stop).await?;
+    let (mounted, counts) = options.serving.mount(regions, &note).await?;
+    note.device = mounted.device().map(str::to_owned);
+    let _noted = note.leave()?;
+    let mut control = Control::listen(&note, counts);
+    control.reject_upgrades(options.without_keeper().unwrap_or_default());
+    announce(&volume, &note, json)?;
+    if !background::is_child() {
+        service_manager::tell(service_manager::READY);
+    }
+    let ended = finish(&mounted, &control, &mut stop).await;
+    ended.inspect_err(|failure| note.leave_end(failure))
+}
+
+/// Finds the meta stores that keep the volume, and puts them into the note.
+async fn locate(
+    options: &Options,
+    targets: Vec<Target>,
+    note: &mut MountNote,
+    stop: &mut Stop,
+) -> Outcome<Vec<Region>> {
     let located = async {
         let (within, begun) = (options.serving.wait_for_cluster, Instant::now());
         wait_for_leaders(&targets, within).await;
@@ -231,11 +341,11 @@ async fn serve(
         signal = stop.wait() => return Err(Failure::new(format!("interrupted by {signal} before the volume was mounted"))),
     };
     note.url = show_urls(&targets);
-    let regions = targets.iter().map(Target::region).collect();
-    let (mounted, counts) = options.serving.mount(regions, &note).await?;
-    note.device = mounted.device().map(str::to_owned);
-    let _noted = note.leave()?;
-    let control = Control::listen(&note, counts);
+    Ok(targets.iter().map(Target::region).collect())
+}
+
+/// Tells whoever has started the mount that it is ready.
+fn announce(volume: &str, note: &MountNote, json: bool) -> Outcome {
     let mut ready = json!({
         "volume": volume,
         "mount_point": note.mount_point,
@@ -246,16 +356,11 @@ async fn serve(
         ready["at"] = json!(at);
     }
     tracing::info!(mount_point = %note.mount_point.display(), "mounted");
-    match (child, json) {
-        (true, _) => background::ready(&ready)?,
-        (false, true) => output::line(&ready)?,
-        (false, false) => output::line(show_ready(&ready))?,
+    match (background::is_child(), json) {
+        (true, _) => background::ready(&ready),
+        (false, true) => output::line(&ready),
+        (false, false) => output::line(show_ready(&ready)),
     }
-    if !child {
-        service_manager::tell(service_manager::READY);
-    }
-    let ended = finish(&mounted, &control, &mut stop).await;
-    ended.inspect_err(|failure| note.leave_end(failure))
 }
 
 /// Waits until all of the clusters have leaders, for so long at most: after a power cut the first that answers may be one that another

@@ -72,6 +72,16 @@ pub(crate) fn leave_directory() -> Outcome {
 pub(crate) fn ready(value: &Value) -> Outcome {
     nix::unistd::setsid().while_("start a new session")?;
     say(&json!({ "ready": value }))?;
+    close_output()
+}
+
+/// Like [`ready`], for a keeper. Its worker tells the parent.
+pub(crate) fn detach() -> Outcome {
+    nix::unistd::setsid().while_("start a new session")?;
+    close_output()
+}
+
+fn close_output() -> Outcome {
     let null = File::options()
         .read(true)
         .write(true)

@@ -1,7 +1,7 @@
 //! `mount.heliofs SPEC DIR [-sfnv] [-o OPTIONS]`, as mount(8) calls it for a line of fstab such as
 //! `helio://a,b,c/photos /photos heliofs token-file=/etc/heliofs/token,_netdev 0 0`, and `mount.fuse.heliofs`, as it calls it for
 //! `mount -o remount,ro /photos`. `umount.fuse.heliofs DIR [-flnrv]`, as umount(8) calls it: the kernel alone would let go before
-//! everything is stored.
+//! everything is stored. The remount of `systemctl reload` is also an upgrade.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -11,7 +11,8 @@ use std::process::Command;
 
 use meta_client::url;
 
-use crate::show::failure::{Failure, Outcome};
+use crate::service::mount::options::is_fixed;
+use crate::show::failure::{Failure, Outcome, While};
 use crate::target::{mounts, saved};
 
 /// The names by which mount(8) finds the helper: by the type in fstab, and by that of a mounted volume.
@@ -133,11 +134,17 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
     match (places.as_slice(), remount) {
         ([_, directory], Some(options)) => {
             // Once more, without a helper, and without what fstab and the mount table add: FUSE refuses options of its own then.
-            let error = Command::new("mount")
+            let mut mount = Command::new("mount");
+            mount
                 .args(["-i", "--options-mode", "ignore", "-o", &options])
-                .arg(directory)
-                .exec();
-            Err(Failure::new(format!("cannot run mount: {error}")))
+                .arg(directory);
+            if !is_reload() {
+                return Err(Failure::new(format!("cannot run mount: {}", mount.exec())));
+            }
+            match mount.status().while_("run mount")? {
+                status if status.success() => Ok(Some(upgrade_arguments(directory, &translated))),
+                status => Err(Failure::new(format!("the remount has failed ({status})"))),
+            }
         }
         // `mount -a` can't tell: the kernel knows the volume by another name than fstab.
         ([volume, directory], None) if is_mounted(volume, directory)? => Ok(None),
@@ -154,6 +161,34 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
             "usage: mount.heliofs helio://HOST[,HOST…]/VOLUME DIRECTORY [-o OPTIONS]",
         )),
     }
+}
+
+/// Whether systemd itself has started the mount(8) that calls this helper. It remounts only to
+/// reload a mount unit. Source: systemd.exec(5), "$SYSTEMD_EXEC_PID".
+fn is_reload() -> bool {
+    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == nix::unistd::getppid().to_string())
+}
+
+/// Upgrades the mount, with those `-o` options among `arguments` that an upgrade can change.
+fn upgrade_arguments(directory: &OsStr, arguments: &[OsString]) -> Vec<OsString> {
+    let lists = arguments.windows(2).filter(|pair| pair[0] == "-o");
+    let lists = lists.filter_map(|pair| pair[1].to_str());
+    let options = lists.flat_map(|list| list.trim_end_matches('\r').split(','));
+    // mount(8) adds the kernel's own options from the mount table.
+    let is_of_fuse = |option: &str| {
+        ["remount", "default_permissions", "user_id", "group_id"]
+            .contains(&option.split('=').next().unwrap_or_default())
+    };
+    let options: Vec<&str> = options
+        .filter(|it| !is_fixed(it) && !is_of_fuse(it))
+        .collect();
+    vec![
+        "heliofs".into(),
+        "upgrade".into(),
+        directory.into(),
+        "-o".into(),
+        options.join(",").into(),
+    ]
 }
 
 fn is_mounted(volume: &OsStr, directory: &OsStr) -> Outcome<bool> {

@@ -1,7 +1,14 @@
 //! Serves a volume, for `mount`, `up` and `gateway`, from its settings to its end.
 
 mod begin;
+pub(crate) mod identity;
+pub(crate) mod keeper;
+pub(crate) mod link;
+pub(crate) mod messages;
 pub(crate) mod options;
+pub(crate) mod program;
+pub(crate) mod subdir;
+pub(crate) mod upgrade;
 
 use std::time::Duration;
 

@@ -34,6 +34,14 @@ impl Stop {
         })
     }
 
+    /// For a mount's worker, whose keeper decides what SIGHUP means.
+    pub(crate) fn catch_without_hangup() -> Outcome<Self> {
+        Ok(Self {
+            hangup: None,
+            ..Self::catch()?
+        })
+    }
+
     /// Waits for one of them; its name.
     pub(crate) async fn wait(&mut self) -> &'static str {
         let hangup = async {

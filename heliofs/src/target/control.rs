@@ -12,10 +12,13 @@ use std::time::Duration;
 
 use fuse_client::Mounted;
 use futures::StreamExt;
+use heliofs_proto::ids::Ino;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
+use tokio::sync::mpsc;
 
+use crate::show::failure::{Failure, Outcome};
 use crate::target::mounts::MountNote;
 
 /// Longest question.
@@ -27,8 +30,14 @@ const NAMED_WITHIN: Duration = Duration::from_secs(15);
 /// How long an answer may take that needs nothing but the process.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
+/// How much longer than its time an upgrade may take: the last attempt to pause, and the takeover.
+const UPGRADED_WITHIN: Duration = Duration::from_secs(60);
+
+/// The time of an upgrade is cut to this, so that it can be added to a clock.
+const UPGRADE_MS_MAX: u64 = 7 * 24 * 3_600_000;
+
 /// What is asked.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Question {
     /// Store everything that was written so far, and try for so long. `in_bucket`: what is staged on disk does not count.
@@ -37,6 +46,47 @@ pub(crate) enum Question {
     GiveUp { within_ms: u64 },
     /// What has the mount counted?
     Counts,
+    /// Where in the volume is the mounted directory now?
+    Root,
+    /// Hand the mount to a new worker.
+    Upgrade(UpgradeRequest),
+}
+
+/// The arguments of `heliofs upgrade`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UpgradeRequest {
+    /// `None` is the installed program.
+    pub(crate) program: Option<PathBuf>,
+    pub(crate) options: Vec<String>,
+    pub(crate) within_ms: u64,
+}
+
+/// The outcome of an upgrade.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Upgraded {
+    pub(crate) worker_pid: u32,
+    pub(crate) version: String,
+    /// From the start of the last pause until the new worker ran.
+    pub(crate) pause_ms: u64,
+}
+
+/// An upgrade that a command waits for.
+pub(crate) struct PendingUpgrade {
+    pub(crate) request: UpgradeRequest,
+    stream: tokio::net::UnixStream,
+}
+
+impl PendingUpgrade {
+    pub(crate) async fn respond(mut self, outcome: Outcome<Upgraded>) {
+        let answer = Answer {
+            failure: outcome.as_ref().err().map(Failure::to_json),
+            upgraded: outcome.ok(),
+            ..Answer::default()
+        };
+        if let Err(error) = answer.write(&mut self.stream).await {
+            tracing::debug!(%error, "cannot report the outcome of an upgrade");
+        }
+    }
 }
 
 impl Question {
@@ -54,6 +104,28 @@ pub(crate) struct Answer {
     /// To [`Question::Counts`]: all metrics, in Prometheus' text format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) counts: Option<String>,
+    /// To [`Question::Root`], unless the directory has been removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root: Option<String>,
+    /// To [`Question::Upgrade`]: one of these two.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    upgraded: Option<Upgraded>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    failure: Option<serde_json::Value>,
+}
+
+impl Answer {
+    pub(crate) fn into_upgraded(self) -> Outcome<Upgraded> {
+        let failure = self.failure.as_ref().and_then(Failure::from_json);
+        self.upgraded
+            .ok_or_else(|| failure.unwrap_or_else(|| Failure::new("the mount gave no reason")))
+    }
+
+    async fn write(&self, stream: &mut tokio::net::UnixStream) -> io::Result<()> {
+        let mut line = serde_json::to_vec(self)?;
+        line.push(b'\n');
+        stream.write_all(&line).await
+    }
 }
 
 /// Says what a mount has counted, in Prometheus' text format.
@@ -81,14 +153,20 @@ pub(crate) struct Control {
     listener: Option<UnixListener>,
     path: PathBuf,
     counts: Counts,
+    /// Who performs upgrades, or why nobody does.
+    upgrades: Result<mpsc::Sender<PendingUpgrade>, &'static str>,
 }
 
 impl Control {
     /// Only the user who mounted may ask.
     pub(crate) fn listen(note: &MountNote, counts: Counts) -> Self {
         let path = note.socket();
-        let listener = UnixListener::bind(&path).and_then(|listener| {
-            std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        // A rename replaces the socket of the previous worker without a gap.
+        let part = path.with_extension("new");
+        std::fs::remove_file(&part).ok();
+        let listener = UnixListener::bind(&part).and_then(|listener| {
+            std::fs::set_permissions(&part, Permissions::from_mode(0o600))?;
+            std::fs::rename(&part, &path)?;
             Ok(listener)
         });
         if let Err(error) = &listener {
@@ -98,7 +176,39 @@ impl Control {
             listener: listener.ok(),
             path,
             counts,
+            upgrades: Err("it runs in one process with its metadata node, which would stop too"),
         }
+    }
+
+    /// Rejects upgrades with this reason.
+    pub(crate) fn reject_upgrades(&mut self, why: &'static str) {
+        self.upgrades = Err(why);
+    }
+
+    /// Passes upgrades on to the caller.
+    pub(crate) fn take_upgrades(&mut self) -> mpsc::Receiver<PendingUpgrade> {
+        let (sender, receiver) = mpsc::channel(1);
+        self.upgrades = Ok(sender);
+        receiver
+    }
+
+    /// An upgrade runs a program as the mount's user, so the socket's mode is not relied on alone.
+    async fn upgrade(&self, pending: PendingUpgrade) -> io::Result<()> {
+        let asker = pending.stream.peer_cred()?.uid();
+        let why = match &self.upgrades {
+            _ if asker != 0 && asker != nix::unistd::geteuid().as_raw() => {
+                "only root and the user who mounted it may do that"
+            }
+            Ok(upgrades) => {
+                return upgrades
+                    .send(pending)
+                    .await
+                    .map_err(|_| io::ErrorKind::BrokenPipe.into());
+            }
+            Err(why) => why,
+        };
+        pending.respond(Err(Failure::new(why))).await;
+        Ok(())
     }
 
     /// Answers for ever.
@@ -107,7 +217,7 @@ impl Control {
             let questions = futures::stream::repeat(()).then(|()| listener.accept());
             let answered = questions.for_each_concurrent(None, async |accepted| {
                 let answered = match accepted {
-                    Ok((stream, _)) => answer(stream, mounted, &self.counts).await,
+                    Ok((stream, _)) => answer(stream, mounted, self).await,
                     Err(error) => Err(error),
                 };
                 if let Err(error) = answered {
@@ -131,13 +241,12 @@ impl Drop for Control {
 async fn answer(
     mut stream: tokio::net::UnixStream,
     mounted: &Mounted,
-    counts: &Counts,
+    control: &Control,
 ) -> io::Result<()> {
-    let (reader, mut writer) = stream.split();
     let mut line = String::new();
-    let mut reader = tokio::io::BufReader::new(reader.take(QUESTION_BYTES_MAX));
+    let mut reader = tokio::io::BufReader::new((&mut stream).take(QUESTION_BYTES_MAX));
     reader.read_line(&mut line).await?;
-    let mut counted = None;
+    let (mut counted, mut root) = (None, None);
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -151,8 +260,17 @@ async fn answer(
             Vec::new()
         }
         Question::Counts => {
-            counted = Some(counts());
+            counted = Some((control.counts)());
             Vec::new()
+        }
+        Question::Root => {
+            let (session, ino) = (mounted.fs().session(), mounted.fs().coherence().root());
+            root = session.path_of(Ino(ino)).await.map_err(io::Error::other)?;
+            Vec::new()
+        }
+        Question::Upgrade(mut request) => {
+            request.within_ms = request.within_ms.min(UPGRADE_MS_MAX);
+            return control.upgrade(PendingUpgrade { request, stream }).await;
         }
     };
     let missing = missing.into_iter().map(|file| Missing {
@@ -163,18 +281,20 @@ async fn answer(
     let answer = Answer {
         missing: missing.collect(),
         counts: counted,
+        root,
+        ..Answer::default()
     };
-    let mut line = serde_json::to_vec(&answer)?;
-    line.push(b'\n');
-    writer.write_all(&line).await
+    answer.write(&mut stream).await
 }
 
 /// Asks the mount, and waits for its answer for as long as the question lets it take.
 ///
 /// Errors: see [`takes_none`]; `WouldBlock` when it does not answer; any other.
 pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
-    let within = match question {
-        Question::Store { within_ms, .. } => Duration::from_millis(within_ms) + NAMED_WITHIN,
+    let within = match &question {
+        Question::Store { within_ms, .. } => Duration::from_millis(*within_ms) + NAMED_WITHIN,
+        Question::Root => NAMED_WITHIN,
+        Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
         Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;

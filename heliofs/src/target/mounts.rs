@@ -9,15 +9,16 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::show::failure::{Failure, Outcome, While};
+use crate::target::control::{self, Question};
 
 /// What a mount says about itself. No secrets.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct MountNote {
     /// Absolute, without links.
     pub(crate) mount_point: PathBuf,
     /// With the volume's name.
     pub(crate) url: String,
-    /// The process that serves it.
+    /// The process that was started. It lives as long as the mount.
     pub(crate) pid: u32,
     /// Where its token is, when it came from a file.
     pub(crate) token_file: Option<PathBuf>,
@@ -32,7 +33,20 @@ pub(crate) struct MountNote {
     /// For `mount --at`: the time of the last change that it shows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) at: Option<String>,
+    /// The child that serves it now, if `pid` is a keeper.
+    #[serde(default)]
+    pub(crate) worker_pid: Option<u32>,
+    /// The directory that is mounted, by the path that it had then. `None` is the whole volume.
+    #[serde(default)]
+    pub(crate) subdir: Option<PathBuf>,
+    /// Where the note was found, if it is another user's.
+    #[serde(skip)]
+    pub(crate) found_in: Option<PathBuf>,
 }
+
+/// The extension of the note of a `--subdir` mount. Earlier releases must not find it: they would take
+/// a path in the mount for one from the volume's root, and `rmr` would remove the wrong tree.
+const OF_SUBDIR: &str = "subdir";
 
 /// Removes the note when the mount is over.
 pub(crate) struct Noted(PathBuf);
@@ -59,14 +73,20 @@ fn directory() -> PathBuf {
 impl MountNote {
     /// Leaves the note.
     pub(crate) fn leave(&self) -> Outcome<Noted> {
-        let directory = directory();
-        fs::create_dir_all(&directory).while_(format_args!("create {}", directory.display()))?;
         // Of an earlier process of this number.
         for left in [self.end(), self.flush_marker(), self.socket()] {
             fs::remove_file(left).ok();
         }
+        self.renew()
+    }
+
+    /// Leaves the note of a mount that has a new worker.
+    pub(crate) fn renew(&self) -> Outcome<Noted> {
+        let directory = directory();
+        fs::create_dir_all(&directory).while_(format_args!("create {}", directory.display()))?;
         // One process may serve one mount only, so that the process id names the note.
-        let path = directory.join(format!("{}.json", self.pid));
+        let extension = self.subdir.as_ref().map_or("json", |_| OF_SUBDIR);
+        let path = directory.join(format!("{}.{extension}", self.pid));
         let part = directory.join(format!(".{}.part", self.pid));
         let text = serde_json::to_vec(self).while_("encode the mount's state file")?;
         fs::write(&part, text).while_(format_args!("write {}", part.display()))?;
@@ -81,7 +101,8 @@ impl MountNote {
 
     /// Where the process takes questions, see [`crate::target::control`].
     pub(crate) fn socket(&self) -> PathBuf {
-        directory().join(format!("{}.sock", self.pid))
+        let directory = self.found_in.clone().unwrap_or_else(directory);
+        directory.join(format!("{}.sock", self.pid))
     }
 
     /// Where the process says why it ended, if it did not end well.
@@ -141,6 +162,46 @@ impl MountNote {
     }
 }
 
+fn is_note(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|extension| extension == "json" || extension == OF_SUBDIR)
+}
+
+/// For root, the notes of other users' running mounts in the usual places. Anybody can write such
+/// a note, so nothing but the mount's socket may be used.
+pub(crate) fn of_other_users() -> Vec<MountNote> {
+    if !nix::unistd::geteuid().is_root() {
+        return Vec::new();
+    }
+    let list = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+    let runtime = list("/run/user".as_ref()).map(|entry| entry.path().join("heliofs"));
+    let is_ours = |entry: &fs::DirEntry| {
+        entry
+            .file_name()
+            .to_str()
+            .and_then(|it| it.strip_prefix("heliofs-")?.parse::<u32>().ok())
+            .is_some()
+    };
+    let temporary = list(&std::env::temp_dir())
+        .filter(is_ours)
+        .map(|entry| entry.path());
+    let files = runtime
+        .chain(temporary)
+        .flat_map(|directory| list(&directory));
+    let files = files
+        .filter(|entry| entry.file_type().is_ok_and(|it| it.is_file()) && is_note(&entry.path()));
+    let read = |entry: fs::DirEntry| {
+        let note: MountNote =
+            serde_json::from_str(&meta_client::text::read(&entry.path()).ok()?).ok()?;
+        let found_in = entry.path().parent().map(Path::to_owned);
+        // A user cannot speak for a process of somebody else.
+        let owner = fs::metadata(format!("/proc/{}", note.pid)).ok()?.uid();
+        (note.alive() && entry.metadata().ok()?.uid() == owner)
+            .then_some(MountNote { found_in, ..note })
+    };
+    files.filter_map(read).collect()
+}
+
 /// Notes of mounts whose process runs.
 pub(crate) fn all() -> Outcome<Vec<MountNote>> {
     let directory = directory();
@@ -154,7 +215,7 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
         let path = entry
             .while_(format_args!("read {}", directory.display()))?
             .path();
-        if path.extension().is_none_or(|extension| extension != "json") {
+        if !is_note(&path) {
             continue;
         }
         // It may vanish at any time, with its mount.
@@ -174,9 +235,28 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
     Ok(notes)
 }
 
-/// The mount that `path` is in, and the path inside of it ("" is the root). Links in all but the last component are followed.
+/// The mount that `path` is in, and the path from the root of its volume ("" is the root). Links in all but the last component are followed.
 pub(crate) fn containing(path: &Path) -> Outcome<(MountNote, PathBuf)> {
-    find(path, "name the volume instead: helio://HOST/VOLUME PATH")
+    const HINT: &str = "name the volume instead: helio://HOST/VOLUME PATH";
+    let (note, inside) = find(path, HINT)?;
+    if note.subdir.is_none() {
+        return Ok((note, inside));
+    }
+    // The directory may have been renamed, and another one may have its old path.
+    let answer =
+        control::ask(&note, Question::Root).while_("ask the mount which directory it shows")?;
+    let root = answer.root.ok_or_else(|| {
+        Failure::new(format!(
+            "cannot find the directory that is mounted at {}",
+            note.mount_point.display()
+        ))
+        .hint(HINT)
+    })?;
+    let inside = Path::new(root.trim_start_matches('/'))
+        .join(inside)
+        .components()
+        .collect();
+    Ok((note, inside))
 }
 
 /// The mount that `path` is in, for commands that are about a mount and not its volume.

@@ -5,6 +5,7 @@
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
+//! - `transfer`: moves the session to another process
 //! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `pulse` (pings): pure parts
 //!
 //! **Order.** Frames are taken in the order of the wire by one task. Of one frame, invalidations come before responses. A
@@ -27,6 +28,7 @@ mod read_leases;
 mod state;
 #[cfg(test)]
 mod tests;
+mod transfer;
 pub mod window;
 
 use std::sync::Arc;
@@ -46,6 +48,8 @@ use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
 pub use holder::HolderNotice;
+#[doc(hidden)]
+pub use transfer::SessionState;
 
 /// How a session presents itself, and how long its operations wait.
 #[derive(Clone)]

@@ -85,8 +85,8 @@ impl Coherence {
         let name = OsStr::from_bytes(name);
         let told = expire_or_drop(
             valid.map(|it| it.is_directory),
-            || notifier.expire(parent, name),
-            || notifier.invalidate(parent, name),
+            || notifier.expire(self.translate(parent), name),
+            || notifier.invalidate(self.translate(parent), name),
         );
         self.dentries.lock().end_notifying(parent);
         told.inspect_err(

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use crate::errno::Errno;
 use crate::inode::Inode;
+use crate::journal::{Kind, Mark};
 
 /// An open file.
 #[derive(Debug)]
@@ -24,12 +25,23 @@ pub struct FileHandle {
     /// The access time was looked at.
     pub(crate) atime_done: AtomicBool,
     /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.
+    /// The same holds after a crash that lost its lock or its data.
     pub(crate) lost_lock: AtomicBool,
+    /// It was open when a crash lost what other handles had written, so `fsync` fails.
+    pub(crate) is_unsyncable: bool,
+    /// The number by which the kernel knows it.
+    pub(crate) number: u64,
+    pub(crate) mark: Mark,
     /// Why the last read that failed in the segment store did so.
     pub(crate) read_failure: Mutex<Option<StoreError>>,
 }
 
 impl FileHandle {
+    pub(crate) fn lose_lock(&self) {
+        self.mark.change(Kind::Broken, self.number);
+        self.lost_lock.store(true, Ordering::Release);
+    }
+
     /// What every call says since a lock on the file was lost.
     pub(crate) fn lost_lock(&self) -> Option<Errno> {
         let is_lost = self.lost_lock.load(Ordering::Acquire);

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use crate::errno::Errno;
+use crate::handoff::{Snapshot, Uncreated, Unreported};
+use crate::journal::{Journal, Kind, Marks};
 
 /// How many of the latest opens count as possible sources of a copy: several times the number of
 /// copies that fit into the queue.
@@ -17,12 +19,24 @@ const OPENS_MAX: usize = 4096;
 const PROTECTED_FOR: Duration = Duration::from_secs(30);
 
 /// What was lost.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, prost::Oneof)]
 pub(crate) enum Lost {
     /// An operation on this inode, or on a name in this directory.
+    #[prost(uint64, tag = "2")]
     Operation(u64),
     /// Data of this file.
+    #[prost(uint64, tag = "3")]
     Data(u64),
+    /// Data of this file, perhaps, in a crash. The file can still be opened, as after a power failure.
+    #[prost(uint64, tag = "4")]
+    InCrash(u64),
+}
+
+impl Lost {
+    pub(crate) fn ino(self) -> u64 {
+        let (Self::Operation(ino) | Self::Data(ino) | Self::InCrash(ino)) = self;
+        ino
+    }
 }
 
 /// A system call that reports losses.
@@ -32,6 +46,10 @@ pub(crate) enum Observer {
     Syncfs,
     /// The rename of a directory that lacks something because of the loss.
     Rename,
+}
+
+impl Observer {
+    pub(crate) const ALL: [Self; 3] = [Self::Fsync, Self::Syncfs, Self::Rename];
 }
 
 /// See the module.
@@ -46,6 +64,8 @@ pub(crate) struct Losses {
     opens: VecDeque<u64>,
     /// Files that may be the source of a lost copy, and when it was lost.
     sources: Option<(HashSet<u64>, Instant)>,
+    /// The losses of operations and of data that `fsync` has yet to report, also after a crash.
+    marks: [Marks; 2],
 }
 
 impl Losses {
@@ -66,6 +86,66 @@ impl Losses {
         if let Lost::Operation(ino) = lost {
             self.affected.insert(ino);
         }
+        self.update_marks(lost.ino());
+    }
+
+    pub(crate) fn keep_journal(&mut self, journal: &Journal) {
+        self.marks = [Marks::of(journal), Marks::of(journal)];
+    }
+
+    fn update_marks(&mut self, ino: u64) {
+        let has = |lost| self.unreported[Observer::Fsync as usize].contains_key(&lost);
+        let facts = [
+            (Kind::Operation, has(Lost::Operation(ino))),
+            (Kind::Data, has(Lost::Data(ino)) || has(Lost::InCrash(ino))),
+        ];
+        for (marks, (kind, is_true)) in self.marks.iter_mut().zip(facts) {
+            match is_true {
+                true => marks.set(kind, ino),
+                false => marks.clear(ino),
+            }
+        }
+    }
+
+    /// A file is written from scratch, so what a crash has taken from it no longer matters.
+    pub(crate) fn replaced(&mut self, ino: u64) {
+        for observer in Observer::ALL {
+            if self.report(observer, Lost::InCrash(ino)).is_some() {
+                self.report(observer, Lost::Operation(ino));
+            }
+        }
+    }
+
+    pub(crate) fn save(&self, snapshot: &mut Snapshot) {
+        for observer in Observer::ALL {
+            let unreported = self
+                .unreported(observer)
+                .iter()
+                .map(|(lost, errno)| Unreported {
+                    observer: observer as u32,
+                    lost: Some(*lost),
+                    errno: errno.number(),
+                });
+            snapshot.unreported.extend(unreported);
+        }
+        snapshot.affected.extend(&self.affected);
+        for (ino, (parent, name)) in self.names() {
+            snapshot.uncreated.push(Uncreated { ino, parent, name });
+        }
+    }
+
+    pub(crate) fn restore(&mut self, snapshot: &Snapshot) {
+        for saved in &snapshot.unreported {
+            let unreported = self.unreported.get_mut(saved.observer as usize);
+            if let (Some(unreported), Some(lost)) = (unreported, saved.lost) {
+                unreported.insert(lost, Errno::from_number(saved.errno).unwrap_or(Errno::IO));
+                self.update_marks(lost.ino());
+            }
+        }
+        self.affected.extend(&snapshot.affected);
+        for saved in &snapshot.uncreated {
+            self.not_created(saved.ino, (saved.parent, saved.name.clone()));
+        }
     }
 
     pub(crate) fn unreported(&self, observer: Observer) -> &BTreeMap<Lost, Errno> {
@@ -74,7 +154,9 @@ impl Losses {
 
     /// Returns the error for a loss, unless this observer has reported it already.
     pub(crate) fn report(&mut self, observer: Observer, lost: Lost) -> Option<Errno> {
-        self.unreported[observer as usize].remove(&lost)
+        let errno = self.unreported[observer as usize].remove(&lost)?;
+        self.update_marks(lost.ino());
+        Some(errno)
     }
 
     /// The error for an `fsync` of this inode. One that was never created fails every time.

@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1;
 
+use crate::journal::{Kind, Marks};
+
 #[cfg(test)]
 mod tests;
 
@@ -87,6 +89,8 @@ pub(crate) struct Queue {
     awaited: u64,
     /// The newest deferred operation on each inode, or on names in it.
     pending: HashMap<u64, u64>,
+    /// The same inodes in the crash journal.
+    pub(crate) marks: Marks,
     /// The newest commit of each file.
     committing: HashMap<u64, u64>,
 }
@@ -112,6 +116,9 @@ impl Queue {
         };
         self.pending
             .extend(queued.all_inos().map(|ino| (ino, number)));
+        for ino in queued.all_inos() {
+            self.marks.set(Kind::Operation, ino);
+        }
         let entry = Entry {
             after: std::mem::replace(&mut self.last_deferred, number),
             commits: self.commits_of(&queued.inos),
@@ -175,9 +182,12 @@ impl Queue {
         };
         match self.entries.remove(&number).map(|entry| entry.work) {
             Some(Work::Deferred(queued)) => {
-                queued
-                    .all_inos()
-                    .for_each(|ino| unindex(&mut self.pending, ino));
+                for ino in queued.all_inos() {
+                    unindex(&mut self.pending, ino);
+                    if !self.pending.contains_key(&ino) {
+                        self.marks.clear(ino);
+                    }
+                }
                 false
             }
             Some(Work::Request(Request::Commit(inos))) => {
@@ -289,6 +299,7 @@ impl Queue {
             }
             Work::Request(_) => true,
         });
+        self.marks.retain(|ino| self.pending.contains_key(&ino));
         lost
     }
 }

@@ -129,6 +129,7 @@ impl Kernel {
             if !self.data.admit_write(inode, &state, length.into()) {
                 return Ok(None);
             }
+            inode.mark_unsynced(&self.journal);
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
             let filled = state.pieces.write(offset, data, segment_bytes as usize);

@@ -1,7 +1,7 @@
 //! Open files: open, create, release.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use blockstore::{ReadAhead, ReadAheadOptions};
 use heliofs_proto::ids::Ino;
@@ -13,7 +13,9 @@ use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
 use crate::errno::{Errno, FsResult};
+use crate::handoff::OpenFile;
 use crate::inode::{Content, Inode, Trouble};
+use crate::journal::Kind;
 use crate::names::attr::OnLoss;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
@@ -53,25 +55,83 @@ impl Kernel {
     }
 
     fn new_handle(&self, inode: Arc<Inode>, is_writable: bool) -> u64 {
+        let file = OpenFile {
+            handle: self.files.next_number(),
+            is_writable,
+            ..OpenFile::default()
+        };
+        self.insert_handle(inode, &file);
+        file.handle
+    }
+
+    fn insert_handle(&self, inode: Arc<Inode>, file: &OpenFile) {
         let max = self.cx.options.read_ahead_bytes_max;
         let options = ReadAheadOptions {
             bytes_min: ReadAheadOptions::default().bytes_min.min(max),
             bytes_max: max,
         };
-        self.files.insert(Arc::new(FileHandle {
+        let kind = match file {
+            OpenFile {
+                is_broken: true, ..
+            } => Kind::Broken,
+            OpenFile {
+                is_writable: true, ..
+            } => Kind::Writer,
+            OpenFile {
+                is_unsyncable: true,
+                ..
+            } => Kind::Unsyncable,
+            _ => Kind::Reader,
+        };
+        let handle = FileHandle {
+            mark: self.journal.mark(kind, inode.ino, file.handle),
             inode,
             read_ahead: Mutex::new(ReadAhead::new(options)),
-            is_writable,
-            syncs_writes: AtomicBool::default(),
+            is_writable: file.is_writable,
+            syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
-            lost_lock: AtomicBool::new(false),
+            lost_lock: AtomicBool::new(file.is_broken),
+            is_unsyncable: file.is_unsyncable,
+            number: file.handle,
             read_failure: Mutex::default(),
-        }))
+        };
+        self.files.insert_as(file.handle, Arc::new(handle));
+    }
+
+    /// The open files with their locks, for a successor.
+    pub(crate) fn save_files(&self) -> Vec<OpenFile> {
+        let save = |file: Arc<FileHandle>| OpenFile {
+            handle: file.number,
+            ino: file.inode.ino,
+            is_writable: file.is_writable,
+            syncs_writes: file.syncs_writes.load(Ordering::Relaxed),
+            is_broken: file.lost_lock().is_some(),
+            is_unsyncable: file.is_unsyncable,
+            ..self.locks.save(file.number)
+        };
+        self.files.all().into_iter().map(save).collect()
+    }
+
+    /// Takes over a file that the predecessor had open.
+    pub(crate) fn restore_file(&self, file: &OpenFile) {
+        self.insert_handle(self.cx.coherence.inodes.acquire(file.ino), file);
+        self.locks.restore(file);
+        if self.cx.session().has_locks(Ino(file.ino)) {
+            self.note_locked(file.ino);
+        }
     }
 
     pub(crate) fn file(&self, handle: u64) -> FsResult<Arc<FileHandle>> {
         let file = self.files.get(handle)?;
-        file.lost_lock().map_or(Ok(file), Err)
+        let Some(error) = file.lost_lock() else {
+            return Ok(file);
+        };
+        if file.is_writable && file.is_unsyncable {
+            // The writer learns of the crash here. A program that reopens the file then starts afresh.
+            let mut ahead = self.cx.coherence.ahead.lock();
+            ahead.failure_once(file.inode.ino);
+        }
+        Err(error)
     }
 
     pub(crate) async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
@@ -227,6 +287,7 @@ impl Kernel {
                 .names
                 .set_attr_with(ino, change, caller, OnLoss::Forget);
             data_seq = emptied.await?.attr.data_seq;
+            self.cx.coherence.ahead.lock().losses.replaced(ino);
         }
         if !how.truncate {
             self.cx.coherence.ahead.lock().losses.opened(ino);

@@ -14,6 +14,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Kernel;
 use crate::cancel;
 use crate::errno::{Errno, FsResult};
+use crate::handoff::OpenFile;
+use crate::journal::Kind;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
 /// after this time: the kernel tells of a last close long before, however busy the machine is.
@@ -60,6 +62,36 @@ impl FileLocks {
         held.owners.insert((lock.owner, lock.flock));
         held.was_exclusive |= lock.kind == v1::LockKind::Write;
         held.open = Open::Yes;
+    }
+
+    /// The fields of an open file that are about its locks.
+    pub(super) fn save(&self, handle: u64) -> OpenFile {
+        let held = self.held.lock();
+        let Some(held) = held.get(&handle) else {
+            return OpenFile::default();
+        };
+        let owners = |flock| held.owners.iter().filter(move |it| it.1 == flock);
+        OpenFile {
+            fcntl_owners: owners(false).map(|it| it.0).collect(),
+            flock_owners: owners(true).map(|it| it.0).collect(),
+            was_locked_exclusively: held.was_exclusive,
+            ..OpenFile::default()
+        }
+    }
+
+    pub(super) fn restore(&self, file: &OpenFile) {
+        let fcntl = file.fcntl_owners.iter().map(|owner| (*owner, false));
+        let flock = file.flock_owners.iter().map(|owner| (*owner, true));
+        let held = Held {
+            ino: file.ino,
+            owners: fcntl.chain(flock).collect(),
+            was_exclusive: file.was_locked_exclusively,
+            // The release of its last descriptor may be waiting in the kernel.
+            open: Open::Perhaps,
+        };
+        if !held.owners.is_empty() {
+            self.held.lock().insert(file.handle, held);
+        }
     }
 
     /// Whether `owner` has locked something of the file, by any descriptor.
@@ -213,23 +245,40 @@ impl Kernel {
         }
         self.outbox.settled(&[ino]).await?;
         // A write lock may become a read lock.
-        if lock.kind == v1::LockKind::Read
+        let may_weaken = lock.kind == v1::LockKind::Read
             && self.locks.are_held(ino, lock.owner, lock.flock)
-            && self.locks.were_exclusive(ino)
-        {
+            && self.locks.were_exclusive(ino);
+        if may_weaken {
             self.sync(&*self.file(handle)?).await?;
             self.data.store_closed().await?;
         }
         match wait {
-            true => self.request_lock(lock.to_wire(ino, true)).await?,
+            true => {
+                self.lock_waits
+                    .wait(&self.cx, lock.to_wire(ino, true), may_weaken)
+                    .await?
+            }
             false => self.try_lock(ino, lock).await?,
         }
         cancel::too_late();
         self.locks.granted(handle, ino, &lock);
-        self.cx.coherence.locked(ino);
+        self.note_locked(ino);
         // What the last holder wrote was announced before the grant.
         self.cx.coherence.kernel_knows(ino).await;
         Ok(())
+    }
+
+    pub(super) fn note_locked(&self, ino: u64) {
+        self.locked.lock().set(Kind::Locked, ino);
+        self.cx.coherence.locked(ino);
+    }
+
+    /// The session is asked under the journal's lock, so a concurrent grant keeps its mark.
+    fn note_unlocked(&self, ino: u64) {
+        let mut locked = self.locked.lock();
+        if locked.has(ino) && !self.cx.session().has_locks(Ino(ino)) {
+            locked.clear(ino);
+        }
     }
 
     /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
@@ -248,7 +297,9 @@ impl Kernel {
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
             self.locks.unlocked(handle, lock.owner, lock.flock);
         }
-        match self.cx.session().lock(lock.to_wire(ino, false)).await {
+        let unlocked = self.cx.session().lock(lock.to_wire(ino, false)).await;
+        self.note_unlocked(ino);
+        match unlocked {
             // Nothing was held: the session is new, or the lock never was.
             Ok(()) | Err(ClientError::Verdict(FsError::NotFound | FsError::Stale)) => synced,
             Err(error) => Err(error.into()),
@@ -335,7 +386,9 @@ impl Kernel {
     async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
         self.cx.coherence.unlocked(ino);
         let session = self.cx.session();
-        match session.release_locks(Ino(ino), owner, flock).await {
+        let released = session.release_locks(Ino(ino), owner, flock).await;
+        self.note_unlocked(ino);
+        match released {
             // With the session its locks are gone, too.
             Err(ClientError::SessionGone(_)) => Ok(()),
             answer => Ok(answer?),

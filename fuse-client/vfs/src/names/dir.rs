@@ -64,6 +64,17 @@ enum Current {
 
 impl Names {
     pub(crate) fn open_dir(&self, ino: u64) -> u64 {
+        self.dirs.insert(self.new_dir_handle(ino))
+    }
+
+    /// Takes over a directory that an earlier process has opened, unless that is done.
+    pub(crate) fn reopen_dir(&self, handle: u64, ino: u64) {
+        if self.dirs.get(handle).is_err() {
+            self.dirs.insert_as(handle, self.new_dir_handle(ino));
+        }
+    }
+
+    fn new_dir_handle(&self, ino: u64) -> Arc<DirHandle> {
         let handle = Arc::new(DirHandle {
             ino,
             listing: tokio::sync::Mutex::new(Listing {
@@ -82,7 +93,7 @@ impl Names {
             atime_done: AtomicBool::default(),
         });
         self.cx.coherence.dir_opened(&handle);
-        self.dirs.insert(handle)
+        handle
     }
 
     pub(crate) fn release_dir(&self, handle: u64) -> FsResult<()> {
@@ -92,7 +103,7 @@ impl Names {
     }
 
     pub(crate) async fn parent_of(&self, ino: u64) -> FsResult<u64> {
-        if ino == Ino::ROOT.0 {
+        if ino == Ino::ROOT.0 || ino == self.cx.coherence.root() {
             return Ok(ino);
         }
         Ok(self.get_attr(ino).await?.attr.parent)

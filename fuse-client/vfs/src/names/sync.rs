@@ -219,12 +219,12 @@ impl Names {
                 (Scope::Mount, _) | (Scope::Directory(_), Lost::Operation(_)) => false,
                 // The file has been rewritten since.
                 (_, Lost::Data(ino)) if coherence.inodes.lost(ino).is_none() => true,
-                (_, Lost::Data(ino) | Lost::Operation(ino)) => search.place(ino).await?.is_none(),
+                (_, lost) => search.place(lost.ino()).await?.is_none(),
             };
             let is_in_scope = match lost {
                 _ if is_obsolete => false,
                 Lost::Operation(ino) => search.has_entries_of(ino).await?,
-                Lost::Data(ino) => search.has_file(ino).await?,
+                Lost::Data(ino) | Lost::InCrash(ino) => search.has_file(ino).await?,
             };
             if is_obsolete || is_in_scope {
                 coherence.ahead.lock().losses.report(observer, lost);

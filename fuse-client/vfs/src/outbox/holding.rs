@@ -61,6 +61,13 @@ impl Outbox {
         }
     }
 
+    /// Returns all of them, before a hand-off.
+    pub(crate) fn return_undeferred(&self) {
+        for (ino, _) in self.undeferred.lock().drain() {
+            self.cx.session().return_directory(Ino(ino));
+        }
+    }
+
     /// Before names in these directories are removed or moved, or their files opened for writing.
     pub(crate) async fn hold_to_defer(&self, directories: &[u64]) {
         if self.cx.options.defer_names {

@@ -35,7 +35,7 @@ impl Upkeep {
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {
             if locked.contains(&file.inode.ino) {
-                file.lost_lock.store(true, Ordering::Release);
+                file.lose_lock();
             }
         }
         let mut lost = Vec::new();

@@ -22,6 +22,7 @@ use prometheus::Registry;
 
 use self::home::{Home, Opened};
 use self::near::Location;
+pub use self::volume_key::UnlockedKey;
 use super::health::SessionHealth;
 use super::{BUILD, BucketAccess, KeySource, copying, host_name, regions};
 use crate::config::{Config, MirrorRead};
@@ -88,6 +89,26 @@ impl Setup {
     }
 }
 
+/// What differs for a process that serves a mount on behalf of a keeper.
+pub struct Worker {
+    /// The process that `heliofs status` shows.
+    pub pid: u32,
+    /// From the previous worker.
+    pub key: Option<UnlockedKey>,
+    /// Whether the buckets must respond. A mount has to recover from a crash during an outage, too.
+    pub checks_buckets: bool,
+}
+
+impl Default for Worker {
+    fn default() -> Self {
+        Self {
+            pid: std::process::id(),
+            key: None,
+            checks_buckets: true,
+        }
+    }
+}
+
 /// A session and buckets that respond, ready for a file system on top. If that cannot be started,
 /// the caller must detach the session.
 pub struct Attached {
@@ -119,6 +140,17 @@ pub fn attach(
     role: Role,
     place: String,
 ) -> BoxFuture<'static, Result<Attached>> {
+    attach_as(setup, regions, role, place, Worker::default())
+}
+
+/// Like [`attach`], for the worker of a mount.
+pub fn attach_as(
+    setup: Setup,
+    regions: RegionSet,
+    role: Role,
+    place: String,
+    worker: Worker,
+) -> BoxFuture<'static, Result<Attached>> {
     Box::pin(async move {
         let (config, deferral) = (setup.config.clone(), setup.deferral);
         let is_mount = role == Role::Mount;
@@ -144,7 +176,13 @@ pub fn attach(
             },
         };
         let (registry, volume) = (Registry::new(), regions.first().volume);
-        let home = Home::new(setup, location, registry.clone(), role == Role::Gateway)?;
+        let home = Home::new(
+            setup,
+            location,
+            registry.clone(),
+            role == Role::Gateway,
+            worker.key,
+        )?;
         let entries = match role {
             Role::Mount | Role::Library => META_CACHE_ENTRIES,
             Role::Gateway => GATEWAY_CACHE_ENTRIES,
@@ -159,6 +197,7 @@ pub fn attach(
             host: host_name(),
             mount_point: place,
             build: BUILD.to_owned(),
+            pid: worker.pid,
             read_only: config.read_only,
             watcher: Some(coherence.clone()),
             takes_leases: defers && (!deferral.close_sync || deferral.writeback),
@@ -176,7 +215,7 @@ pub fn attach(
                     && (!session.welcome().mirror
                         || regions::is_handed_over(&session.volume().await?));
             let welcome = session.welcome();
-            let opened = open_buckets(&home, &welcome, &volume).await?;
+            let opened = open_buckets(&home, &welcome, &volume, worker.checks_buckets).await?;
             Ok(Attached {
                 options: fs_options(&config, deferral, &welcome, follows, is_mount),
                 session: session.clone(),
@@ -197,8 +236,16 @@ pub fn attach(
 }
 
 /// Opens the buckets that `welcome` names.
-async fn open_buckets(home: &Home, welcome: &Welcome, volume: &str) -> Result<Opened> {
+async fn open_buckets(
+    home: &Home,
+    welcome: &Welcome,
+    volume: &str,
+    checks: bool,
+) -> Result<Opened> {
     let (storage, second) = home.buckets(welcome)?;
+    if !checks {
+        return Opened::new(home, welcome, &storage, second.as_ref());
+    }
     let prefix = welcome.prefix.as_str();
     // A bucket that is gone or another's must be noticed now, not at the first read.
     let quick = StoreOptions {
@@ -304,6 +351,11 @@ impl Attached {
     /// What files are read from and written to.
     pub fn store(&self) -> Arc<SegmentStore> {
         self.opened.store.clone()
+    }
+
+    /// The key of an encrypted volume, for the next worker.
+    pub fn unlocked_key(&self) -> Option<UnlockedKey> {
+        self.home.unlocked.get()
     }
 
     /// Starts a file system without a mount. On failure the session is detached.

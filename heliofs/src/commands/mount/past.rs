@@ -9,7 +9,7 @@ use heliofs_admin::backup::{At, Origin};
 use heliofs_admin::progress::Silent;
 use heliofs_admin::volume::storage::StorageKind;
 
-use super::{Options, absolute, serve};
+use super::{Options, absolute, serve_alone};
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::target::backups::{self, BucketFlags};
@@ -73,6 +73,6 @@ pub(super) async fn mount(options: &Options, at: &str, mut note: MountNote, json
     note.at = Some(show_exact(past.time));
     let mut options = options.clone();
     options.serving.read_only = true;
-    let served = serve(&options, vec![past.target.clone()], note, json).await;
+    let served = serve_alone(&options, vec![past.target.clone()], note, json).await;
     served.and(past.close().await)
 }

@@ -199,6 +199,36 @@ const IGNORED: &[&str] = &[
     "mand", "nomand", "silent", "loud", "sub", "nosub",
 ];
 
+/// The options whose values are paths.
+pub(crate) const FILE_OPTIONS: [&str; 6] = [
+    "cache-dir",
+    "token-file",
+    "tls-ca",
+    "bucket-ca",
+    "passphrase-file",
+    "encrypt-key",
+];
+
+/// Whether an upgrade cannot change this option, because the kernel or the keeper goes by it.
+pub(crate) fn is_fixed(option: &str) -> bool {
+    let name = option.split('=').next().unwrap_or_default();
+    let positive = name.strip_prefix("no").unwrap_or(name);
+    ["suid", "dev", "exec", "symfollow"].contains(&positive)
+        || [
+            "ro",
+            "read-only",
+            "rw",
+            "allow_other",
+            "allow-other",
+            "subdir",
+            "no-keeper",
+        ]
+        .contains(&name)
+}
+
+/// Takes an option that only one command has, by name and value. `None`: it has no such option.
+pub(crate) type Extra<'a> = &'a mut dyn FnMut(&str, Option<&str>) -> Option<Result<(), String>>;
+
 impl Serving {
     /// The defaults, with `-o` lists that [`Serving::take_options`] has yet to apply.
     pub(crate) fn with_options(options: Vec<String>) -> Self {
@@ -248,6 +278,23 @@ impl Serving {
 
     /// Takes the `-o` options apart. `token-file` and `tls-ca` belong to the access.
     pub(crate) fn take_options(&mut self, access: &mut Access) -> Outcome {
+        self.take_options_with(access, &mut |_, _| None)
+    }
+
+    /// Adds the `-o` list of an upgrade, whose values replace the earlier ones.
+    pub(crate) fn change(&mut self, list: &str, access: &mut Access) {
+        let has = |start: &str| list.split(',').any(|option| option.starts_with(start));
+        if has("proxy-group=") {
+            (self.proxy_group, self.no_proxy_group) = (Vec::new(), false);
+        }
+        if has("token-file=") {
+            access.token = None;
+        }
+        self.options.push(list.to_owned());
+    }
+
+    /// Like [`Serving::take_options`], for a command with options of its own.
+    pub(crate) fn take_options_with(&mut self, access: &mut Access, extra: Extra<'_>) -> Outcome {
         let options = std::mem::take(&mut self.options);
         for option in options
             .iter()
@@ -260,6 +307,10 @@ impl Serving {
                 None => (option, None),
             };
             let wrong = |why: String| Failure::usage(format!("-o {option}: {why}"));
+            if let Some(taken) = extra(name, value) {
+                taken.map_err(wrong)?;
+                continue;
+            }
             let needed = || value.ok_or_else(|| wrong("it needs a value".to_owned()));
             match name {
                 "ro" | "read-only" => self.read_only = true,
@@ -291,14 +342,17 @@ impl Serving {
                 "segment-size" => {
                     self.segment_size = Some(parse_segment_size(needed()?).map_err(wrong)?)
                 }
-                "cache-large-writes" => self.cache_large_writes = true,
+                "cache-large-writes" | "no-cache-large-writes" => {
+                    self.cache_large_writes = name == "cache-large-writes"
+                }
                 "io-timeout" => self.io_timeout = parse_io_timeout(needed()?).map_err(wrong)?,
-                "close-sync" => self.close_sync = true,
+                "close-sync" | "no-close-sync" => self.close_sync = name == "close-sync",
                 // As mount(8) calls it.
                 "dirsync" | "dir-sync" => self.dir_sync = true,
+                "no-dir-sync" => self.dir_sync = false,
                 // Nothing that returned is on its way.
                 "sync" => (self.close_sync, self.dir_sync) = (true, true),
-                "writeback" => self.writeback = true,
+                "writeback" | "no-writeback" => self.writeback = name == "writeback",
                 "upload-delay" => {
                     self.upload_delay = parse_upload_delay(needed()?).map_err(wrong)?;
                 }
@@ -320,7 +374,7 @@ impl Serving {
                             .map_err(|_| wrong("not an address".to_owned()))?,
                     );
                 }
-                "no-bgjob" => self.no_bgjob = true,
+                "no-bgjob" | "bgjob" => self.no_bgjob = name == "no-bgjob",
                 "no-proxy-group" => self.no_proxy_group = true,
                 "upload-limit" => {
                     self.upload_limit = units::parse_large_size(needed()?).map_err(wrong)?
@@ -355,7 +409,7 @@ impl Serving {
                     return Err(wrong("unknown option".to_owned()).hint(
                         "known: ro, rw, nosuid, nodev, noexec, nosymfollow, sync, noatime, relatime, strictatime, allow_other, cache-dir=, cache-size=, buffer-size=, \
                          max-readahead=, max-uploads=, max-downloads=, segment-size=, cache-large-writes, \
-                         io-timeout=, close-sync, dirsync, flush-age=, writeback, upload-delay=, threads=, no-bgjob, upload-limit=, download-limit=, sync-interval=, wait-for-cluster=, follow-promotion, proxy-group=, no-proxy-group, mirror-read=, free-space-ratio=, metrics=, passphrase-file=, encrypt-key=, token-file=, tls-ca=, bucket-ca=",
+                         io-timeout=, close-sync, dirsync, flush-age=, writeback, upload-delay=, threads=, no-bgjob, upload-limit=, download-limit=, sync-interval=, wait-for-cluster=, follow-promotion, proxy-group=, no-proxy-group, mirror-read=, free-space-ratio=, metrics=, passphrase-file=, encrypt-key=, token-file=, tls-ca=, bucket-ca=; for `heliofs mount` also subdir=, auto-upgrade, no-keeper",
                     ));
                 }
             }
@@ -616,7 +670,8 @@ pub(crate) fn check_mount_point(given: &str) -> Outcome<PathBuf> {
     };
     let mut entries = std::fs::read_dir(&resolved);
     if let Err(error) = &entries
-        && error.raw_os_error() == Some(libc::ENOTCONN)
+        // The second is for a call that was waiting when the last process of the mount died.
+        && matches!(error.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED))
     {
         tracing::warn!(mount_point = %resolved.display(), "detaching a mount whose process has died");
         nix::mount::umount2(&resolved, nix::mount::MntFlags::MNT_DETACH)

@@ -11,7 +11,7 @@ use heliofs_proto::ids::Epoch;
 use heliofs_proto::v1;
 use heliofs_proto::v1::request::Body;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -53,12 +53,47 @@ pub(super) struct Shared {
     pub(super) leader_silent: Notify,
     /// The owner asks for a new stream.
     pub(super) reconnect: Notify,
+    /// No new stream is opened while this is set.
+    pub(super) suspended: watch::Sender<bool>,
     /// The driver has ended.
     pub(super) ended: CancellationToken,
     next_line: AtomicU64,
 }
 
 impl Shared {
+    pub(super) fn new(
+        regions: RegionSet,
+        home: (usize, Standing),
+        options: SessionOptions,
+    ) -> Arc<Self> {
+        let now = BootInstant::now();
+        let mut state = State::new(now);
+        state.proxies.clone_from(&options.proxies);
+        Arc::new(Self {
+            regions,
+            home: Mutex::new(home),
+            options,
+            state: Mutex::new(state),
+            lease: Lease::new(now),
+            deferral: Lease::new(now),
+            generation: AtomicU64::new(0),
+            invalidated_seq: AtomicU64::new(0),
+            confirmations: Default::default(),
+            events: Mutex::new(None),
+            lease_lost: Mutex::new(true),
+            leader_silent: Notify::new(),
+            reconnect: Notify::new(),
+            suspended: watch::Sender::new(false),
+            ended: CancellationToken::new(),
+            next_line: AtomicU64::new(1),
+        })
+    }
+
+    /// Leaves out so many numbers of hellos, and returns the first of them.
+    pub(super) fn skip_attempts(&self, count: u64) -> u64 {
+        self.next_line.fetch_add(count, Ordering::Relaxed)
+    }
+
     /// Where the session is.
     pub(super) fn region(&self) -> Arc<Region> {
         self.regions.get(self.home.lock().0)
@@ -417,26 +452,7 @@ impl Driver {
         stop: CancellationToken,
     ) -> Result<Arc<Shared>, AttachError> {
         let home = regions.choose(least).await?;
-        let now = BootInstant::now();
-        let mut state = State::new(now);
-        state.proxies.clone_from(&options.proxies);
-        let shared = Arc::new(Shared {
-            regions,
-            home: Mutex::new(home),
-            options,
-            state: Mutex::new(state),
-            lease: Lease::new(now),
-            deferral: Lease::new(now),
-            generation: AtomicU64::new(0),
-            invalidated_seq: AtomicU64::new(0),
-            confirmations: Default::default(),
-            events: Mutex::new(None),
-            lease_lost: Mutex::new(true),
-            leader_silent: Notify::new(),
-            reconnect: Notify::new(),
-            ended: CancellationToken::new(),
-            next_line: AtomicU64::new(1),
-        });
+        let shared = Shared::new(regions, home, options);
         let mut attached = attach_first(&shared).await?;
         if attached.welcome.mirror && shared.may_have_missed_handover().await {
             drop(attached);
@@ -444,6 +460,26 @@ impl Driver {
             *shared.home.lock() = home;
             attached = attach_first(&shared).await?;
         }
+        Self::launch(&shared, attached, stop).await?;
+        Ok(shared)
+    }
+
+    /// Like [`Driver::start`], for a session whose region and state are set already.
+    pub(super) async fn start_at_home(
+        shared: &Arc<Shared>,
+        stop: CancellationToken,
+    ) -> Result<(), AttachError> {
+        let region = shared.region();
+        let attempt = |peer| attach(shared.clone(), peer);
+        let attached = race(&region.cluster, None, false, attempt, |_| {}).await?;
+        Self::launch(shared, attached, stop).await
+    }
+
+    async fn launch(
+        shared: &Arc<Shared>,
+        attached: Attached,
+        stop: CancellationToken,
+    ) -> Result<(), AttachError> {
         let arrived = shared.arrive(&attached.welcome).await;
         arrived.map_err(ClusterError::Invalid)?;
         let driver = Self {
@@ -453,7 +489,7 @@ impl Driver {
         let frames = driver.adopt(attached);
         tokio::spawn(super::clock::run(shared.clone(), stop));
         tokio::spawn(driver.run(frames));
-        Ok(shared)
+        Ok(())
     }
 
     /// Makes an accepted stream the session's.
@@ -495,17 +531,27 @@ impl Driver {
             let peer = attached.peer.clone();
             // Ends the old stream before the next begins: the server then sees one stream of this session.
             drop(attached);
-            tracing::info!(peer, trouble, "session: the connection was lost; resuming");
+            let is_suspended = *self.shared.suspended.borrow();
+            if !is_suspended {
+                tracing::info!(peer, trouble, "session: the connection was lost; resuming");
+            }
             self.shared.broke(format!("{peer}: {trouble}"));
             // Before anybody hears a hello of ours: the next leader takes it for our word that nothing is cached any more.
             self.shared.lease.revoke();
             self.shared.check_lease(BootInstant::now());
-            self.shared.emit(Event::Disconnected);
+            if !is_suspended {
+                self.shared.emit(Event::Disconnected);
+            }
+            let mut suspended = self.shared.suspended.subscribe();
+            let unsuspended = async { suspended.wait_for(|it| !*it).await.is_ok() };
+            if self.stop.run_until_cancelled(unsuspended).await.is_none() {
+                return self.shared.end("detached");
+            }
             let lent_until = self.shared.state.lock().read_leases.lent_until();
             if let Some(until) = lent_until {
                 tokio::time::sleep_until(until.into()).await;
             }
-            attached = match self.resume(&peer).await {
+            attached = match self.resume((!is_suspended).then_some(&peer[..])).await {
                 Ok(resumed) => resumed,
                 Err(Stop::Gone(reason)) => return self.shared.end(&reason),
                 Err(Stop::Left) | Err(Stop::Broken(_)) => return self.shared.end("detached"),
@@ -515,7 +561,7 @@ impl Driver {
 
     /// Attaches again, as the same session, for as long as it takes: here, or where the volume is written by then. A planned
     /// promotion takes sessions along: what was sent and not answered is answered there, or takes effect there.
-    async fn resume(&self, avoid: &str) -> Result<Attached, Stop> {
+    async fn resume(&self, avoid: Option<&str>) -> Result<Attached, Stop> {
         let shared = &self.shared;
         let begun = Instant::now();
         let session = shared.state.lock().welcome.session;
@@ -524,7 +570,7 @@ impl Driver {
         let raced = loop {
             let cluster = &shared.region().cluster;
             tokio::select! {
-                raced = race(cluster, Some(avoid), true, attempt, note) => {
+                raced = race(cluster, avoid, true, attempt, note) => {
                     let is_mirror = raced.as_ref().is_ok_and(|it| it.welcome.mirror);
                     if !is_mirror || !shared.reign().writes {
                         break raced;

@@ -55,6 +55,10 @@ impl Holds {
         self.held.get(&ino).copied()
     }
 
+    pub(super) fn all(&self) -> Vec<(u64, Hold)> {
+        self.held.iter().map(|(ino, hold)| (*ino, *hold)).collect()
+    }
+
     pub(super) fn grant(&mut self, ino: u64, hold: Hold) {
         self.held.insert(ino, hold);
     }

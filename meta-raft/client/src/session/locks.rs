@@ -134,6 +134,17 @@ impl HeldLocks {
         self.holders.contains_key(&Holder { ino, owner, flock })
     }
 
+    /// Whether anybody holds anything on the inode.
+    pub(super) fn has(&self, ino: u64) -> bool {
+        let first = Holder {
+            ino,
+            owner: 0,
+            flock: false,
+        };
+        let mut later = self.holders.range(first..);
+        later.next().is_some_and(|(holder, _)| holder.ino == ino)
+    }
+
     /// Where anything is held, ascending; an inode comes once per holder.
     pub fn inos(&self) -> Vec<u64> {
         self.holders.keys().map(|holder| holder.ino).collect()

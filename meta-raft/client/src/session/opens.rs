@@ -15,6 +15,9 @@ struct OpenInode {
     /// The last number that it gave the registration; 0: the stream's hello named it.
     number: u64,
     opening: Option<Opening>,
+    /// Only a hello has registered it. Each further open is sent as an `Open`, because no other
+    /// response has the file's version or a delegation, and staged data needs both.
+    is_inherited: bool,
 }
 
 /// An unanswered request to register an inode.
@@ -74,10 +77,21 @@ impl Opens {
             return Ticket::Wait;
         }
         open.count += 1;
-        match open.registered && !self.untold.contains_key(&ino) {
+        match open.registered && !open.is_inherited && !self.untold.contains_key(&ino) {
             true => Ticket::Read,
             false => Ticket::Open,
         }
+    }
+
+    /// One open of another process, which the first hello registers.
+    pub(super) fn restore(&mut self, ino: u64, is_new_session: bool) {
+        let open = self.inodes.entry(ino).or_default();
+        open.count += 1;
+        (open.registered, open.is_inherited) = (true, is_new_session);
+    }
+
+    pub(super) fn is_inherited(&self, ino: u64) -> bool {
+        self.inodes.get(&ino).is_some_and(|open| open.is_inherited)
     }
 
     /// One more open, of which the server hears with the next [`Ticket::Open`].

@@ -6,6 +6,7 @@
 mod answers;
 mod frames;
 mod leases;
+mod saving;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -151,6 +152,8 @@ pub(super) struct State {
     pub(super) accepts_unflushed: bool,
     /// See `Session::set_reopening`.
     pub(super) is_reopening: bool,
+    /// Another process may take the session back, so nothing but pings is sent.
+    pub(super) is_provisional: bool,
     locks: HeldLocks,
     /// See [`State::asked_to_store`]; of the stream of now.
     calls: HashMap<u64, u64>,
@@ -187,6 +190,7 @@ impl State {
             read_leases: ReadLeases::default(),
             accepts_unflushed: false,
             is_reopening: false,
+            is_provisional: false,
             locks: HeldLocks::default(),
             pulse: Pulse::new(now),
             proxies: None,
@@ -324,7 +328,7 @@ impl State {
         let ticket = self.opens.add(ino);
         match ticket {
             Ticket::Open => {
-                open.was_open = self.opens.is_unreported(ino);
+                open.was_open = self.opens.is_unreported(ino) || self.opens.is_inherited(ino);
                 open.write |= self.holds.get(ino) == Some(Hold::COVERED);
                 let id = self.submit_read((Body::Open(open), wish), caller, now)?;
                 self.opens.opening(ino, id);
@@ -637,6 +641,7 @@ impl State {
     /// Begins the farewell; false when there is no stream to say it on.
     pub(super) fn leave(&mut self) -> bool {
         match self.phase {
+            _ if self.is_provisional => false,
             Phase::Attached(line) => {
                 self.phase = Phase::Leaving(line);
                 true

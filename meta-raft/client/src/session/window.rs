@@ -16,8 +16,13 @@ pub struct Window {
 impl Window {
     /// Nothing is assigned yet. `width_max` ≥ 1.
     pub fn new(width_max: usize) -> Self {
+        Self::starting_at(1, width_max)
+    }
+
+    /// All sequences below `lowest` are resolved.
+    pub(super) fn starting_at(lowest: u64, width_max: usize) -> Self {
         Self {
-            lowest: 1,
+            lowest,
             resolved: VecDeque::with_capacity(width_max),
             width_max,
         }

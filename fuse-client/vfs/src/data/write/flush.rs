@@ -446,6 +446,7 @@ impl Data {
             state.mtime = None;
             state.dirty_since = None;
             state.retry = None;
+            inode.mark_synced(&state);
         }
         self.remove_loose_records(&mut state);
         drop(state);
@@ -553,6 +554,7 @@ impl Data {
             }
             state.set_failure(None);
             state.dirty_since = None;
+            inode.mark_synced(&state);
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
                 dirty.remove(&inode.ino);
             }

@@ -260,6 +260,9 @@ impl Data {
             }
             self.remove_loose_records(&mut state);
             state.staged_at = Some(Instant::now());
+            if !state.is_unsafe() {
+                inode.mark_synced(&state);
+            }
             return Ok(Next::Done);
         }
         pass.assigned = !state.pieces.has_unassigned();

@@ -144,6 +144,11 @@ impl State {
             .filter(|_| self.limits.wanted.is_none())
     }
 
+    /// Has the inodes returned that an earlier process of this session reserved.
+    pub(crate) fn return_inodes_at(&mut self, at: Instant) {
+        self.limits.return_at = Some(at);
+    }
+
     /// The request to send now, if any. Its outcome goes to [`State::inodes_granted`].
     pub(crate) fn inode_request(&mut self, now: Instant) -> Option<InodeRequest> {
         let wanted = self.limits.wanted.filter(|(it, _)| self.is_leased(*it));

@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::near::Location;
-use super::volume_key::Unlocked;
+use super::volume_key::{Unlocked, UnlockedKey};
 use super::{Setup, encode_metrics, epochs, near};
 use crate::config::Config;
 use crate::error::{Error, Result};
@@ -138,7 +138,7 @@ pub(super) struct Home {
     key: KeySource,
     access: BucketAccess,
     location: Arc<Location>,
-    unlocked: Unlocked,
+    pub(super) unlocked: Unlocked,
     /// Whether readiness includes the bucket. Mounts are too many to poll it.
     probes_bucket: bool,
     volume: String,
@@ -214,6 +214,7 @@ impl Home {
         location: Location,
         registry: Registry,
         probes_bucket: bool,
+        key: Option<UnlockedKey>,
     ) -> Result<Arc<Self>> {
         let (volume, location) = (location.regions.first().volume, Arc::new(location));
         let (config, stop) = (setup.config, CancellationToken::new());
@@ -226,7 +227,7 @@ impl Home {
             config,
             stop,
             location,
-            unlocked: Unlocked::default(),
+            unlocked: Unlocked::new(key),
             probes_bucket,
             volume,
             registry,

@@ -19,6 +19,10 @@ impl State {
     /// The next frame, of everything that waits at this moment (as far as one frame holds); `None` when nothing does.
     pub(in crate::session) fn frame(&mut self, now: BootInstant) -> Option<v1::ClientFrame> {
         let mut frame = v1::ClientFrame::default();
+        if self.is_provisional {
+            frame.ping = self.pulse.take_due(now)?;
+            return Some(frame);
+        }
         let mut bytes = 0;
         while bytes < FRAME_BYTES_MAX && self.window.has_room() {
             let Some(id) = self.stalled.pop_front() else {

@@ -1,0 +1,199 @@
+//! The state that a file system passes to its successor. Pure.
+//!
+//! Later releases read these messages, so fields are only ever added.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use heliofs_proto::v1;
+
+use crate::deferred::losses::{Lost, Observer};
+use crate::errno::Errno;
+use crate::journal::{Fact, Kind};
+
+/// What the kernel still refers to, and the errors that programs have yet to get.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Snapshot {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) files: Vec<OpenFile>,
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) inodes: Vec<SavedInode>,
+    #[prost(message, repeated, tag = "3")]
+    pub(crate) unreported: Vec<Unreported>,
+    /// The inodes that an unmount reports for a lost operation.
+    #[prost(uint64, repeated, tag = "4")]
+    pub(crate) affected: Vec<u64>,
+    #[prost(message, repeated, tag = "5")]
+    pub(crate) uncreated: Vec<Uncreated>,
+    /// Removed files whose data was discarded.
+    #[prost(uint64, repeated, tag = "6")]
+    pub(crate) dropped: Vec<u64>,
+    /// Removed inodes that may still be a working directory, for example.
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) nameless: Vec<v1::Attr>,
+    /// The session may have reserved space or inodes, which the successor returns.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_reservations: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct OpenFile {
+    #[prost(uint64, tag = "1")]
+    pub(crate) handle: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) ino: u64,
+    #[prost(bool, tag = "3")]
+    pub(crate) is_writable: bool,
+    #[prost(bool, tag = "4")]
+    pub(crate) syncs_writes: bool,
+    /// Every call but `close` fails.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_broken: bool,
+    /// `fsync` fails.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_unsyncable: bool,
+    #[prost(uint64, repeated, tag = "7")]
+    pub(crate) fcntl_owners: Vec<u64>,
+    #[prost(uint64, repeated, tag = "8")]
+    pub(crate) flock_owners: Vec<u64>,
+    #[prost(bool, tag = "9")]
+    pub(crate) was_locked_exclusively: bool,
+}
+
+/// An inode that is open, or whose data was lost.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SavedInode {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    /// The errno with which its data was lost, or 0.
+    #[prost(int32, tag = "2")]
+    pub(crate) lost: i32,
+    /// The error ends with the last close.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_superseded: bool,
+    #[prost(bool, tag = "4")]
+    pub(crate) is_unlinked: bool,
+    #[prost(bool, tag = "5")]
+    pub(crate) is_linked: bool,
+    #[prost(message, optional, tag = "6")]
+    pub(crate) changed_at: Option<v1::Position>,
+}
+
+/// A loss that one kind of system call has yet to report.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Unreported {
+    /// An index into [`Observer::ALL`].
+    #[prost(uint32, tag = "1")]
+    pub(crate) observer: u32,
+    #[prost(oneof = "Lost", tags = "2, 3, 4")]
+    pub(crate) lost: Option<Lost>,
+    #[prost(int32, tag = "5")]
+    pub(crate) errno: i32,
+}
+
+/// An inode whose creation was lost.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Uncreated {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) parent: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) name: Bytes,
+}
+
+impl Snapshot {
+    /// What is left after a crash, according to the journal.
+    pub(super) fn of_facts(facts: &[Fact]) -> Self {
+        let inos = |kind| -> BTreeSet<u64> {
+            let of_kind = facts.iter().filter(|fact| fact.kind == kind);
+            of_kind.map(|fact| fact.ino).collect()
+        };
+        let (data, locked) = (inos(Kind::Data), inos(Kind::Locked));
+        let changed = &data | &inos(Kind::Operation);
+        let file = |&Fact { kind, ino, handle }: &Fact| {
+            let is_broken = match kind {
+                Kind::Reader | Kind::Unsyncable => false,
+                Kind::Writer => changed.contains(&ino),
+                Kind::Broken => true,
+                Kind::Data | Kind::Operation | Kind::Locked => return None,
+            };
+            Some(OpenFile {
+                handle,
+                ino,
+                is_writable: kind == Kind::Writer,
+                // As after a lost session: a process's fcntl locks cover all of its descriptors.
+                is_broken: is_broken || locked.contains(&ino),
+                is_unsyncable: kind == Kind::Unsyncable || changed.contains(&ino),
+                ..OpenFile::default()
+            })
+        };
+        let losses = changed.iter().copied().map(Lost::Operation);
+        let losses = losses.chain(data.iter().copied().map(Lost::InCrash));
+        let unreported = losses.flat_map(|lost| {
+            Observer::ALL.map(|observer| Unreported {
+                observer: observer as u32,
+                lost: Some(lost),
+                errno: Errno::IO.number(),
+            })
+        });
+        Self {
+            files: facts.iter().filter_map(file).collect(),
+            unreported: unreported.collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Makes every handle fail that may have written, because committed data may be lost, too.
+    pub fn break_writers(&mut self) {
+        for file in &mut self.files {
+            file.is_broken |= file.is_writable;
+        }
+    }
+
+    /// The inode of each open file.
+    pub fn opens(&self) -> Vec<u64> {
+        self.files.iter().map(|file| file.ino).collect()
+    }
+
+    /// The number of open files that fail with EIO.
+    pub fn broken_count(&self) -> usize {
+        self.files.iter().filter(|file| file.is_broken).count()
+    }
+
+    /// The inodes for which `fsync` has yet to report a lost change.
+    pub(super) fn changed(&self) -> BTreeSet<u64> {
+        let losses = self.unreported.iter().filter_map(|it| it.lost);
+        losses.map(Lost::ino).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_breaks_only_the_handles_that_lost_data_or_a_lock() {
+        let facts = [
+            (Kind::Writer, 7, 1),
+            (Kind::Writer, 8, 2),
+            (Kind::Reader, 8, 3),
+            (Kind::Data, 8, 0),
+            (Kind::Reader, 9, 4),
+            (Kind::Locked, 9, 0),
+            (Kind::Writer, 10, 5),
+            (Kind::Operation, 10, 0),
+            (Kind::Broken, 11, 6),
+        ];
+        let facts = facts.map(|(kind, ino, handle)| Fact { kind, ino, handle });
+        let snapshot = Snapshot::of_facts(&facts);
+        let those = |is: fn(&OpenFile) -> bool| -> Vec<u64> {
+            let files = snapshot.files.iter().filter(|file| is(file));
+            files.map(|file| file.handle).collect()
+        };
+        assert_eq!(those(|_| true), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(those(|file| file.is_broken), [2, 4, 5, 6]);
+        assert_eq!(those(|file| file.is_unsyncable), [2, 3, 5]);
+        assert_eq!(snapshot.changed(), BTreeSet::from([8, 10]));
+    }
+}
