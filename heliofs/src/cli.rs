@@ -72,6 +72,8 @@ pub(crate) enum Command {
     /// Unmount a volume.
     #[command(alias = "unmount")]
     Umount(commands::umount::Options),
+    /// Replace a running mount with the installed release, without disturbing its programs.
+    Upgrade(commands::upgrade::Options),
     /// Show a cluster's nodes, volumes and mounts.
     Status(commands::status::Options),
     /// Serve a read-only web console that shows health, replication lag and what a failover loses.
@@ -139,6 +141,9 @@ pub(crate) enum Command {
     /// Started by mounts.
     #[command(hide = true)]
     MountGuard { mount_point: PathBuf, parent: i32 },
+    /// Started by mounts.
+    #[command(hide = true)]
+    MountWorker { mount_point: PathBuf, socket: i32 },
 }
 
 /// Runs what was typed.
@@ -149,9 +154,13 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         bucket_ca,
         command,
     } = cli;
-    // The guard inherits the variable but not the working directory, and it needs no bucket.
+    // The guard inherits the variable but not the working directory, and it needs no bucket. A worker
+    // takes the file from its keeper's command line.
     if let Some(file) = &bucket_ca
-        && !matches!(command, Command::MountGuard { .. })
+        && !matches!(
+            command,
+            Command::MountGuard { .. } | Command::MountWorker { .. }
+        )
     {
         heliofs_sdk::trust_bucket_ca(file)?;
     }
@@ -160,6 +169,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Up(options) => return commands::up::run(&options, json, verbose),
         Command::Meta(options) => return commands::meta::run(options, json, verbose),
         Command::Mount(options) => return commands::mount::run(options, bucket_ca, json, verbose),
+        Command::MountWorker { socket, .. } => return commands::mount::worker::run(socket),
         Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
         Command::Gateway(options) => return commands::gateway::run(options, json, verbose),
         Command::Console(options) => return commands::console::run(options, json, verbose),
@@ -180,6 +190,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Raft(command) => wait(commands::raft::run(command, json)),
         Command::Format(options) => wait(commands::format::run(options, json)),
         Command::Umount(options) => commands::umount::run(&options, json),
+        Command::Upgrade(options) => commands::upgrade::run(&options, json),
         Command::Status(options) => wait(commands::status::run(options, json)),
         Command::Stats(options) => commands::stats::run(&options, json),
         Command::Profile(options) => commands::profile::run(&options, json),
@@ -214,6 +225,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Up(_)
         | Command::Meta(_)
         | Command::Mount(_)
+        | Command::MountWorker { .. }
         | Command::Proxy(_)
         | Command::Gateway(_)
         | Command::Console(_)

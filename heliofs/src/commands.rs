@@ -39,5 +39,6 @@ pub(crate) mod summary;
 pub(crate) mod sync;
 pub(crate) mod umount;
 pub(crate) mod up;
+pub(crate) mod upgrade;
 pub(crate) mod version;
 pub(crate) mod warmup;

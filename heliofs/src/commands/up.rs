@@ -132,8 +132,7 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
             token_file: Some(token_file.clone()),
             tls_ca: None,
             log_file: Some(log_file),
-            device: None,
-            at: None,
+            ..MountNote::default()
         };
         let mut serving = options.serving.clone();
         serving.take_options(&mut Access::default())?;
