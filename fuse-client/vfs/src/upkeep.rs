@@ -19,6 +19,7 @@ mod segments;
 mod space;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::SegmentId;
@@ -144,6 +145,10 @@ impl Upkeep {
                     }
                     Some(Event::Reattached) => {
                         tracing::info!("reconnected to a metadata leader")
+                    }
+                    // A hand-off gives the lease up on purpose.
+                    Some(Event::LeaseLost) if self.cx.is_uncached.load(Ordering::SeqCst) => {
+                        self.clone().forget_if_cut_off();
                     }
                     Some(Event::LeaseLost) => {
                         tracing::info!("the session lease expired; caches are bypassed");

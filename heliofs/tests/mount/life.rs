@@ -157,7 +157,7 @@ fn a_mount_that_is_killed_while_it_waits_for_a_directory_hangs_nobody() {
         if let Some(name) = names.next() {
             fs::remove_file(other.join(name.to_string())).unwrap();
         }
-        waits_for_the_kernel(mount.process.pid()).then_some(())
+        waits_for_the_kernel(mount.worker()).then_some(())
     });
     mount.process.kill();
     let moved = moved.recv_timeout(Duration::from_secs(20));

@@ -468,7 +468,7 @@ fn a_mount_that_was_stopped_between_put_and_commit_stores_its_data_again() {
         .unwrap()
         .parse()
         .unwrap();
-    let ports = ports_to(a.process.pid().as_raw(), node);
+    let ports = ports_to(a.worker().as_raw(), node);
     assert!(!ports.is_empty(), "no connection to the node");
     let cut: Vec<LostReplies> = ports.into_iter().map(LostReplies::from_port).collect();
     file.write_all_at(&content(2, 40_000), 40_000).unwrap();
@@ -648,7 +648,7 @@ fn a_late_commit(volume: &str, theirs: Theirs, after_break: bool) {
     let before = two.segments();
 
     let leader = two.cluster.leader();
-    let ports = ports_to(two.a.process.pid().as_raw(), two.cluster.nodes[leader].port);
+    let ports = ports_to(two.a.worker().as_raw(), two.cluster.nodes[leader].port);
     assert!(!ports.is_empty(), "no connection to the leader");
     let cut: Vec<LostReplies> = ports.into_iter().map(LostReplies::from_port).collect();
     let dropped = || cut.iter().map(LostReplies::dropped).sum::<u64>();

@@ -5,6 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::cluster::HELIOFS;
 use super::{Cluster, Process, need_root_and_fuse, scratch, wait_for};
@@ -12,7 +14,7 @@ use super::{Cluster, Process, need_root_and_fuse, scratch, wait_for};
 pub struct Mount {
     /// Where it is mounted.
     pub path: PathBuf,
-    /// The process that serves it.
+    /// The process that was started as `heliofs mount`.
     pub process: Process,
     _scratch: tempfile::TempDir,
 }
@@ -125,6 +127,32 @@ impl Mount {
 
     pub fn join(&self, below: impl AsRef<Path>) -> PathBuf {
         self.path.join(below)
+    }
+
+    /// The process that serves it now. `process` is its keeper.
+    pub fn worker(&self) -> Pid {
+        wait_for("a single worker", Duration::from_secs(30), || {
+            let workers = self.process.workers();
+            (workers.len() == 1).then(|| workers[0])
+        })
+    }
+
+    /// Kills the worker, and waits until the keeper has started another one.
+    pub fn crash_worker(&self) {
+        let recoveries = || self.process.log().matches("recovered from a crash").count();
+        let before = recoveries();
+        kill(self.worker(), Signal::SIGKILL).unwrap();
+        wait_for("the recovery", Duration::from_secs(120), || {
+            (recoveries() > before).then_some(())
+        });
+        // The new worker tells commands about itself last.
+        let (pid, worker) = (self.process.pid(), self.worker());
+        wait_for("the state file", Duration::from_secs(30), || {
+            let files = ["json", "subdir"].map(|end| format!("/run/heliofs/{pid}.{end}"));
+            let text = files.iter().find_map(|it| std::fs::read(it).ok())?;
+            let state: serde_json::Value = serde_json::from_slice(&text).ok()?;
+            (state["worker_pid"] == worker.as_raw()).then_some(())
+        });
     }
 
     /// As a user does; the process ends well.

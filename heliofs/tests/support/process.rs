@@ -63,6 +63,20 @@ impl Process {
         self.pid
     }
 
+    /// The workers of a mount's keeper. There are two during an upgrade.
+    pub fn workers(&self) -> Vec<Pid> {
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid));
+        let is_worker = |pid: &&str| {
+            let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline"));
+            arguments.is_ok_and(|it| it.split('\0').nth(1) == Some("mount-worker"))
+        };
+        let children = children.unwrap_or_default();
+        let workers = children.split_whitespace().filter(is_worker);
+        workers
+            .map(|it| Pid::from_raw(it.parse().unwrap()))
+            .collect()
+    }
+
     /// Stops it where it is. On return no thread of it runs; one in a system call may still be in there.
     pub fn freeze(&self) {
         self.signal(Signal::SIGSTOP);
@@ -70,7 +84,9 @@ impl Process {
             "the process to stand still",
             Duration::from_secs(10),
             || {
-                let tasks = fs::read_dir(format!("/proc/{}/task", self.pid)).ok()?;
+                let family = self.workers().into_iter().chain([self.pid]);
+                let tasks = family.flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
+                let tasks = tasks.flatten();
                 let runs = |stat: String| {
                     let state = stat
                         .rsplit(") ")
@@ -85,9 +101,17 @@ impl Process {
         );
     }
 
+    /// SIGSTOP and SIGCONT reach a mount's workers too, as they do from a terminal.
     pub fn signal(&self, signal: Signal) {
-        if self.ended.is_none() {
-            match kill(self.pid, signal) {
+        if self.ended.is_some() {
+            return;
+        }
+        let workers = match signal {
+            Signal::SIGSTOP | Signal::SIGCONT => self.workers(),
+            _ => Vec::new(),
+        };
+        for pid in workers.into_iter().chain([self.pid]) {
+            match kill(pid, signal) {
                 // It ended a moment ago.
                 Ok(()) | Err(nix::errno::Errno::ESRCH) => {}
                 Err(errno) => panic!("{signal} to {}: {errno}", self.name),

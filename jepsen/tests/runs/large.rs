@@ -79,6 +79,15 @@ fn the_bucket_alone_restores_a_wiped_cluster_with_every_feature_enabled() {
     assert!(ends_with(0, &mut run).contains(": 1 faults"));
 }
 
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn mounts_are_upgraded_and_crash_with_every_feature_enabled() {
+    let words = "--profile production run --nemesis hand-off,crash-mount --time 1 --seed 2";
+    let directory = TempDir::new().unwrap();
+    let told = ends_with(0, &mut jepsen(&directory, &paced(words, 1000, 300)));
+    assert!(told.contains(": 2 faults"), "{told}");
+}
+
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
 const AS_NOBODY: &str = r#"
 set -e

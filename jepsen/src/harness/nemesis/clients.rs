@@ -12,8 +12,12 @@ use rand::rngs::StdRng;
 use super::{Excuse, Nemesis, REFUSES, endure, some_seconds};
 use crate::harness::crew::INTERRUPT;
 use crate::harness::proxies;
+use crate::harness::secrets::must;
 use crate::harness::site::{Needs, Site};
 use crate::support::{Fault, Mount};
+
+/// How many crashes a keeper recovers from, however quickly they follow each other.
+const CRASHES_SURVIVED: usize = 4;
 
 pub(super) const ALL: &[Nemesis] = &[
     Nemesis {
@@ -63,6 +67,23 @@ pub(super) const ALL: &[Nemesis] = &[
         excuses: Excuse::Closes,
         needs: Needs::Nothing,
         strike: abort_mount,
+    },
+    Nemesis {
+        name: "hand-off",
+        class: "N16",
+        what: "`heliofs upgrade` passes a mount to a new process",
+        // A compaction that is under way ends with the old process.
+        excuses: Excuse::Leaks,
+        needs: Needs::Nothing,
+        strike: hand_off,
+    },
+    Nemesis {
+        name: "crash-mount",
+        class: "N16",
+        what: "SIGKILL of a mount's worker; its keeper starts another",
+        excuses: Excuse::Closes,
+        needs: Needs::Nothing,
+        strike: crash_mount,
     },
     Nemesis {
         name: "interrupts",
@@ -126,6 +147,30 @@ fn abort_mount(site: &mut Site, random: &mut StdRng) {
         end_mount(site, slot, |mount| {
             mount.process.wait(Duration::from_secs(90));
         });
+    });
+}
+
+fn hand_off(site: &mut Site, random: &mut StdRng) {
+    let slot = some_mount(site, random);
+    site.broken(format!("mount {slot} is upgraded"), |site| {
+        let mount = site.mounts[slot].as_ref().expect("it is mounted");
+        let before = mount.worker();
+        must(&site.cluster, &format!("upgrade {}", mount.path.display()));
+        assert_ne!(mount.worker(), before, "the old worker still serves");
+    });
+}
+
+fn crash_mount(site: &mut Site, random: &mut StdRng) {
+    let slot = some_mount(site, random);
+    site.broken(format!("the worker of mount {slot} is killed"), |site| {
+        let mount = site.mounts[slot].take().expect("it is mounted");
+        site.comes_back(|_| mount.crash_worker());
+        let crashes = mount.process.log().matches("has crashed").count();
+        site.mounts[slot] = Some(mount);
+        // The keeper would give up at the next one.
+        if crashes == CRASHES_SURVIVED {
+            end_mount(site, slot, |mount| mount.process.kill());
+        }
     });
 }
 

@@ -1,0 +1,195 @@
+//! The keeper restarts a worker that has crashed, and programs learn of everything that was lost.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::sys::signal::{Signal, kill};
+
+use super::{
+    SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, preload, read_at, try_upgrade,
+    upgrade,
+};
+use crate::support::mount::is_mounted;
+use crate::support::{Mount, noise, wait_for};
+
+const EIO: Option<i32> = Some(libc::EIO);
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
+    let cluster = cluster();
+    let (mount, other) = (
+        Mount::of(&cluster, VOLUME, &UNFLUSHED),
+        cluster.mount(VOLUME),
+    );
+    let data = noise(300_000, 1);
+    let names = ["synced", "removed", "dirty", "locked"];
+    let [mut synced, removed, mut dirty, locked] = names.map(|name| {
+        let mut file = File::create_new(mount.join(name)).unwrap();
+        file.write_all(&data).unwrap();
+        file.sync_all().unwrap();
+        file
+    });
+    fs::remove_file(mount.join("removed")).unwrap();
+    File::open(&mount.path).unwrap().sync_all().unwrap();
+    locked.lock().unwrap();
+    let reader = File::open(mount.join("dirty")).unwrap();
+    dirty.write_all_at(b"lost", 0).unwrap();
+    assert_eq!(read_at(&reader, 0, 4).unwrap(), b"lost");
+    let theirs = File::create_new(other.join("theirs")).unwrap();
+    theirs.lock().unwrap();
+    let mut waiter = lock_waiter(&cluster, &mount.join("theirs"));
+
+    mount.crash_worker();
+
+    for file in [&synced, &removed] {
+        posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+        assert!(read_at(file, 0, data.len()).unwrap() == data);
+    }
+    synced.write_all(b"more").unwrap();
+    synced.sync_all().unwrap();
+    assert!(fs::read(other.join("synced")).unwrap() == [&data[..], b"more"].concat());
+    // The kernel must not keep showing data that no longer exists.
+    wait_for("the lost pages to go", SOON, || {
+        (read_at(&reader, 0, 4).unwrap() == data[..4]).then_some(())
+    });
+    assert_eq!(errno(locked.write_all_at(b"x", 0)), EIO);
+    assert!(!is_locked(&other.join("locked")));
+    drop(theirs);
+    assert!(waiter.wait(SOON).success(), "{}", waiter.log());
+
+    // The error is neither cleared by reporting it nor by a new worker.
+    let mut assert_broken = || {
+        assert_eq!(errno(dirty.sync_all()), EIO);
+        assert_eq!(errno(dirty.write_all(b"x")), EIO);
+        assert_eq!(errno(reader.sync_all()), EIO);
+    };
+    assert_broken();
+    upgrade(&mount, &[]);
+    assert_broken();
+    mount.crash_worker();
+    assert_broken();
+
+    drop((dirty, reader));
+    let mut again = File::create(mount.join("dirty")).unwrap();
+    again.write_all(b"again").unwrap();
+    // A new descriptor may report the loss once.
+    again.sync_all().or_else(|_| again.sync_all()).unwrap();
+    assert_eq!(fs::read(other.join("dirty")).unwrap(), b"again");
+}
+
+/// The bucket is away, so that a file can be closed but not flushed.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    for name in ["good", "synced", "renamed"] {
+        let mut file = File::create_new(mount.join(name)).unwrap();
+        file.write_all(b"old").unwrap();
+        file.sync_all().unwrap();
+    }
+    let bucket = cluster.directory.join("bucket");
+    let away = bucket.with_extension("away");
+    fs::rename(&bucket, &away).unwrap();
+    fs::write(&bucket, "not a directory").unwrap();
+    for name in ["synced", "renamed"] {
+        fs::write(mount.join(name), noise(300_000, 1)).unwrap();
+    }
+    mount.process.freeze();
+    fs::remove_file(&bucket).unwrap();
+    fs::rename(&away, &bucket).unwrap();
+    kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+    mount.crash_worker();
+
+    let synced = File::open(mount.join("synced")).unwrap();
+    assert_eq!(errno(synced.sync_all()), EIO);
+    let published = fs::rename(mount.join("renamed"), mount.join("good"));
+    assert_eq!(errno(published), EIO);
+    assert_eq!(fs::read(mount.join("good")).unwrap(), b"old");
+    assert!(mount.process.log().contains(r#"path="/synced""#));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn repeated_crashes_end_in_an_unmount() {
+    let cluster = cluster();
+    let mut mount = cluster.mount(VOLUME);
+    let root = File::open(&mount.path).unwrap();
+    let mut last = mount.process.pid();
+    for _ in 0..5 {
+        last = wait_for("another worker", SOON, || {
+            mount.process.workers().into_iter().find(|it| *it != last)
+        });
+        kill(last, Signal::SIGKILL).unwrap();
+    }
+    assert_eq!(mount.process.wait(SOON).code(), Some(1));
+    assert!(mount.process.log().contains("has crashed 5 times"));
+    assert!(!is_mounted(&mount.path));
+    assert!(root.sync_all().is_err());
+    assert_eq!(fs::read_dir(&mount.path).unwrap().count(), 0);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_crash_without_a_leader_is_recovered_from_once_there_is_one() {
+    let mut cluster = cluster();
+    let mount = cluster.mount(VOLUME);
+    let mut file = File::create_new(mount.join("file")).unwrap();
+    file.write_all(b"data").unwrap();
+    file.sync_all().unwrap();
+    cluster.kill_node(0);
+    kill(mount.worker(), Signal::SIGKILL).unwrap();
+    mount.process.wait_for_line("has crashed");
+    cluster.start_node(0);
+    file.write_all(b" and more").unwrap();
+    drop(file);
+    assert_eq!(fs::read(mount.join("file")).unwrap(), b"data and more");
+    mount.unmount();
+}
+
+/// Hides FUSE_HAS_RESEND in the kernel's INIT request, as Linux did before 6.9.
+const WITHOUT_RESEND: &str = r#"
+#define _GNU_SOURCE
+#include <stdint.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+ssize_t read(int fd, void *buffer, size_t room) {
+    ssize_t length = syscall(SYS_read, fd, buffer, room);
+    uint32_t *words = buffer;
+    if (length >= 60 && words[0] == length && words[1] == 26 && words[10] == 7)
+        words[14] &= ~(1u << 7);
+    return length;
+}
+"#;
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_kernel_that_cannot_resend_requests_leaves_no_call_hanging() {
+    let cluster = cluster();
+    let preload = preload(&cluster.directory, WITHOUT_RESEND);
+    let mount = Mount::wrapped(&["env", &preload], &cluster, VOLUME, &[]);
+    let other = cluster.mount(VOLUME);
+    let mut file = File::create_new(mount.join("file")).unwrap();
+    let theirs = File::create_new(other.join("theirs")).unwrap();
+    theirs.lock().unwrap();
+    let mut waiter = lock_waiter(&cluster, &mount.join("theirs"));
+    try_upgrade(&mount, &["--timeout", "2s"]).failure(1, "waiting for a file lock");
+    file.write_all(b"a").unwrap();
+    file.sync_all().unwrap();
+
+    mount.crash_worker();
+    assert!(!waiter.wait(SOON).success());
+    assert!(
+        waiter.log().contains("connection abort"),
+        "{}",
+        waiter.log()
+    );
+    file.write_all(b"b").unwrap();
+    upgrade(&mount, &[]);
+    file.write_all(b"c").unwrap();
+    drop(file);
+    assert_eq!(fs::read(other.join("file")).unwrap(), b"abc");
+}

@@ -1,0 +1,269 @@
+//! Upgrades and crashes of mounts as people run them: secured, in the background, without root,
+//! with writeback and at mirrors.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+
+use super::{SOON, VOLUME, cluster, errno, is_locked, read_at, try_upgrade, upgrade};
+use crate::support::cluster::{HELIOFS, run};
+use crate::support::health::tls_flags;
+use crate::support::mirror::{catch_up, mirror_of};
+use crate::support::token::{keep, token};
+use crate::support::{Cluster, Mount, need_root_and_fuse, noise, scratch, wait_for};
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_secured_mount_needs_none_of_its_secrets_again() {
+    let secrets = scratch();
+    let tls = tls_flags(secrets.path(), "127.0.0.1");
+    let tls = [&*tls[0], &tls[1], &tls[2], &tls[3], "--tls-required"];
+    let cluster = Cluster::with_dirs(1, |_, _| None, &tls);
+    let passphrase = secrets.path().join("passphrase");
+    keep(&passphrase, "a long passphrase");
+    let unlock = ["--passphrase-file", passphrase.to_str().unwrap()];
+    let format = [&unlock[..], &["--encrypt", "--trash-days", "1"]].concat();
+    cluster.format_file(VOLUME, &format);
+    let flags = [&tls[..2], &unlock, &["--cache-size", "0"]].concat();
+    let tokens = [("writer", None), ("reader", Some("--read-only"))].map(|(name, limit)| {
+        let limits = [VOLUME, "--directory", "/team"].into_iter().chain(limit);
+        token(&cluster, name, &limits.collect::<Vec<_>>())
+    });
+    let url = cluster.volume_url(VOLUME);
+    let quota = ["quota", "set", &url, "--path", "/team", "--capacity", "2M"];
+    cluster.run(&quota).success();
+    let [writer, reader] =
+        [0, 1].map(|it| Mount::with_token(&cluster, VOLUME, &tokens[it], &flags));
+    let whole = Mount::of(&cluster, VOLUME, &flags);
+    for secret in tokens.iter().chain([&passphrase]) {
+        fs::remove_file(secret).unwrap();
+    }
+    let data = noise(300_000, 1);
+    let mut file = File::create_new(writer.join("file")).unwrap();
+    file.write_all(&data).unwrap();
+    let read = File::open(reader.join("file")).unwrap();
+
+    for mount in [&writer, &reader] {
+        upgrade(mount, &[]);
+        mount.crash_worker();
+    }
+
+    file.write_all(&data).unwrap();
+    file.sync_all().unwrap();
+    assert!(read_at(&read, 0, 600_000).unwrap() == data.repeat(2));
+    assert_eq!(errno(File::create(reader.join("new"))), Some(libc::EROFS));
+    let too_much = file.write_all(&noise(3 << 20, 2));
+    let too_much = too_much.and_then(|()| file.sync_all());
+    assert_eq!(errno(too_much), Some(libc::EDQUOT));
+    fs::write(writer.join("empty"), "").unwrap();
+    fs::remove_file(writer.join("empty")).unwrap();
+    assert!(whole.join("team/file").exists());
+    wait_for("the trash", SOON, || whole.join(".trash").metadata().ok());
+}
+
+/// The directories below `cache` that contain a lock file.
+fn locked_directories(cache: &Path) -> String {
+    let mut find = Command::new("find");
+    run(find.arg(cache).args(["-name", "lock"])).success().out
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn staged_data_and_the_disk_cache_pass_to_the_next_worker() {
+    let (cluster, cache) = (cluster(), scratch());
+    let flags = ["--writeback", "--upload-delay", "1h"];
+    let mut mount = Mount::with_cache(&cluster, VOLUME, Some(cache.path()), &flags);
+    let stage = |mount: &Mount, number: u64| {
+        let mut file = File::create_new(mount.join(number.to_string())).unwrap();
+        file.write_all(&noise(300_000, number)).unwrap();
+        file.sync_all().unwrap();
+        file
+    };
+    let locks = locked_directories(cache.path());
+    drop(stage(&mount, 0));
+    upgrade(&mount, &[]);
+    let open = stage(&mount, 1);
+    mount.crash_worker();
+    assert!(read_at(&open, 0, 300_000).unwrap() == noise(300_000, 1));
+    drop((open, stage(&mount, 2)));
+    assert_eq!(locked_directories(cache.path()), locks);
+    for lock in locks.lines() {
+        wait_for(lock, SOON, || is_locked(lock.as_ref()).then_some(()));
+    }
+    // Killing the keeper still leaves the staged data to the next mount.
+    mount.process.kill();
+    let next = Mount::with_cache(&cluster, VOLUME, Some(cache.path()), &flags);
+    drop(stage(&next, 3));
+    upgrade(&next, &["-o", "no-writeback"]);
+    let other = cluster.mount(VOLUME);
+    for number in 0..4 {
+        let found = fs::read(other.join(number.to_string())).unwrap();
+        assert!(found == noise(300_000, number), "file {number}");
+    }
+    next.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_of_a_mirror_is_upgraded_before_and_after_its_promotion() {
+    let mut source = cluster();
+    let writer = source.mount(VOLUME);
+    fs::write(writer.join("file"), "old").unwrap();
+    writer.unmount();
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, VOLUME);
+    let follows = Mount::of(&mirror, VOLUME, &["--follow-promotion"]);
+    let moves = Mount::of(&source, VOLUME, &["--follow-promotion"]);
+    let stays = mirror.mount(VOLUME);
+    let mut moved = File::create_new(moves.join("moved")).unwrap();
+    moved.lock().unwrap();
+    let read = File::open(follows.join("file")).unwrap();
+    upgrade(&follows, &[]);
+    follows.crash_worker();
+    assert_eq!(errno(File::create(follows.join("new"))), Some(libc::EROFS));
+
+    let url = mirror.volume_url(VOLUME);
+    mirror.run(&["mirror", "promote", &url]).success();
+    wait_for("the mount to become writable", SOON, || {
+        fs::write(follows.join("new"), "new").ok()
+    });
+    moved.write_all(b"moved").unwrap();
+    moved.sync_all().unwrap();
+    source.kill_node(0);
+    for mount in [&follows, &moves, &stays] {
+        upgrade(mount, &[]);
+    }
+    assert!(is_locked(&follows.join("moved")));
+    drop(moved);
+    moves.crash_worker();
+    fs::write(moves.join("file"), "new").unwrap();
+    assert_eq!(fs::read(follows.join("file")).unwrap(), b"new");
+    assert_eq!(read_at(&read, 0, 3).unwrap(), b"new");
+    assert_eq!(fs::read(stays.join("moved")).unwrap(), b"moved");
+    assert_eq!(errno(File::create(stays.join("no"))), Some(libc::EROFS));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_mount_that_cannot_flush_is_not_upgraded_and_keeps_its_data() {
+    let cluster = cluster();
+    let mount = cluster.mount(VOLUME);
+    let bucket = cluster.directory.join("bucket");
+    let away = bucket.with_extension("away");
+    fs::rename(&bucket, &away).unwrap();
+    fs::write(&bucket, "not a directory").unwrap();
+    let data = noise(300_000, 1);
+    fs::write(mount.join("file"), &data).unwrap();
+    try_upgrade(&mount, &["--timeout", "2s"]).failure(1, "cannot be upgraded");
+    fs::remove_file(&bucket).unwrap();
+    fs::rename(&away, &bucket).unwrap();
+    mount.unmount();
+    assert!(fs::read(cluster.mount(VOLUME).join("file")).unwrap() == data);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_service_manager_hears_from_the_keeper_only() {
+    let cluster = cluster();
+    let path = cluster.directory.join("notify");
+    let manager = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+    manager.set_read_timeout(Some(SOON)).unwrap();
+    let socket = format!("NOTIFY_SOCKET={}", path.display());
+    let mut mount = Mount::wrapped(&["env", &socket], &cluster, VOLUME, &[]);
+    let mut heard = [0; 64];
+    let length = manager.recv(&mut heard).unwrap();
+    assert_eq!(&heard[..length], b"READY=1\n");
+    upgrade(&mount, &[]);
+    mount.process.signal(Signal::SIGTERM);
+    assert!(mount.process.wait(SOON).success());
+    manager.set_nonblocking(true).unwrap();
+    assert_eq!(errno(manager.recv(&mut heard)), Some(libc::EAGAIN));
+}
+
+/// Runs a script in the cluster's directory, with mounts and processes of its own that end with it.
+/// It finds the program as bin/heliofs, which every user can run.
+fn run_isolated(cluster: &Cluster, script: &str) {
+    const PRELUDE: &str = r#"
+set -eux
+chmod 755 . && mkdir bin && touch bin/heliofs && mount --bind "$HELIOFS" bin/heliofs
+mount -t tmpfs -o dev tmpfs /run
+mknod -m 666 /run/fuse c 10 229 && mount --bind /run/fuse /dev/fuse
+worker() { pgrep -f '^heliofs mount-worker' | tail -1; }
+"#;
+    need_root_and_fuse();
+    fs::write(cluster.directory.join("script"), [PRELUDE, script].concat()).unwrap();
+    let mut command = Command::new("unshare");
+    command
+        .args(["--pid", "--kill-child", "--mount-proc", "bash", "script"])
+        .current_dir(&cluster.directory)
+        .env("HELIOFS", HELIOFS)
+        .env("URL", cluster.volume_url(VOLUME));
+    run(&mut command).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn only_root_and_its_owner_upgrade_the_background_mount_of_a_user() {
+    const SCRIPT: &str = r#"
+as() { setpriv --reuid $1 --regid $1 --clear-groups env HOME=$PWD/$1 XDG_RUNTIME_DIR=/run/user/$1 "${@:2}"; }
+for user in 1001 1002; do install -d -o $user -m 700 $user $user/mnt /run/user/$user; done
+install -o 1001 -m 600 token 1001/token && chown -R 1001 bucket && chmod 755 /run/user
+as 1001 bin/heliofs mount -d "$URL" 1001/mnt --token-file 1001/token
+as 1001 bash -exc "
+    exec 3>1001/mnt/file
+    echo a >&3
+    bin/heliofs upgrade --all | grep 'upgraded .*/1001/mnt'
+    kill -9 \$(pgrep -nf '^heliofs mount-worker')
+    echo b >&3
+    [ \"\$(cat 1001/mnt/file | xargs)\" = 'a b' ]"
+before=$(worker)
+bin/heliofs upgrade --all | grep 'upgraded .*/1001/mnt'
+[ "$(worker)" != "$before" ]
+[ "$(stat -c %u /proc/$(worker))" = 1001 ]
+
+# The mount checks who asks, even if its socket has been opened to everybody.
+before=$(worker)
+install -d -o 1002 -m 700 /run/user/1002/heliofs
+chmod 755 1001 && chmod 666 /run/user/1001/heliofs/*.sock
+ln /run/user/1001/heliofs/*.sock /run/user/1002/heliofs
+install -o 1002 /run/user/1001/heliofs/*.json /run/user/1002/heliofs
+(as 1002 bin/heliofs upgrade --all 2>&1 || true) | tee /dev/stderr | grep 'only root and'
+[ "$(worker)" = "$before" ]
+as 1001 bin/heliofs umount 1001/mnt
+"#;
+    run_isolated(&cluster(), SCRIPT);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn reloading_a_mount_unit_upgrades_the_mount_from_fstab() {
+    const SCRIPT: &str = r#"
+mkdir mnt
+mount --bind helpers /sbin
+options=_netdev,token-file=$PWD/token,cache-dir=$PWD/cache,log-file=$PWD/log
+mount -t heliofs -o $options "$URL" $PWD/mnt
+exec 3>mnt/file
+echo a >&3
+before=$(worker)
+mount -o remount,nosuid $PWD/mnt
+[ "$(worker)" = "$before" ]
+# This is what systemd runs for `systemctl reload`.
+sh -c 'SYSTEMD_EXEC_PID=$$ exec mount "$@"' - "$URL" $PWD/mnt -o remount,$options,dir-sync -t heliofs
+[ "$(worker)" != "$before" ]
+echo b >&3
+exec 3>&-
+[ "$(xargs <mnt/file)" = 'a b' ]
+bin/heliofs umount mnt
+"#;
+    let cluster = cluster();
+    let helpers = cluster.directory.join("helpers");
+    fs::create_dir(&helpers).unwrap();
+    for name in ["mount.heliofs", "mount.fuse.heliofs"] {
+        symlink(HELIOFS, helpers.join(name)).unwrap();
+    }
+    run_isolated(&cluster, SCRIPT);
+}
