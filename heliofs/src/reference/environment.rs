@@ -206,6 +206,15 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "The socket that receives readiness notifications. systemd sets it.",
             ),
             (
+                "SYSTEMD_EXEC_PID",
+                "Tells the mount helper that a remount comes from `systemctl reload`, which also \
+                 upgrades the mount. systemd sets it.",
+            ),
+            (
+                "PATH",
+                "Where a mount that was started as `heliofs` finds its program for an upgrade.",
+            ),
+            (
                 "HELIOFS_BACKGROUND_CHILD HELIOFS_BACKGROUND_TOKEN",
                 "A mount passes these to its background process. Do not set them.",
             ),
