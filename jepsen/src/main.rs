@@ -114,7 +114,9 @@ fn by_default(profile: Profile) -> Vec<String> {
                 && it.needs != Needs::OtherBuild
                 && (is_root() || it.needs != Needs::Disks)
         }
-        Profile::Production | Profile::Random => it.is_operator() || it.name == "combined",
+        Profile::Production | Profile::Random => {
+            it.is_operator() || ["hand-off", "crash-mount", "combined"].contains(&it.name)
+        }
     });
     possible.map(|it| it.name.to_owned()).collect()
 }

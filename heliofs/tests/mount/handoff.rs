@@ -21,7 +21,7 @@ const VOLUME: &str = "kept";
 const SOON: Duration = Duration::from_secs(30);
 
 /// With these flags, written data stays in memory until something asks for it.
-const UNFLUSHED: [&str; 2] = ["--flush-age", "1h"];
+const UNFLUSHED: [&str; 2] = ["--flush-age", "60s"];
 
 fn cluster() -> Cluster {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);

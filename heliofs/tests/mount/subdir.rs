@@ -78,10 +78,11 @@ fn a_subdirectory_stays_the_root_through_renames_upgrades_and_crashes() {
 #[ignore = "needs root and FUSE"]
 fn a_subdirectory_is_relative_to_the_directory_of_the_token() {
     let (cluster, whole) = start();
-    let token = support::token::token(&cluster, "teams", &[VOLUME, "--directory", "/teams"]);
-    let part = Mount::with_token(&cluster, VOLUME, &token, &["-o", "subdir=/red"]);
+    let token = support::token::token(&cluster, "teams", &[VOLUME, "--directory", "/own"]);
+    fs::create_dir(whole.join("own/tree")).unwrap();
+    let part = Mount::with_token(&cluster, VOLUME, &token, &["-o", "subdir=/tree"]);
     fs::write(part.join("file"), "data").unwrap();
-    assert_eq!(fs::read(whole.join("teams/red/file")).unwrap(), b"data");
+    assert_eq!(fs::read(whole.join("own/tree/file")).unwrap(), b"data");
 }
 
 #[test]
@@ -99,7 +100,8 @@ fn a_subdirectory_must_be_an_existing_directory() {
     ] {
         let mount = ["mount", &url, point.to_str().unwrap(), "--subdir", path];
         let mount = [&mount[..], &["--cache-size", "0"]].concat();
-        cluster.run(&mount).failure(code, message);
+        let ran = cluster.run(&mount);
+        assert!(ran.code == code && ran.err.contains(message), "{ran:?}");
         assert!(!support::mount::is_mounted(&point));
     }
 }

@@ -38,7 +38,6 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     cluster.run(&quota).success();
     let [writer, reader] =
         [0, 1].map(|it| Mount::with_token(&cluster, VOLUME, &tokens[it], &flags));
-    let whole = Mount::of(&cluster, VOLUME, &flags);
     for secret in tokens.iter().chain([&passphrase]) {
         fs::remove_file(secret).unwrap();
     }
@@ -56,13 +55,18 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     file.sync_all().unwrap();
     assert!(read_at(&read, 0, 600_000).unwrap() == data.repeat(2));
     assert_eq!(errno(File::create(reader.join("new"))), Some(libc::EROFS));
+    let mut removed = File::create_new(writer.join("removed")).unwrap();
+    removed.write_all(b"x").unwrap();
+    removed.sync_all().unwrap();
+    drop(removed);
+    fs::remove_file(writer.join("removed")).unwrap();
     let too_much = file.write_all(&noise(3 << 20, 2));
     let too_much = too_much.and_then(|()| file.sync_all());
     assert_eq!(errno(too_much), Some(libc::EDQUOT));
-    fs::write(writer.join("empty"), "").unwrap();
-    fs::remove_file(writer.join("empty")).unwrap();
-    assert!(whole.join("team/file").exists());
-    wait_for("the trash", SOON, || whole.join(".trash").metadata().ok());
+    wait_for("the trash", SOON, || {
+        let trash = cluster.run(&["restore", &url]).success().out;
+        trash.contains("/team/removed").then_some(())
+    });
 }
 
 /// The directories below `cache` that contain a lock file.
@@ -191,6 +195,7 @@ fn run_isolated(cluster: &Cluster, script: &str) {
 set -eux
 chmod 755 . && mkdir bin && touch bin/heliofs && mount --bind "$HELIOFS" bin/heliofs
 mount -t tmpfs -o dev tmpfs /run
+mkdir /run/empty && export TMPDIR=/run/empty
 mknod -m 666 /run/fuse c 10 229 && mount --bind /run/fuse /dev/fuse
 worker() { pgrep -f '^heliofs mount-worker' | tail -1; }
 "#;
@@ -210,6 +215,9 @@ worker() { pgrep -f '^heliofs mount-worker' | tail -1; }
 fn only_root_and_its_owner_upgrade_the_background_mount_of_a_user() {
     const SCRIPT: &str = r#"
 as() { setpriv --reuid $1 --regid $1 --clear-groups env HOME=$PWD/$1 XDG_RUNTIME_DIR=/run/user/$1 "${@:2}"; }
+# fusermount3 wants users to have names.
+for user in 1001 1002; do echo "user$user:x:$user:$user::/:/bin/false"; done | cat /etc/passwd - >passwd
+mount --bind passwd /etc/passwd
 for user in 1001 1002; do install -d -o $user -m 700 $user $user/mnt /run/user/$user; done
 install -o 1001 -m 600 token 1001/token && chown -R 1001 bucket && chmod 755 /run/user
 as 1001 bin/heliofs mount -d "$URL" 1001/mnt --token-file 1001/token
@@ -244,7 +252,8 @@ fn reloading_a_mount_unit_upgrades_the_mount_from_fstab() {
     const SCRIPT: &str = r#"
 mkdir mnt
 mount --bind helpers /sbin
-options=_netdev,token-file=$PWD/token,cache-dir=$PWD/cache,log-file=$PWD/log
+mount -t tmpfs tmpfs /var/log
+options=_netdev,token-file=$PWD/token,cache-dir=$PWD/cache
 mount -t heliofs -o $options "$URL" $PWD/mnt
 exec 3>mnt/file
 echo a >&3
