@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -124,6 +124,9 @@ bench-scale: ## Memory and disk of 5 million inodes; others' latencies beside hu
 
 bench-failover: ## How long creates stand still when the leader is killed, or frozen
 	@benches/failover
+
+bench-handoff: ## How long programs wait while a mount is upgraded, or recovers from a crash
+	@benches/handoff
 
 token-trials: ## A thousand times: what was written before a token is in the mirror's own bucket after it was waited for
 	HELIOFS_TOKEN_TRIALS=1000 scripts/test --one mirror::copy::a_token
