@@ -38,6 +38,8 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     cluster.run(&quota).success();
     let [writer, reader] =
         [0, 1].map(|it| Mount::with_token(&cluster, VOLUME, &tokens[it], &flags));
+    let limited = token(&cluster, "whole", &[VOLUME]);
+    let whole = Mount::with_token(&cluster, VOLUME, &limited, &flags);
     for secret in tokens.iter().chain([&passphrase]) {
         fs::remove_file(secret).unwrap();
     }
@@ -46,6 +48,7 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     file.write_all(&data).unwrap();
     let read = File::open(reader.join("file")).unwrap();
 
+    upgrade(&whole, &[]);
     for mount in [&writer, &reader] {
         upgrade(mount, &[]);
         mount.crash_worker();
@@ -55,17 +58,18 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     file.sync_all().unwrap();
     assert!(read_at(&read, 0, 600_000).unwrap() == data.repeat(2));
     assert_eq!(errno(File::create(reader.join("new"))), Some(libc::EROFS));
-    let mut removed = File::create_new(writer.join("removed")).unwrap();
+    let mut removed = File::create_new(whole.join("removed")).unwrap();
     removed.write_all(b"x").unwrap();
     removed.sync_all().unwrap();
     drop(removed);
-    fs::remove_file(writer.join("removed")).unwrap();
+    // What is removed inside the directory of a token would bypass the trash.
+    fs::remove_file(whole.join("removed")).unwrap();
     let too_much = file.write_all(&noise(3 << 20, 2));
     let too_much = too_much.and_then(|()| file.sync_all());
     assert_eq!(errno(too_much), Some(libc::EDQUOT));
     wait_for("the trash", SOON, || {
         let trash = cluster.run(&["restore", &url]).success().out;
-        trash.contains("/team/removed").then_some(())
+        trash.contains("removed").then_some(())
     });
 }
 
