@@ -163,10 +163,13 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
     }
 }
 
-/// Whether systemd itself has started the mount(8) that calls this helper. It remounts only to
-/// reload a mount unit. Source: systemd.exec(5), "$SYSTEMD_EXEC_PID".
+/// Whether systemd itself has started the mount(8) that calls this helper, for a mount unit. It
+/// remounts those only to reload them. Source: systemd.exec(5), "$SYSTEMD_EXEC_PID".
 fn is_reload() -> bool {
-    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == nix::unistd::getppid().to_string())
+    let parent = nix::unistd::getppid().to_string();
+    let groups = std::fs::read_to_string(format!("/proc/{parent}/cgroup")).unwrap_or_default();
+    std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == parent)
+        && groups.lines().any(|group| group.ends_with(".mount"))
 }
 
 /// Upgrades the mount, with those `-o` options among `arguments` that an upgrade can change.

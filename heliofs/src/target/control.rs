@@ -5,7 +5,7 @@
 use std::convert::Infallible;
 use std::fs::Permissions;
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use std::time::Duration;
 use fuse_client::Mounted;
 use futures::StreamExt;
 use heliofs_proto::ids::Ino;
+use nix::sys::socket::{getsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
@@ -287,6 +288,9 @@ async fn answer(
     answer.write(&mut stream).await
 }
 
+/// How much root reads from the mount of another user.
+const FOREIGN_ANSWER_BYTES_MAX: u64 = 1 << 20;
+
 /// Asks the mount, and waits for its answer for as long as the question lets it take.
 ///
 /// Errors: see [`takes_none`]; `WouldBlock` when it does not answer; any other.
@@ -298,12 +302,21 @@ pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
         Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;
+    let mut bytes_max = u64::MAX;
+    if note.found_in.is_some() {
+        // That user's socket could be a link to the mount of somebody else.
+        let peer = getsockopt(&stream, sockopt::PeerCredentials)?.uid();
+        if peer != std::fs::metadata(format!("/proc/{}", note.pid))?.uid() {
+            return Err(io::Error::other("its socket belongs to another user"));
+        }
+        bytes_max = FOREIGN_ANSWER_BYTES_MAX;
+    }
     stream.set_read_timeout(Some(within))?;
     let mut line = serde_json::to_vec(&question)?;
     line.push(b'\n');
     stream.write_all(&line)?;
     let mut line = String::new();
-    BufReader::new(stream).read_line(&mut line)?;
+    BufReader::new(io::Read::take(stream, bytes_max)).read_line(&mut line)?;
     Ok(serde_json::from_str(&line)?)
 }
 

@@ -164,6 +164,11 @@ fn the_old_worker_carries_on_if_the_new_one_fails() {
             "not ready within",
         ),
         (format!("-o token-file={}", path("wrong")), 1, "token"),
+        (
+            format!("--binary {}/x", mount.path.display()),
+            1,
+            "on the mount itself",
+        ),
         ("-o cache-size=much".to_owned(), 1, "cache-size"),
         ("-o ro".to_owned(), 2, "cannot change this option"),
     ] {
@@ -176,7 +181,7 @@ fn the_old_worker_carries_on_if_the_new_one_fails() {
     // Nothing of the failed attempts is remembered.
     upgrade(&mount, &[]);
     drop(file);
-    assert_eq!(fs::read(other.join("file")).unwrap(), b"xxxxxxx");
+    assert_eq!(fs::read(other.join("file")).unwrap(), b"xxxxxxxx");
     mount.process.signal(Signal::SIGTERM);
     assert!(mount.process.wait(SOON).success());
 }

@@ -97,7 +97,7 @@ impl Losses {
         let has = |lost| self.unreported[Observer::Fsync as usize].contains_key(&lost);
         let facts = [
             (Kind::Operation, has(Lost::Operation(ino))),
-            (Kind::Data, has(Lost::Data(ino)) || has(Lost::InCrash(ino))),
+            (Kind::Data, has(Lost::Data(ino)) || self.is_incomplete(ino)),
         ];
         for (marks, (kind, is_true)) in self.marks.iter_mut().zip(facts) {
             match is_true {
@@ -109,11 +109,20 @@ impl Losses {
 
     /// A file is written from scratch, so what a crash has taken from it no longer matters.
     pub(crate) fn replaced(&mut self, ino: u64) {
-        for observer in Observer::ALL {
-            if self.report(observer, Lost::InCrash(ino)).is_some() {
-                self.report(observer, Lost::Operation(ino));
-            }
+        if !self.is_incomplete(ino) {
+            return;
         }
+        for observer in Observer::ALL {
+            self.report(observer, Lost::InCrash(ino));
+            self.report(observer, Lost::Operation(ino));
+        }
+        self.affected.remove(&ino);
+    }
+
+    /// Whether a crash may have taken data from this file. It then cannot be published.
+    pub(crate) fn is_incomplete(&self, ino: u64) -> bool {
+        self.unreported(Observer::Rename)
+            .contains_key(&Lost::InCrash(ino))
     }
 
     pub(crate) fn save(&self, snapshot: &mut Snapshot) {

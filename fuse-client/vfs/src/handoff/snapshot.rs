@@ -140,6 +140,7 @@ impl Snapshot {
         Self {
             files: facts.iter().filter_map(file).collect(),
             unreported: unreported.collect(),
+            affected: changed.iter().copied().collect(),
             ..Self::default()
         }
     }

@@ -123,15 +123,7 @@ impl Kernel {
 
     pub(crate) fn file(&self, handle: u64) -> FsResult<Arc<FileHandle>> {
         let file = self.files.get(handle)?;
-        let Some(error) = file.lost_lock() else {
-            return Ok(file);
-        };
-        if file.is_writable && file.is_unsyncable {
-            // The writer learns of the crash here. A program that reopens the file then starts afresh.
-            let mut ahead = self.cx.coherence.ahead.lock();
-            ahead.failure_once(file.inode.ino);
-        }
-        Err(error)
+        file.lost_lock().map_or(Ok(file), Err)
     }
 
     pub(crate) async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {

@@ -10,7 +10,7 @@ use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
 use crate::cancel;
-use crate::deferred::losses::{Lost, Observer};
+use crate::deferred::losses::Observer;
 use crate::errno::{Errno, FsResult};
 
 impl Names {
@@ -27,11 +27,9 @@ impl Names {
     /// Commits a file's data. Fails if that is impossible now, or if the data has been lost.
     pub(super) async fn commit_file(&self, ino: u64) -> FsResult<()> {
         let (inodes, ahead) = (&self.cx.coherence.inodes, &self.cx.coherence.ahead);
-        let crashed = ahead
-            .lock()
-            .losses
-            .report(Observer::Rename, Lost::InCrash(ino));
-        crashed.map_or(Ok(()), Err)?;
+        if ahead.lock().losses.is_incomplete(ino) {
+            return Err(Errno::IO);
+        }
         match inodes.get(ino) {
             Some(inode) if inode.lock().pieces.is_empty() => self.data.flush(&inode).await,
             Some(inode) => {

@@ -226,7 +226,9 @@ impl Names {
                 Lost::Operation(ino) => search.has_entries_of(ino).await?,
                 Lost::Data(ino) | Lost::InCrash(ino) => search.has_file(ino).await?,
             };
-            if is_obsolete || is_in_scope {
+            // A program that tries again must not publish what a crash has left of a file.
+            let lasts = matches!((observer, lost), (Observer::Rename, Lost::InCrash(_)));
+            if is_obsolete || (is_in_scope && !lasts) {
                 coherence.ahead.lock().losses.report(observer, lost);
             }
             if is_in_scope {

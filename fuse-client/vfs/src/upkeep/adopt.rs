@@ -59,8 +59,10 @@ impl Upkeep {
                 let mut state = inode.lock();
                 if found.is_none() {
                     state.trouble = Some(Trouble::Lost(Errno::STALE));
+                    inode.mark_unsynced(&self.cx.coherence.journal());
                 } else if !session.has(state.changed_at) {
                     state.trouble = Some(Trouble::Superseded(Errno::STALE));
+                    inode.mark_unsynced(&self.cx.coherence.journal());
                     self.data.has_lost.store(true, Ordering::Relaxed);
                     let committed_only = InodeState::default();
                     self.data

@@ -13,7 +13,7 @@ use fuse_client::mount::channel::Channel;
 use fuse_client::mount::handoff::{KERNEL_CACHES_FOR, Snapshot};
 use fuse_client::mount::start::{Connected, Inherited};
 use heliofs_sdk::internal::{Attached, Worker};
-use meta_client::{Region, Session};
+use meta_client::Session;
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use prost::Message as _;
@@ -34,6 +34,7 @@ use crate::service::mount::options::check_mount_point;
 use crate::service::mount::upgrade::Upgrader;
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome, While};
+use crate::target::connect::Target;
 use crate::target::control::{Control, Counts};
 use crate::target::mounts::MountNote;
 
@@ -89,12 +90,16 @@ pub(crate) fn run(socket: i32) -> Outcome {
     })
 }
 
-/// Unwinding the main thread would unmount the volume, which the keeper can still save.
+/// A panic of the main thread or of a thread that talks to the kernel would unmount or stall the
+/// volume, which the keeper can still save. A panic of a task fails only its operation, which is
+/// better than losing all unflushed data and locks.
 fn crash_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         report(panic);
-        if std::thread::current().name() == Some("main") {
+        let vital = ["main", "fuser", "heliofs-fuse", "heliofs-tell"];
+        let is_vital = |name: &str| vital.iter().any(|it| name.starts_with(it));
+        if std::thread::current().name().is_some_and(is_vital) {
             tracing::error!(%panic, "the mount's worker has panicked");
             std::process::exit(CRASHED);
         }
@@ -175,12 +180,21 @@ impl Starting {
         let Command::Mount(mut options) = cli.command else {
             return Err(Failure::usage("only `heliofs mount` starts this command"));
         };
-        if let Some(file) = &cli.bucket_ca {
+        // The file of a CA that an upgrade has replaced may be gone.
+        let is_ca = |option: &&str| option.starts_with("bucket-ca=");
+        let lists = &self.start.options;
+        let last_ca = lists
+            .iter()
+            .rposition(|list| list.split(',').any(|it| is_ca(&it)));
+        if let Some(file) = cli.bucket_ca.as_ref().filter(|_| last_ca.is_none()) {
             heliofs_sdk::trust_bucket_ca(file)?;
         }
         options.take_options()?;
-        for list in &self.start.options {
-            options.change(list)?;
+        for (index, list) in lists.iter().enumerate() {
+            let current = list
+                .split(',')
+                .filter(|it| Some(index) == last_ca || !is_ca(it));
+            options.change(&current.collect::<Vec<_>>().join(","))?;
         }
         options.use_saved()?;
         log::start(Role::Service, cli.verbose, options.log_file().as_deref())?;
@@ -249,7 +263,17 @@ impl Starting {
             url: identity.url.clone(),
             ..self.note(options, path(&identity.mount_point))?
         };
-        let (mut attached, epoch) = self.prepare(options, &identity, &note).await?;
+        let typed = typed_targets(options, &identity, &note)?;
+        // The file may have a token that the mount has rejected, or one with fewer rights.
+        let mut prepared = None;
+        if self.start.is_after_crash && !identity.has_tokens_of(&typed) {
+            tracing::warn!("the access token has changed; trying the one that was in use first");
+            prepared = self.prepare(options, (&identity, &[]), &note).await.ok();
+        }
+        let (mut attached, epoch) = match prepared {
+            Some(prepared) => prepared,
+            None => self.prepare(options, (&identity, &typed), &note).await?,
+        };
         let journal = attached
             .coherence
             .keep_journal()
@@ -323,11 +347,11 @@ impl Starting {
     async fn prepare(
         &self,
         options: &Options,
-        identity: &Identity,
+        (identity, typed): (&Identity, &[Target]),
         note: &MountNote,
     ) -> Outcome<(Attached, u32)> {
         blockstore::cache::slots::inherit(identity.cache_slots.iter().map(|it| path(it)).collect());
-        let regions = regions(options, identity, note)?;
+        let regions = identity.regions(typed, &options.access.options()?)?;
         log::name_volume(&regions[0].volume);
         if let Some(address) = options
             .serving
@@ -478,20 +502,19 @@ async fn epoch(session: &Session) -> Outcome<u32> {
     Ok(session.volume().await?.position.unwrap_or_default().epoch)
 }
 
-/// The previous worker's clusters, with the tokens that the command line stands for now.
-fn regions(options: &Options, identity: &Identity, note: &MountNote) -> Outcome<Vec<Region>> {
+/// The clusters and tokens that the command line stands for now. Empty: the tokens in use stay.
+fn typed_targets(options: &Options, identity: &Identity, note: &MountNote) -> Outcome<Vec<Target>> {
     let file = note.token_file.clone().unwrap_or_default();
     let is_same_file = file == path(&identity.token_file);
     // A pipe can be read only once.
     let is_pipe = std::fs::metadata(&file).is_ok_and(|it| !it.is_file());
-    let typed = match is_same_file && is_pipe {
-        true => Vec::new(),
+    match is_same_file && is_pipe {
+        true => Ok(Vec::new()),
         false => options.targets().or_else(|failure| {
             tracing::warn!(%failure, "cannot read the access token again");
             is_same_file.then(Vec::new).ok_or(failure)
-        })?,
-    };
-    identity.regions(&typed, &options.access.options()?)
+        }),
+    }
 }
 
 /// Rejects a new address for the metrics while the old worker can still carry on.

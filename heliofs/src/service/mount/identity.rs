@@ -157,6 +157,14 @@ impl Identity {
             .collect();
     }
 
+    /// Whether the previous worker used all of these tokens.
+    pub(crate) fn has_tokens_of(&self, typed: &[Target]) -> bool {
+        typed.iter().all(|target| {
+            let token = target.cluster.token();
+            self.regions.iter().any(|it| it.token == token.secret())
+        })
+    }
+
     /// The clusters that the previous worker knew. They take their tokens from `typed`, which is
     /// what the command line stands for now. If that is empty, they keep theirs.
     pub(crate) fn regions(

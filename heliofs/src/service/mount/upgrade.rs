@@ -3,10 +3,12 @@
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fuse_client::Mounted;
+use nix::sys::stat::{major, minor};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -14,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::identity::{Identity, Saved};
 use super::link::Link;
 use super::messages::{Message, Nothing, Start, Upgrade};
+use super::options::FILE_OPTIONS;
 use super::program::stamp;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::control::{PendingUpgrade, UpgradeRequest, Upgraded};
@@ -156,6 +159,12 @@ impl Upgrader {
     async fn upgrade(&mut self, mounted: &Mounted, request: UpgradeRequest) -> Outcome<Upgraded> {
         let program = request.program.unwrap_or_else(|| self.program.clone());
         tracing::info!(program = %program.display(), "upgrading");
+        let mut files = files_in(&request.options);
+        files.push(program.clone());
+        let device = self.identity.device.clone();
+        // This process itself may have to answer.
+        let checked = tokio::task::spawn_blocking(move || check_elsewhere(&files, &device));
+        checked.await.map_err(Failure::new)??;
         let deadline = Instant::now() + Duration::from_millis(request.within_ms);
         let uncached = mounted.stop_kernel_caching();
         known_nodes::save();
@@ -197,6 +206,32 @@ impl Upgrader {
             version: replaced.version,
             pause_ms,
         })
+    }
+}
+
+/// The paths that lists of options name.
+fn files_in(lists: &[String]) -> Vec<PathBuf> {
+    let options = lists.iter().flat_map(|list| list.split(','));
+    let options = options.filter_map(|option| option.split_once('='));
+    let options = options.filter(|(name, _)| FILE_OPTIONS.contains(name));
+    options
+        .flat_map(|(name, value)| value.split(move |it| it == ':' && name == "cache-dir"))
+        .map(PathBuf::from)
+        .collect()
+}
+
+/// A worker that needs a file on its own mount would wait for itself.
+fn check_elsewhere(files: &[PathBuf], device: &str) -> Outcome {
+    let is_on_mount = |path: &Path| {
+        let found = std::fs::metadata(path).map(|it| it.dev());
+        found.is_ok_and(|it| format!("{}:{}", major(it), minor(it)) == device)
+    };
+    match files.iter().find(|file| file.ancestors().any(is_on_mount)) {
+        Some(file) => Err(
+            Failure::new(format!("{} is on the mount itself", file.display()))
+                .hint("use a path on another file system"),
+        ),
+        None => Ok(()),
     }
 }
 

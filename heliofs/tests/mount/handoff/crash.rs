@@ -38,11 +38,19 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     let reader = File::open(mount.join("dirty")).unwrap();
     dirty.write_all_at(b"lost", 0).unwrap();
     assert_eq!(read_at(&reader, 0, 4).unwrap(), b"lost");
+    let mut ignored = File::create_new(mount.join("ignored")).unwrap();
+    ignored.sync_all().unwrap();
+    ignored.write_all(b"lost").unwrap();
     let theirs = File::create_new(other.join("theirs")).unwrap();
     theirs.lock().unwrap();
     let mut waiter = lock_waiter(&cluster, &mount.join("theirs"));
 
     mount.crash_worker();
+
+    // A shell ignores the error of `close`, so that must not count as the report.
+    drop(ignored);
+    let reopened = File::open(mount.join("ignored")).unwrap();
+    assert_eq!(errno(reopened.sync_all()), EIO);
 
     for file in [&synced, &removed] {
         posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
@@ -75,8 +83,7 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     drop((dirty, reader));
     let mut again = File::create(mount.join("dirty")).unwrap();
     again.write_all(b"again").unwrap();
-    // A new descriptor may report the loss once.
-    again.sync_all().or_else(|_| again.sync_all()).unwrap();
+    again.sync_all().unwrap();
     assert_eq!(fs::read(other.join("dirty")).unwrap(), b"again");
 }
 
@@ -106,10 +113,24 @@ fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
 
     let synced = File::open(mount.join("synced")).unwrap();
     assert_eq!(errno(synced.sync_all()), EIO);
-    let published = fs::rename(mount.join("renamed"), mount.join("good"));
-    assert_eq!(errno(published), EIO);
+    // git falls back from one of these calls to the other.
+    let (renamed, good) = (mount.join("renamed"), mount.join("good"));
+    assert_eq!(errno(fs::hard_link(&renamed, mount.join("link"))), EIO);
+    assert_eq!(errno(fs::rename(&renamed, &good)), EIO);
+    mount.crash_worker();
+    assert_eq!(errno(fs::rename(&renamed, &good)), EIO);
     assert_eq!(fs::read(mount.join("good")).unwrap(), b"old");
     assert!(mount.process.log().contains(r#"path="/synced""#));
+
+    fs::write(&renamed, "new").unwrap();
+    fs::rename(&renamed, &good).unwrap();
+    drop(synced);
+    let unmounted = cluster.run(&["umount", mount.path.to_str().unwrap()]);
+    assert!(
+        unmounted.code == 1 && unmounted.err.contains("/synced"),
+        "{unmounted:?}"
+    );
+    assert!(!unmounted.err.contains("/good"), "{unmounted:?}");
 }
 
 #[test]

@@ -68,8 +68,8 @@ fn a_secured_mount_needs_none_of_its_secrets_again() {
     let too_much = too_much.and_then(|()| file.sync_all());
     assert_eq!(errno(too_much), Some(libc::EDQUOT));
     wait_for("the trash", SOON, || {
-        let trash = cluster.run(&["restore", &url]).success().out;
-        trash.contains("removed").then_some(())
+        let trash = cluster.run(&["restore", &url, "--json"]).success().out;
+        trash.contains("/removed").then_some(())
     });
 }
 
@@ -95,7 +95,10 @@ fn staged_data_and_the_disk_cache_pass_to_the_next_worker() {
     drop(stage(&mount, 0));
     upgrade(&mount, &[]);
     let open = stage(&mount, 1);
+    let secret = fs::read_to_string(&cluster.token_file).unwrap();
+    keep(&cluster.token_file, "fedcba9876543210fedcba9876543210");
     mount.crash_worker();
+    keep(&cluster.token_file, &secret);
     assert!(read_at(&open, 0, 300_000).unwrap() == noise(300_000, 1));
     drop((open, stage(&mount, 2)));
     assert_eq!(locked_directories(cache.path()), locks);
@@ -262,10 +265,15 @@ mount -t heliofs -o $options "$URL" $PWD/mnt
 exec 3>mnt/file
 echo a >&3
 before=$(worker)
+# This is how systemd runs mount(8) for a unit.
+mount_in() {
+    echo "0::/system.slice/$1" >cgroup
+    sh -ec 'mount --bind cgroup /proc/$$/cgroup; SYSTEMD_EXEC_PID=$$ exec mount "$@"' - "${@:2}"
+}
 mount -o remount,nosuid $PWD/mnt
+mount_in other.service -o remount,nodev $PWD/mnt
 [ "$(worker)" = "$before" ]
-# This is what systemd runs for `systemctl reload`.
-sh -c 'SYSTEMD_EXEC_PID=$$ exec mount "$@"' - "$URL" $PWD/mnt -o remount,$options,dir-sync -t heliofs
+mount_in mnt.mount "$URL" $PWD/mnt -o remount,$options,dir-sync -t heliofs
 [ "$(worker)" != "$before" ]
 echo b >&3
 exec 3>&-
