@@ -107,7 +107,7 @@ impl Grant {
     }
 
     /// Whether the token is one of these, or an admin's.
-    pub(super) fn is_one_of(&self, kinds: &[TokenKind]) -> bool {
+    pub(crate) fn is_one_of(&self, kinds: &[TokenKind]) -> bool {
         self.is_admin() || kinds.contains(&self.rights.kind)
     }
 

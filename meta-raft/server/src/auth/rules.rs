@@ -39,7 +39,10 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/ListSlots", &[Metrics]),
     ("/heliofs.v1.Admin/ChangeSlot", ADMINS),
     ("/heliofs.v1.Admin/ReportSlot", &[Replication]),
-    ("/heliofs.v1.Admin/MirrorStatus", &[Metrics, Replication]),
+    (
+        "/heliofs.v1.Admin/MirrorStatus",
+        &[Volume, Metrics, Replication],
+    ),
     ("/heliofs.v1.Admin/MirrorWait", &[Volume, Replication]),
     ("/heliofs.v1.Admin/MirrorReload", ADMINS),
     ("/heliofs.v1.Admin/DemoteVolume", ADMINS),

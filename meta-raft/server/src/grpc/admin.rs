@@ -595,6 +595,10 @@ impl Admin for AdminService {
             self.check_visible(&ask.volume, &grant).await?;
         }
         let mut status = self.mirrors_shown(ask).await?;
+        if !grant.is_one_of(&[v1::TokenKind::Metrics, v1::TokenKind::Replication]) {
+            // These name other volumes.
+            status.get_mut().unmirrored.clear();
+        }
         let mirrors = &mut status.get_mut().mirrors;
         mirrors.retain(|mirror| grant.sees(VolumeId(mirror.volume)));
         if !grant.rights().sees_all() {
