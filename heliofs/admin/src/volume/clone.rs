@@ -9,6 +9,7 @@ use std::path::Path;
 
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::Session;
 use serde::Serialize;
 
 use self::cloner::{Cloner, Kind};
@@ -51,10 +52,21 @@ pub async fn clone(
 ) -> Result<Cloned> {
     require_root()?;
     let session = target.session(false).await?;
-    let cloner = Cloner::new(&session, Kind::Clone, progress);
-    let outcome = cloner.run(from, to).await;
-    let (entries, bytes) = cloner.copied();
-    drop(cloner);
+    let outcome = clone_in(&session, from, to, progress).await;
     session.detach().await;
-    outcome.map(|()| Cloned { entries, bytes })
+    outcome
+}
+
+/// As [`clone`], for a service that decides by itself who may clone. It is not a stable API.
+#[doc(hidden)]
+pub async fn clone_in(
+    session: &Session,
+    from: &Path,
+    to: &Path,
+    progress: &dyn Progress,
+) -> Result<Cloned> {
+    let cloner = Cloner::new(session, Kind::Clone, progress);
+    cloner.run(from, to).await?;
+    let (entries, bytes) = cloner.copied();
+    Ok(Cloned { entries, bytes })
 }
