@@ -1,6 +1,7 @@
 //! `heliofs meta`: runs a metadata node, or one for each of several meta stores, until it is told to stop.
 
 mod mirror;
+mod peers;
 mod settings;
 mod several;
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use meta_client::{Dial, Token};
+use meta_server::raft::formation::Formation;
 use meta_server::{Node, NodeConfig};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -56,6 +58,11 @@ pub(crate) struct Options {
     /// with `heliofs raft add`.
     #[arg(long)]
     init: bool,
+    /// The addresses of all nodes, including this one, separated by commas. The nodes form their
+    /// cluster once all of them run, and a node with an empty data directory replaces the member at
+    /// its address. Nodes then choose their own IDs.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    peers: Vec<String>,
     /// The interval between the leader's heartbeats [default: 150ms].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     heartbeat: Option<Duration>,
@@ -100,6 +107,8 @@ pub(crate) struct Options {
 struct Resolved {
     config: NodeConfig,
     token: Token,
+    /// Empty: an operator forms the cluster.
+    peers: Vec<String>,
     metrics: Option<SocketAddr>,
     mirror: Option<mirror::Source>,
     verify_interval: Duration,
@@ -126,21 +135,39 @@ impl Options {
                  (give {flag}, or set it in the --config file)"
             ))
         };
-        let id = self.id.or(file.id).ok_or_else(|| missing("--id"))?;
+        let id = self.id.or(file.id);
+        if self.peers.is_empty() {
+            self.peers = std::mem::take(&mut file.peers);
+        }
+        if self.peers.is_empty() && id.is_none() {
+            return Err(missing("--id"));
+        }
+        if !self.peers.is_empty() && (id.is_some() || self.init) {
+            return Err(Failure::usage("--peers cannot be combined with --id or --init")
+                .hint("remove them: with --peers, a node keeps the id in its data directory, and an empty directory gets a new one"));
+        }
         let data_dir = self
             .data_dir
             .take()
             .or_else(|| file.data_dir.clone())
             .ok_or_else(|| missing("--data-dir"))?;
-        let mut config = NodeConfig::new(id.into(), data_dir, connect::secret_of(&token));
-        config.listen = self
+        let listen = self
             .listen
             .or(file.listen)
             .unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], meta_client::url::PORT_DEFAULT)));
-        config.advertise = match self.advertise.take().or_else(|| file.advertise.clone()) {
+        let advertise = match self.advertise.take().or_else(|| file.advertise.clone()) {
             Some(address) => Some(meta_client::url::parse_peer(&address)?),
             None => None,
         };
+        let (peers, id) = match id {
+            Some(id) => (Vec::new(), id.into()),
+            None => {
+                let address = advertise.clone().unwrap_or_else(|| listen.to_string());
+                peers::resolve(&self.peers, &address, &data_dir)?
+            }
+        };
+        let mut config = NodeConfig::new(id, data_dir, connect::secret_of(&token));
+        (config.listen, config.advertise) = (listen, advertise);
         config.seal = self.seal.read(file.seal_key_file.take())?;
         let of_file = std::mem::take(&mut file.tls);
         config.tls = self.tls.resolve(of_file, self.access.tls_ca.clone())?;
@@ -169,6 +196,7 @@ impl Options {
             mirror: mirror.resolve(&token, Dial::new(config.tls.clone()))?,
             config,
             token,
+            peers,
             metrics,
         })
     }
@@ -206,6 +234,7 @@ async fn serve(
     let Resolved {
         config,
         token,
+        peers,
         metrics,
         mirror,
         verify_interval,
@@ -238,6 +267,10 @@ async fn serve(
     };
     if init {
         form(&node).await?;
+    }
+    if !peers.is_empty() {
+        let (context, formation) = (node.context(), Formation::new(node.raft().clone(), peers));
+        context.tasks.spawn(formation.run(context.cancel.clone()));
     }
     if json {
         output::line(json!({
@@ -301,6 +334,7 @@ mod tests {
             advertise: None,
             metrics: None,
             init: false,
+            peers: Vec::new(),
             heartbeat: None,
             election_min: None,
             election_max: None,

@@ -8,6 +8,7 @@
 //!   in transit
 //! - [`admin`]: forming, growing, shrinking the cluster, moving its leader; [`members`]: who they are, and where; [`failures`]: what a
 //!   person reads when openraft fails
+//! - [`formation`]: forms and repairs the cluster from a list of peers, without an operator
 //! - `addresses`: resolves the members' names ahead of elections; `failed_votes`: logs and counts those
 //! - [`purge`]: trims the log; [`departure`]: elections without waiting when the leader's process is gone
 
@@ -17,6 +18,7 @@ mod append_stream;
 pub mod departure;
 mod failed_votes;
 pub mod failures;
+pub mod formation;
 pub mod log;
 pub mod machine;
 pub mod members;

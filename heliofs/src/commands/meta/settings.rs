@@ -21,6 +21,7 @@ pub(super) struct FileSettings {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) listen: Option<SocketAddr>,
     pub(super) advertise: Option<String>,
+    pub(super) peers: Vec<String>,
     pub(super) metrics: Option<SocketAddr>,
     pub(super) token_file: Option<PathBuf>,
     pub(super) seal_key_file: Option<PathBuf>,

@@ -150,6 +150,11 @@ impl RaftAdmin {
             .current_leader(self.identity.node, "formed")
             .await
             .map_err(|_| unavailable("the node did not become the leader in time"))?;
+        self.assign_cluster_id().await
+    }
+
+    /// Gives the cluster an id, unless it has one. Only the leader can do this.
+    pub(super) async fn assign_cluster_id(&self) -> Result<ClusterId, AdminError> {
         // Session ids are made of it, so it must not be 0 nor that of another cluster.
         let cluster_id = rand::random::<u32>().max(1);
         let init = Op::ClusterInit(v1::ClusterInit { cluster_id });
@@ -314,7 +319,7 @@ impl RaftAdmin {
 
     /// Waits for an earlier change to end. In a task: of a caller that hangs up half-way a joint configuration would be left. If the
     /// leader dies there, the next change completes it.
-    async fn change_members(
+    pub(super) async fn change_members(
         &self,
         change: ChangeMembers<u64, RaftPeer>,
         retain: bool,
