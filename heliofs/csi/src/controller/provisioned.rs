@@ -1,0 +1,351 @@
+//! The directories of dynamically provisioned volumes.
+//!
+//! Such a volume is `PARENT/NAME/data`. Pods see only `data`. The directory `NAME` around it has
+//! the quota and a marker, which pods can therefore neither forge nor remove. The controller
+//! deletes, expands and clones only directories whose marker names their own path. `data` is
+//! created last and atomically, so a volume is complete exactly if it exists.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use heliofs_admin::progress::Silent;
+use heliofs_admin::volume::clone::clone_in;
+use heliofs_proto::ids::Ino;
+use heliofs_proto::v1::{
+    self, FileKind, FsError, QuotaKind, command::Op, maintain::Ask, maintained::Answer,
+};
+use heliofs_sdk::ErrorKind;
+use meta_client::ClientError;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use crate::backend::{Backend, bytes};
+use crate::status::{Outcome, internal, status};
+use crate::volume_id::VolumeId;
+
+/// The last component of every provisioned volume's path.
+pub(super) const DATA: &str = "data";
+
+/// The extended attribute with the [`Marker`].
+pub(crate) const MARKER: &str = "trusted.heliofs.csi";
+
+#[derive(Serialize, Deserialize, PartialEq, Eq)]
+struct Marker {
+    /// The volume's directory. A copy or a moved directory has a marker with another path.
+    directory: String,
+    /// The directory that the volume was cloned from.
+    source: Option<String>,
+}
+
+/// The capacity that a request accepts. 0 means no bound.
+#[derive(Clone, Copy)]
+pub(super) struct Capacity {
+    pub(super) min: u64,
+    pub(super) max: u64,
+}
+
+impl Capacity {
+    /// The quota for a new volume. 0 means none.
+    fn quota(self) -> u64 {
+        if self.min > 0 { self.min } else { self.max }
+    }
+
+    fn accepts(self, quota: u64) -> bool {
+        let bytes = if quota == 0 { u64::MAX } else { quota };
+        self.min <= bytes && (self.max == 0 || bytes <= self.max)
+    }
+}
+
+/// The marked directory around a volume.
+struct Outer {
+    parent: u64,
+    name: Bytes,
+    ino: u64,
+}
+
+/// Creates the volume or completes it, and returns its capacity.
+pub(super) async fn create(
+    backend: &Backend,
+    id: &VolumeId,
+    capacity: Capacity,
+    source: Option<&VolumeId>,
+) -> Outcome<u64> {
+    backend.require_writable("create a volume")?;
+    let wanted = Marker {
+        directory: id.directory(),
+        source: source.map(VolumeId::directory),
+    };
+    let differs = |what| Status::already_exists(format!("{id} already exists with another {what}"));
+    // The source may be gone by the time that a finished clone is requested again.
+    if let Some(data) = backend.find(&id.path).await? {
+        let ino = backend
+            .session
+            .get_attr(Ino(data))
+            .await
+            .map_err(status)?
+            .0
+            .parent;
+        if marker(backend, ino).await? != Some(wanted) {
+            return Err(differs("origin"));
+        }
+        let quota = quota(backend, ino).await?;
+        return capacity
+            .accepts(quota)
+            .then_some(quota)
+            .ok_or_else(|| differs("capacity"));
+    }
+    if let Some(source) = source {
+        let needed = quota(backend, require(backend, source).await?.ino).await?;
+        if capacity.quota() != 0 && capacity.quota() < needed {
+            return Err(Status::out_of_range(format!(
+                "a clone of {source} needs a capacity of at least {needed} bytes"
+            )));
+        }
+    }
+    let outer = prepare(backend, id, &wanted).await?;
+    let filled = fill(backend, &outer, id, capacity.quota(), source).await;
+    // Kubernetes does not delete a volume whose creation has failed for good.
+    if filled
+        .as_ref()
+        .is_err_and(|it| it.code() != tonic::Code::Unavailable)
+        && backend.subdirectory(outer.ino, DATA).await?.is_none()
+    {
+        remove(backend, &outer).await?;
+    }
+    filled.map(|()| capacity.quota())
+}
+
+/// Creates the outer directory and its ancestors, and marks it.
+async fn prepare(backend: &Backend, id: &VolumeId, wanted: &Marker) -> Outcome<Outer> {
+    let [ancestors @ .., name, _] = id.path.as_slice() else {
+        return Err(not_provisioned(id));
+    };
+    let mut parent = Ino::ROOT.0;
+    for ancestor in ancestors {
+        parent = make_directory(backend, parent, ancestor, 0o755).await?.ino;
+        if marker(backend, parent).await?.is_some() {
+            return Err(Status::invalid_argument(format!(
+                "{id} would be inside the volume `{ancestor}`: choose another `directory`"
+            )));
+        }
+    }
+    let made = make_directory(backend, parent, name, 0o700).await?;
+    match marker(backend, made.ino).await? {
+        Some(found) if found == *wanted => {}
+        // An attempt was interrupted before it set the marker, or there was none.
+        None if made.size == 0 => {
+            let value = serde_json::to_vec(wanted).map_err(internal("encode the marker"))?;
+            let mark = Op::SetXattr(v1::SetXattr {
+                ino: made.ino,
+                name: bytes(MARKER),
+                value: value.into(),
+                ..v1::SetXattr::default()
+            });
+            backend.change(mark).await.map_err(status)?;
+        }
+        _ => {
+            return Err(Status::already_exists(format!(
+                "the directory `{name}` already exists with other content"
+            )));
+        }
+    }
+    Ok(Outer {
+        parent,
+        name: bytes(name),
+        ino: made.ino,
+    })
+}
+
+/// Sets the quota, and then creates the directory that pods see.
+async fn fill(
+    backend: &Backend,
+    outer: &Outer,
+    id: &VolumeId,
+    quota: u64,
+    source: Option<&VolumeId>,
+) -> Outcome {
+    if quota != 0 {
+        set_quota(backend, outer.ino, quota).await?;
+    }
+    let Some(source) = source else {
+        // A pod may run as any user, and only the pods of this claim can reach the directory.
+        return make_directory(backend, outer.ino, DATA, 0o777)
+            .await
+            .map(drop);
+    };
+    // What an interrupted clone has left would count against the quota.
+    let listed = backend
+        .session
+        .read_dir(Ino(outer.ino), 0, 1024, false)
+        .await;
+    for entry in listed.map_err(status)?.0.entries {
+        if entry.name.starts_with(b".heliofs-clone-") {
+            let remove = Op::RemoveTree(v1::RemoveTree {
+                parent: outer.ino,
+                name: entry.name,
+            });
+            backend.change(remove).await.map_err(status)?;
+        }
+    }
+    let (from, to) = (source.path.join("/"), id.path.join("/"));
+    let cloned = clone_in(&backend.session, Path::new(&from), Path::new(&to), &Silent).await;
+    cloned.map(drop).map_err(|error| match error.kind() {
+        // Such an error may name the mounts and files of other claims.
+        ErrorKind::Other => {
+            tracing::warn!(volume = %id, %error, "a clone failed");
+            Status::internal("the clone failed: the controller's log has the reason")
+        }
+        _ => status(error),
+    })
+}
+
+/// Deletes the volume, if it exists. With a trash, it stays there for the trash's retention.
+pub(super) async fn delete(backend: &Backend, id: &VolumeId) -> Outcome {
+    // First, because a mirror that lacks the directory may only be behind.
+    backend.require_writable("delete a volume")?;
+    match find(backend, id).await? {
+        Some(outer) => remove(backend, &outer).await,
+        None => Ok(()),
+    }
+}
+
+async fn remove(backend: &Backend, outer: &Outer) -> Outcome {
+    let has_quota = quota(backend, outer.ino).await? != 0;
+    let remove = Op::RemoveTree(v1::RemoveTree {
+        parent: outer.parent,
+        name: outer.name.clone(),
+    });
+    match backend.change(remove).await {
+        Ok(_) | Err(ClientError::Verdict(FsError::NotFound)) => {}
+        Err(error) => return Err(status(error)),
+    }
+    let release = Op::QuotaRemove(v1::QuotaRemove {
+        kind: QuotaKind::Directory.into(),
+        id: outer.ino,
+    });
+    // A retry could not find the quota any more, and the volume itself is gone.
+    if has_quota && let Err(error) = backend.change(release).await {
+        tracing::warn!(%error, inode = outer.ino, "cannot remove the quota of a deleted volume");
+    }
+    Ok(())
+}
+
+/// Raises the volume's quota if it is too low, and returns its capacity.
+pub(super) async fn expand(backend: &Backend, id: &VolumeId, capacity: Capacity) -> Outcome<u64> {
+    backend.require_writable("expand a volume")?;
+    let outer = require(backend, id).await?;
+    match quota(backend, outer.ino).await? {
+        // It was created without a capacity, or restored from the trash.
+        0 => set_quota(backend, outer.ino, capacity.quota())
+            .await
+            .map(|()| capacity.quota()),
+        quota if capacity.accepts(quota) => Ok(quota),
+        quota if quota > capacity.min => Err(Status::out_of_range(format!(
+            "{id} has a capacity of {quota} bytes, and cannot shrink"
+        ))),
+        _ => set_quota(backend, outer.ino, capacity.min)
+            .await
+            .map(|()| capacity.min),
+    }
+}
+
+fn not_provisioned(id: &VolumeId) -> Status {
+    Status::failed_precondition(format!(
+        "the driver did not provision {id}, so it does not delete, expand or clone it"
+    ))
+}
+
+/// The marked directory around the volume. It fails for any other directory that exists.
+async fn find(backend: &Backend, id: &VolumeId) -> Outcome<Option<Outer>> {
+    if let [ancestors @ .., name, _] = id.path.as_slice()
+        && let Some(parent) = backend.find(ancestors).await?
+        && let Some(found) = backend.subdirectory(parent, name).await?
+        && let Some(marker) = marker(backend, found.ino).await?
+        && marker.directory == id.directory()
+    {
+        return Ok(Some(Outer {
+            parent,
+            name: bytes(name),
+            ino: found.ino,
+        }));
+    }
+    match backend.find(&id.path).await? {
+        Some(_) => Err(not_provisioned(id)),
+        None => Ok(None),
+    }
+}
+
+async fn require(backend: &Backend, id: &VolumeId) -> Outcome<Outer> {
+    backend.require(id).await?;
+    let found = find(backend, id).await?;
+    found.ok_or_else(|| Status::not_found(format!("{id} was deleted")))
+}
+
+async fn marker(backend: &Backend, ino: u64) -> Outcome<Option<Marker>> {
+    let found = backend.session.try_get_xattr(Ino(ino), bytes(MARKER)).await;
+    let marker = found
+        .map_err(status)?
+        .0
+        .map(|value| serde_json::from_slice(&value));
+    marker
+        .transpose()
+        .map_err(internal(format!("decode {MARKER} of inode {ino}")))
+}
+
+async fn make_directory(
+    backend: &Backend,
+    parent: u64,
+    name: &str,
+    mode: u32,
+) -> Outcome<v1::Attr> {
+    let create = Op::Create(v1::Create {
+        parent,
+        name: bytes(name),
+        kind: FileKind::Directory.into(),
+        mode,
+        exclusive: true,
+        ..v1::Create::default()
+    });
+    let made = match backend.change(create).await {
+        Ok(reply) => reply.attr,
+        Err(ClientError::Verdict(FsError::Exists)) => backend.subdirectory(parent, name).await?,
+        Err(error) => return Err(status(error)),
+    };
+    made.ok_or_else(|| Status::unavailable(format!("`{name}` was removed at the same time")))
+}
+
+/// The directory's own limit in bytes. 0 means none.
+async fn quota(backend: &Backend, ino: u64) -> Outcome<u64> {
+    let ask = Ask::ListQuotas(v1::ListQuotas {
+        after_kind: QuotaKind::Directory.into(),
+        after_id: ino - 1,
+        quotas_max: 1,
+    });
+    let Answer::Quotas(page) = backend.session.maintain(ask).await.map_err(status)? else {
+        return Err(Status::internal("the cluster sent an unexpected response"));
+    };
+    let own = |it: &&v1::Quota| (it.kind(), it.id) == (QuotaKind::Directory, ino) && !it.removed;
+    Ok(page.quotas.iter().find(own).map_or(0, |it| it.bytes_max))
+}
+
+async fn set_quota(backend: &Backend, ino: u64, bytes: u64) -> Outcome {
+    let set = Op::QuotaSet(v1::QuotaSet {
+        kind: QuotaKind::Directory.into(),
+        id: ino,
+        bytes_max: Some(bytes),
+        inodes_max: None,
+    });
+    backend
+        .change(set)
+        .await
+        .map(drop)
+        .map_err(|error| match error {
+            ClientError::Verdict(FsError::NotPermitted) => Status::permission_denied(
+                "a volume's capacity is a quota, and setting one requires an admin token",
+            ),
+            ClientError::Verdict(FsError::Busy) => {
+                Status::unavailable("a quota above or inside the volume is still being counted")
+            }
+            other => status(other),
+        })
+}

@@ -1,0 +1,6 @@
+//! The CSI driver, called over its sockets as the kubelet and the sidecars call it.
+
+mod controller;
+mod driver;
+mod mirror;
+mod node;

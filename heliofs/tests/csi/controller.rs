@@ -1,0 +1,372 @@
+//! The Identity and Controller services, against the specification's required behaviour.
+
+use std::time::Duration;
+
+use heliofs_csi::wire::csi::controller_client::ControllerClient;
+use heliofs_csi::wire::csi::identity_client::IdentityClient;
+use heliofs_csi::wire::csi::volume_capability::AccessType;
+use heliofs_csi::wire::csi::{self, Empty};
+use heliofs_sdk::{Config, Token, Volume};
+use serde_json::Value;
+use tonic::Code;
+
+use super::driver::{
+    Controller, MIB, VOLUME, assert_fails, capability, clone_of, creation, map, range, secrets,
+};
+use crate::support::token::token;
+use crate::support::{Cluster, wait_for};
+
+fn cluster(format: &[&str]) -> Cluster {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file(VOLUME, format);
+    cluster
+}
+
+/// The limits of the volume's quotas.
+fn quotas(cluster: &Cluster) -> Vec<i64> {
+    let listed = cluster.run(&["quota", "list", &cluster.volume_url(VOLUME), "--json"]);
+    let listed: Value = listed.success().json();
+    let limits = listed
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| it["capacity"].as_i64().unwrap());
+    limits.filter(|limit| *limit != 0).collect()
+}
+
+fn with_files<T>(cluster: &Cluster, work: impl AsyncFnOnce(&Volume) -> T) -> T {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let config = Config::new(Token::from_file(&cluster.token_file).unwrap());
+        let volume = Volume::open(&cluster.volume_url(VOLUME), config)
+            .await
+            .unwrap();
+        let result = work(&volume).await;
+        volume.close().await.unwrap();
+        result
+    })
+}
+
+#[test]
+fn the_controller_describes_itself_and_rejects_malformed_requests() {
+    let controller = Controller::start();
+    let service = &controller.service;
+    let info = service.call(async |it| IdentityClient::new(it).get_plugin_info(Empty {}).await);
+    assert_eq!(info.unwrap().name, "csi.heliofs");
+    service
+        .call(async |it| IdentityClient::new(it).probe(Empty {}).await)
+        .unwrap();
+    let plugin = service.call(async |it| {
+        IdentityClient::new(it)
+            .get_plugin_capabilities(Empty {})
+            .await
+    });
+    assert_eq!(plugin.unwrap().capabilities.len(), 2);
+    let own = service.call(async |it| {
+        ControllerClient::new(it)
+            .controller_get_capabilities(Empty {})
+            .await
+    });
+    let numbers: Vec<_> = own
+        .unwrap()
+        .capabilities
+        .iter()
+        .map(|it| it.rpc.unwrap().r#type)
+        .collect();
+    assert_eq!(numbers, [1, 7, 9]);
+
+    let none = map(&[]);
+    type Change = fn(&mut csi::CreateVolumeRequest);
+    let cases: [(Change, &str); 12] = [
+        (|it| it.name.clear(), "name is missing"),
+        (
+            |it| it.volume_capabilities.clear(),
+            "capabilities are missing",
+        ),
+        (
+            |it| it.volume_capabilities[0].access_mode = None,
+            "access mode",
+        ),
+        (
+            |it| it.volume_capabilities[0].access_type = Some(AccessType::Block(Empty {})),
+            "block",
+        ),
+        (
+            |it| it.volume_capabilities = vec![capability(&["noatime,subdir=/"], "")],
+            "`subdir`",
+        ),
+        (|it| it.capacity_range = range(-1, 0), "negative"),
+        (|it| it.capacity_range = range(2, 1), "limit"),
+        (|it| it.parameters.clear(), "`volume`"),
+        (
+            |it| it.parameters.extend(map(&[("size", "1")])),
+            "`size` is unknown",
+        ),
+        (
+            |it| it.parameters.extend(map(&[("directory", "a/../b")])),
+            "`directory`",
+        ),
+        (
+            |it| *it = clone_of("music/a/data", it.clone()),
+            "must be in the heliofs volume music",
+        ),
+        (|_| {}, "Secret is missing"),
+    ];
+    for (change, message) in cases {
+        let mut request = creation("claim", MIB, &none);
+        change(&mut request);
+        assert_fails(controller.create(request), Code::InvalidArgument, message);
+    }
+    let invalid = Code::InvalidArgument;
+    assert_fails(controller.delete("", &none), invalid, "id is missing");
+    assert_fails(
+        controller.expand("", range(1, 0), &none),
+        invalid,
+        "id is missing",
+    );
+    assert_fails(
+        controller.expand(VOLUME, None, &none),
+        invalid,
+        "capacity is missing",
+    );
+    assert_fails(
+        controller.validate("", vec![capability(&[], "")], &none),
+        invalid,
+        "id is missing",
+    );
+    assert_fails(
+        controller.validate(VOLUME, vec![], &none),
+        invalid,
+        "capabilities are missing",
+    );
+}
+
+#[test]
+fn creating_expanding_and_deleting_are_idempotent_and_capacity_is_a_quota() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let volume = controller
+        .create(creation("claim", 2 * MIB, &admin))
+        .unwrap();
+    let id = volume.volume_id.as_str();
+    assert_eq!(
+        (id, volume.capacity_bytes),
+        ("photos/kubernetes/claim/data", 2 * MIB)
+    );
+    assert_eq!(
+        controller.create(creation("claim", MIB, &admin)).unwrap(),
+        volume
+    );
+    assert_fails(
+        controller.create(creation("claim", 3 * MIB, &admin)),
+        Code::AlreadyExists,
+        "capacity",
+    );
+    let cloned = clone_of(id, creation("claim", 2 * MIB, &admin));
+    assert_fails(controller.create(cloned), Code::AlreadyExists, "origin");
+    assert_eq!(quotas(&cluster), [2 * MIB]);
+
+    let valid = controller.validate(id, vec![capability(&["noatime"], "")], &admin);
+    assert!(valid.unwrap().confirmed.is_some());
+    let invalid = controller
+        .validate(id, vec![capability(&["writeback"], "")], &admin)
+        .unwrap();
+    assert!(invalid.confirmed.is_none() && invalid.message.contains("writeback"));
+
+    for wanted in [5 * MIB, 5 * MIB, MIB] {
+        assert_eq!(
+            controller.expand(id, range(wanted, 0), &admin).unwrap(),
+            5 * MIB
+        );
+    }
+    assert_fails(
+        controller.expand(id, range(MIB, MIB), &admin),
+        Code::OutOfRange,
+        "shrink",
+    );
+    assert_eq!(quotas(&cluster), [5 * MIB]);
+
+    for id in [id, id, "no-such-volume/a/data", "not an id"] {
+        controller.delete(id, &admin).unwrap();
+        let validated = controller.validate(id, vec![capability(&[], "")], &admin);
+        assert_fails(validated, Code::NotFound, "");
+        assert_fails(
+            controller.expand(id, range(MIB, 0), &admin),
+            Code::NotFound,
+            "",
+        );
+    }
+    assert!(quotas(&cluster).is_empty());
+}
+
+#[test]
+fn a_clone_has_its_sources_files_and_a_quota_of_its_own_and_outlives_its_source() {
+    let (cluster, controller) = (cluster(&["--trash-days", "1"]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    let source = controller
+        .create(creation("source", 2 * MIB, &admin))
+        .unwrap()
+        .volume_id;
+    with_files(&cluster, async |files| {
+        files
+            .write("kubernetes/source/data/file", "content")
+            .await
+            .unwrap()
+    });
+    let clone =
+        |source, bytes| controller.create(clone_of(source, creation("clone", bytes, &admin)));
+    assert_fails(clone(&source, MIB), Code::OutOfRange, "at least");
+    assert_fails(
+        clone("photos/kubernetes/other/data", MIB),
+        Code::NotFound,
+        "does not exist",
+    );
+    let made = clone(&source, 3 * MIB).unwrap();
+    assert!(made.content_source.is_some());
+    controller.delete(&source, &admin).unwrap();
+    assert_eq!(clone(&source, 3 * MIB).unwrap(), made);
+    assert_eq!(quotas(&cluster), [3 * MIB]);
+    with_files(&cluster, async |files| {
+        assert_eq!(
+            files.read("kubernetes/clone/data/file").await.unwrap(),
+            "content"
+        );
+    });
+    let url = cluster.volume_url(VOLUME);
+    cluster
+        .run(&["restore", &url, "/kubernetes/source", "--put-back"])
+        .success();
+    with_files(&cluster, async |files| {
+        assert_eq!(
+            files.read("kubernetes/source/data/file").await.unwrap(),
+            "content"
+        );
+    });
+    // The removal of its former quota may still be in progress.
+    let expand = || controller.expand(&source, range(4 * MIB, 0), &admin).ok();
+    wait_for("a new quota", Duration::from_secs(60), expand);
+    assert_eq!(quotas(&cluster), [4 * MIB, 3 * MIB]);
+}
+
+#[test]
+fn no_name_or_id_reaches_the_root_or_the_data_of_others() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    controller.create(creation("claim", MIB, &admin)).unwrap();
+    let kept = [
+        "kubernetes/claim/data/inner/data/file",
+        "kubernetes/manual/data/file",
+    ];
+    with_files(&cluster, async |files| {
+        for file in kept {
+            files
+                .create_dir_all(file.trim_end_matches("/file"))
+                .await
+                .unwrap();
+            files.write(file, "kept").await.unwrap();
+        }
+        files.symlink("claim", "kubernetes/link").await.unwrap();
+    });
+    for path in [
+        "",
+        "/kubernetes",
+        "/kubernetes/claim",
+        "/kubernetes/claim/data/inner/data",
+        "/kubernetes/manual/data",
+        "/kubernetes/link/data",
+    ] {
+        let (id, rejected) = (format!("{VOLUME}{path}"), Code::FailedPrecondition);
+        assert_fails(controller.delete(&id, &admin), rejected, "");
+        assert_fails(
+            controller.expand(&id, range(9 * MIB, 0), &admin),
+            rejected,
+            "",
+        );
+        assert_fails(
+            controller.create(clone_of(&id, creation("copy", 9 * MIB, &admin))),
+            rejected,
+            "",
+        );
+    }
+    for path in [
+        "kubernetes/claim/other",
+        "kubernetes/x/../claim/data",
+        "kubernetes/claim/data/..",
+    ] {
+        controller
+            .delete(&format!("{VOLUME}/{path}"), &admin)
+            .unwrap();
+    }
+    assert_fails(
+        controller.create(creation("manual", MIB, &admin)),
+        Code::AlreadyExists,
+        "origin",
+    );
+    let mut nested = creation("inner", MIB, &admin);
+    nested
+        .parameters
+        .extend(map(&[("directory", "kubernetes/claim/data/new")]));
+    assert_fails(
+        controller.create(nested),
+        Code::InvalidArgument,
+        "inside the volume `claim`",
+    );
+    for name in ["..", "../claim", "claim/data", &"x".repeat(128)] {
+        let id = controller
+            .create(creation(name, 0, &admin))
+            .unwrap()
+            .volume_id;
+        assert!(
+            id.starts_with("photos/kubernetes/_") && id.split('/').count() == 4,
+            "{id}"
+        );
+        controller.delete(&id, &admin).unwrap();
+    }
+    with_files(&cluster, async |files| {
+        for file in kept {
+            assert_eq!(files.read(file).await.unwrap(), "kept");
+        }
+    });
+    assert_eq!(quotas(&cluster), [MIB]);
+}
+
+#[test]
+fn a_token_without_the_rights_is_rejected_leaves_nothing_behind_and_is_never_logged() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let writer = secrets(&cluster, &token(&cluster, "writer", &[VOLUME]));
+    let reader = secrets(
+        &cluster,
+        &token(&cluster, "reader", &[VOLUME, "--read-only"]),
+    );
+    let wrong = map(&[
+        ("meta", &cluster.url()),
+        ("token", "a-token-that-nobody-knows"),
+    ]);
+    for (secrets, message) in [
+        (&writer, "admin token"),
+        (&reader, "read-only"),
+        (&wrong, "token"),
+    ] {
+        assert_fails(
+            controller.create(creation("claim", MIB, secrets)),
+            Code::PermissionDenied,
+            message,
+        );
+        assert!(
+            !controller
+                .service
+                .process
+                .log()
+                .contains(secrets["token"].trim())
+        );
+    }
+    assert!(with_files(&cluster, async |files| files
+        .metadata("kubernetes/claim")
+        .await
+        .is_err()));
+    // A rejected token proves nothing about whether the volume exists.
+    assert_fails(
+        controller.delete("photos/kubernetes/claim/data", &wrong),
+        Code::PermissionDenied,
+        "",
+    );
+}
