@@ -1,0 +1,105 @@
+{{- if .Values.csi.enabled }}
+{{- $csi := .Values.csi }}
+{{- $state := printf "%s/plugins/%s" $csi.kubeletDir $csi.driverName }}
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  {{- include "heliofs.metadata" (list . "node") | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "heliofs.selector" (list . "node") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "heliofs.selector" (list . "node") | nindent 8 }}
+    spec:
+      {{- include "heliofs.pod" . | nindent 6 }}
+      automountServiceAccountToken: false
+      priorityClassName: {{ quote $csi.priorityClassName }}
+      nodeSelector: {{ toJson $csi.nodeSelector }}
+      tolerations: {{ toJson $csi.tolerations }}
+      containers:
+        - name: node
+          image: {{ include "heliofs.image" . | quote }}
+          {{- include "heliofs.privilegedContainer" . | nindent 10 }}
+          command: [heliofs, csi, node]
+          args:
+            - --driver-name={{ $csi.driverName }}
+            - --node-id=$(NODE_NAME)
+            - --state-dir={{ $state }}
+            - --registration-dir=/registration
+            - --credentials-dir=/etc/heliofs
+            - --health=0.0.0.0:9808
+            - {{ printf "--mount-options=%s" (join "," $csi.mountOptions) | quote }}
+          env:
+            - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          ports: [{name: health, containerPort: 9808}]
+          livenessProbe: {httpGet: {path: /metrics, port: health}, timeoutSeconds: 5, failureThreshold: 6}
+          readinessProbe: {httpGet: {path: /ready, port: health}, periodSeconds: 5}
+          resources: {{ toJson $csi.node.resources }}
+          volumeMounts:
+            {{- include "heliofs.volumeMounts" . | nindent 12 }}
+            - {name: state, mountPath: {{ $state }}, mountPropagation: Bidirectional}
+            - {name: pods, mountPath: {{ $csi.kubeletDir }}/pods, mountPropagation: Bidirectional}
+            - {name: registration, mountPath: /registration}
+      volumes:
+        {{- include "heliofs.volumes" (list . "client" "passphrase") | nindent 8 }}
+        - {name: state, hostPath: {path: {{ $state }}, type: DirectoryOrCreate}}
+        - {name: pods, hostPath: {path: {{ $csi.kubeletDir }}/pods, type: Directory}}
+        - {name: registration, hostPath: {path: {{ $csi.kubeletDir }}/plugins_registry, type: Directory}}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  {{- include "heliofs.metadata" (list . "mounter") | nindent 2 }}
+spec:
+  # The node's mounts run in this pod, so an upgrade must not replace it. The node plugin upgrades
+  # the mounts in place.
+  updateStrategy: {type: OnDelete}
+  selector:
+    matchLabels:
+      {{- include "heliofs.selector" (list . "mounter") | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "heliofs.selector" (list . "mounter") | nindent 8 }}
+    spec:
+      {{- include "heliofs.pod" . | nindent 6 }}
+      serviceAccountName: {{ include "heliofs.name" . }}-storage
+      priorityClassName: {{ quote $csi.priorityClassName }}
+      nodeSelector: {{ toJson $csi.nodeSelector }}
+      tolerations: {{ toJson $csi.tolerations }}
+      # The pod's pause process then reaps the mounts that have ended.
+      shareProcessNamespace: true
+      terminationGracePeriodSeconds: 90
+      containers:
+        # It has no liveness probe, because a restart would end every mount.
+        - name: mounter
+          {{- /* Otherwise `helm upgrade --wait` would wait for pods that it does not replace. */}}
+          {{- $image := include "heliofs.image" . }}
+          {{- with lookup "apps/v1" "DaemonSet" .Release.Namespace (printf "%s-mounter" (include "heliofs.name" .)) }}
+          {{- if .status.numberReady }}
+          {{- $image = (first .spec.template.spec.containers).image }}
+          {{- end }}
+          {{- end }}
+          image: {{ $csi.mounter.image | default $image | quote }}
+          {{- include "heliofs.privilegedContainer" . | nindent 10 }}
+          command: [heliofs, csi, mounter]
+          args:
+            - --state-dir={{ $state }}
+            - --cache-dir=/var/cache/heliofs
+            - --memory-limit={{ include "heliofs.mebibytes" $csi.mounter.resources.limits.memory }}M
+          readinessProbe: {exec: {command: [test, -S, {{ $state }}/mounter.sock]}, timeoutSeconds: 5}
+          resources: {{ toJson $csi.mounter.resources }}
+          volumeMounts:
+            - {name: state, mountPath: {{ $state }}, mountPropagation: Bidirectional}
+            - {name: cache, mountPath: /var/cache/heliofs}
+            - {name: run, mountPath: /run/heliofs}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: state, hostPath: {path: {{ $state }}, type: DirectoryOrCreate}}
+        - {name: cache, hostPath: {path: {{ $csi.mounter.cacheDir }}/{{ $csi.driverName }}, type: DirectoryOrCreate}}
+        - {name: run, emptyDir: {medium: Memory}}
+        - {name: tmp, emptyDir: {medium: Memory}}
+{{- end }}
