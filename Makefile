@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -27,6 +27,9 @@ test-chaos: ## The runs of the fault injection harness that need the machine for
 
 test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
 	@scripts/test --long
+
+test-kubernetes: ## The Helm chart and the CSI driver on a real single-node Kubernetes, as root; HELIOFS=PROGRAM: one that is built
+	@scripts/test-kubernetes
 
 docs: ## Regenerates the reference pages in docs/reference
 	@HELIOFS_UPDATE_DOCS=1 scripts/test reference::
@@ -149,7 +152,7 @@ bench-mirror: ## How far a mirror is behind over links of 50, 150 and 300 ms, an
 bench-console: ## How long each page of the console takes to load with 1,000 sessions and 100 volumes
 	@benches/console
 
-lint: ## rustfmt, clippy, shellcheck, ruff and mypy
+lint: ## rustfmt, clippy, shellcheck, ruff, mypy and helm
 	@scripts/lint
 
 semver: ## Checks that Rust programs written for the last release still compile

@@ -69,6 +69,9 @@ pub(crate) enum Command {
     Proxy(commands::proxy::Options),
     /// Serve a volume over the S3 and Swift APIs.
     Gateway(commands::gateway::Options),
+    /// Run a part of the CSI driver for Kubernetes.
+    #[command(subcommand)]
+    Csi(commands::csi::Command),
     /// Unmount a volume.
     #[command(alias = "unmount")]
     Umount(commands::umount::Options),
@@ -173,6 +176,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
         Command::Gateway(options) => return commands::gateway::run(options, json, verbose),
         Command::Console(options) => return commands::console::run(options, json, verbose),
+        Command::Csi(command) => return commands::csi::run(command, verbose),
         Command::MountGuard {
             mount_point,
             parent,
@@ -229,6 +233,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         | Command::Proxy(_)
         | Command::Gateway(_)
         | Command::Console(_)
+        | Command::Csi(_)
         | Command::MountGuard { .. } => unreachable!("handled above"),
     }
 }

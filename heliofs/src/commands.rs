@@ -10,6 +10,7 @@ pub(crate) mod clone;
 pub(crate) mod compact;
 pub(crate) mod config;
 pub(crate) mod console;
+pub(crate) mod csi;
 pub(crate) mod destroy;
 pub(crate) mod dump;
 pub(crate) mod format;

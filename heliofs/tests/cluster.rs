@@ -11,6 +11,7 @@ pub(crate) mod least_privilege;
 mod meta_stores;
 mod new_addresses;
 mod partition;
+mod peers;
 mod recovery;
 mod released;
 mod rolling_upgrade;

@@ -10,6 +10,7 @@ mod backup;
 mod cli;
 mod cluster;
 mod console;
+mod csi;
 mod gateway;
 mod mirror;
 mod mount;
