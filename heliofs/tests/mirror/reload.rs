@@ -110,8 +110,10 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
     wait_for("the late file", Duration::from_secs(30), || {
         complete.join("late").exists().then_some(())
     });
+    // The first load may have been repeated while the mirror's nodes joined.
+    let loads = wait_for_status(&mirror, VOLUME, "a status", |_| true)["loads"].as_u64();
     let broken = break_a_load(&source, &mirror, &link);
-    assert_eq!(broken["loads"], 1, "{broken}");
+    assert_eq!(broken["loads"].as_u64(), loads, "{broken}");
     assert!(broken["loaded_records"].as_u64().unwrap() > 0, "{broken}");
     write_synced(&mount.join("unseen"), b"unseen");
     serves(&mirror, &expected_late);
@@ -122,7 +124,7 @@ fn a_source_that_dies_while_a_copy_is_loaded_costs_nothing_that_was_there() {
     mirror.start_node(leader);
     link.heal();
     wait_for_status(&mirror, VOLUME, "the new copy", |status| {
-        status["loads"].as_u64() > Some(1) && status["doing"] == "following"
+        status["loads"].as_u64() > loads && status["doing"] == "following"
     });
     assert_mirror_equal(&source, &mirror, VOLUME);
     let all = tree(&mount.path);
