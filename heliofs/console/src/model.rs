@@ -168,10 +168,6 @@ pub(crate) struct Extras {
 }
 
 #[derive(Clone, Default)]
-#[cfg_attr(
-    not(test),
-    allow(dead_code, reason = "`collect::backup` decides which occur")
-)]
 pub(crate) enum BackupState {
     #[default]
     NotRead,

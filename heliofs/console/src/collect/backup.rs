@@ -1,11 +1,42 @@
 //! Reads the summary of a volume's continuous backup.
 
-use heliofs_admin::Target;
+use std::time::Duration;
 
-use crate::model::BackupState;
+use heliofs_admin::Target;
+use heliofs_admin::backup::{self, BackupInfo, State};
+
+use crate::model::{Backup, BackupState};
+use crate::text;
 
 /// Called about twice a minute for each volume that the cluster writes. `target` has the viewer's
 /// token. An error becomes [`BackupState::Unknown`], and never [`BackupState::None`].
-pub(super) async fn read(_target: &Target) -> BackupState {
-    BackupState::Unknown("This build cannot read backups.".to_owned())
+pub(super) async fn read(target: &Target) -> BackupState {
+    match backup::status_of(target).await {
+        Ok(info) if matches!(info.state, State::Off | State::Removing) => BackupState::None,
+        Ok(info) => BackupState::Some(summary(info)),
+        Err(error) => BackupState::Unknown(text::sentence(error.message())),
+    }
+}
+
+fn summary(info: BackupInfo) -> Backup {
+    let time = text::from_unix_nanos;
+    let mut windows: Vec<_> = info
+        .windows
+        .iter()
+        .map(|it| (time(it.from), time(it.to)))
+        .collect();
+    let recovery_point = info.recovery_point.map(time);
+    // The state after the last change holds for as long as the volume is idle.
+    if let (Some((_, end)), Some(point)) = (windows.last_mut(), recovery_point) {
+        *end = point.max(*end);
+    }
+    Backup {
+        bucket: info.bucket,
+        retention: Duration::from_secs(info.retention_seconds),
+        recovery_point,
+        windows,
+        retained_bytes: info.retained_bytes,
+        verification: info.verification.map(|it| (time(it.time), it.error)),
+        problem: info.problem,
+    }
 }
