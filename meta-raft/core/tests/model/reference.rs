@@ -226,6 +226,7 @@ impl Reference {
             Op::EpochBegin(_) => Ok(()),
             Op::Put(_) => unreachable!("it is made of others, and has tests of its own"),
             Op::Reserve(_) => unreachable!("`ops/reservations.rs` has the reference for it"),
+            Op::Retain(_) => unreachable!("it changes no file, and has its own tests"),
         }
     }
 
