@@ -13,7 +13,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::support::mirror::VOLUME;
-use crate::support::{Cluster, Mount, Ran, wait_for};
+use crate::support::{BACKUP, Cluster, Mount, Ran, wait_for};
 
 const WITHIN: Duration = Duration::from_secs(60);
 

@@ -42,7 +42,7 @@ pub mod user;
 
 pub use capture::Capture;
 pub use clocked::Clocked;
-pub use cluster::{Cluster, Ran};
+pub use cluster::{BACKUP, Cluster, Ran};
 pub use disk::Disk;
 pub use edge::{Edge, Proxy};
 pub use faults::{Fault, FaultyS3};

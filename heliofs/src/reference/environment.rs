@@ -52,7 +52,8 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             (
                 "HELIOFS_ACCESS_KEY2 HELIOFS_SECRET_KEY2",
                 "Credentials for the source bucket, on a client of a mirror that has a replica \
-                 bucket. For `sync` they belong to the destination, and for `fsck` to `--bucket2`.",
+                 bucket. For `sync` they belong to the destination, for `fsck` to `--bucket2`, and \
+                 for `load` to the former source's bucket.",
             ),
             (
                 "HELIOFS_BUCKET2",
@@ -185,7 +186,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
             (
                 "TMPDIR",
                 "Holds temporary files. It is also the fallback for the cache, state and runtime \
-                 directories [default: `/tmp`].",
+                 directories [default: `/tmp`]. Backups are replayed there too [default: `/var/tmp`].",
             ),
         ],
     ),
@@ -231,7 +232,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 /// Names in the source that look like variables, but that the command does not read.
-const NOT_READ: [&str; 8] = [
+const NOT_READ: [&str; 9] = [
     // The compiler reads these.
     "BUILT_FROM_COMMIT",
     "CARGO_PKG_VERSION",
@@ -241,7 +242,8 @@ const NOT_READ: [&str; 8] = [
     "DISK_FOLDER",
     // Only a build with the feature `planted` reads this one.
     "HELIOFS_PLANTED",
-    // This is the name of a file.
+    // These are names of files.
+    "CHOSEN_ID",
     "CURRENT_STATE",
     // This is a storage class.
     "DEEP_ARCHIVE",

@@ -13,7 +13,7 @@ const LATEST: &str = "The latest moment that can still be restored is ";
 #[ignore = "needs root and FUSE"]
 fn a_flipped_byte_a_truncated_file_and_a_missing_file_are_detected() {
     let mut cluster = one_node();
-    cluster.format_file(VOLUME, &[]);
+    cluster.format_file(VOLUME, &[BACKUP]);
     let (bucket, mount) = (bucket(&cluster), cluster.mount(VOLUME));
     for name in ["first", "second", "third"] {
         store(&mount.join(name), &noise(100_000, 1));
@@ -91,7 +91,7 @@ fn a_flipped_byte_a_truncated_file_and_a_missing_file_are_detected() {
 fn the_scheduled_verification_reports_damage_and_a_new_checkpoint_protects_later_moments() {
     let monitor = Monitor::on_free_port();
     let cluster = Cluster::with_dirs(1, |_, _| None, &monitor.flags());
-    cluster.format_file(VOLUME, &[]);
+    cluster.format_file(VOLUME, &[BACKUP]);
     let (bucket, mount) = (bucket(&cluster), cluster.mount(VOLUME));
     store(&mount.join("file"), &noise(100_000, 1));
     mark(&cluster, "first");
@@ -138,7 +138,7 @@ fn the_scheduled_verification_reports_damage_and_a_new_checkpoint_protects_later
 #[ignore = "needs root and FUSE"]
 fn a_history_that_was_rolled_back_is_never_joined_to_the_backup() {
     let mut cluster = one_node();
-    cluster.format_file(VOLUME, &[]);
+    cluster.format_file(VOLUME, &[BACKUP]);
     let (disk, copy) = (
         cluster.nodes[0].data_dir.clone(),
         cluster.directory.join("copy"),

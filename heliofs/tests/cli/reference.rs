@@ -74,6 +74,7 @@ fn scrape_all() -> BTreeMap<String, Metric> {
     let url = regions.source.volume_url(VOLUME);
     let limit = ["config", &url, "--inodes", "1000"];
     regions.source.run(&limit).success();
+    regions.source.run(&["backup", "create", &url]).success();
     token(&regions.source, "brief", &[VOLUME, "--expires", "1d"]);
 
     // Clients of a mirror export all that clients of a source do, and the copy metrics besides.

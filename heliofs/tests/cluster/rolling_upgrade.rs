@@ -263,7 +263,7 @@ fn a_volume_gets_a_fence_store_only_where_every_node_knows_them() {
     let s3 = S3::start();
     let fence = s3.bucket_url("fence");
     let mut cluster = Cluster::start();
-    cluster.format_file("mixed", &["--no-backup"]);
+    cluster.format_file("mixed", &[]);
     let older = cluster.follower();
     restart(&mut cluster, older, true);
     let url = cluster.volume_url("mixed");

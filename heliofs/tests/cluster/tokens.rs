@@ -185,7 +185,7 @@ fn a_node_that_has_not_joined_keeps_nobody_from_asking_the_others() {
 #[test]
 fn no_token_is_made_before_all_nodes_know_tokens() {
     let mut cluster = Cluster::start();
-    cluster.format_file(VOLUME, &["--no-backup"]);
+    cluster.format_file(VOLUME, &[]);
     let older = cluster.follower();
     cluster.stop_node(older);
     let url = cluster.url();

@@ -9,6 +9,7 @@ use serde_json::json;
 use super::Client;
 use super::chromium::Chromium;
 use super::served::{Console, secret};
+use crate::support::BACKUP;
 use crate::support::mirror::{VOLUME, catch_up, mirror_of};
 use crate::support::{Cluster, Relay};
 
@@ -21,7 +22,7 @@ const FILE: &str = "<svg onload=alert(2)>";
 fn an_open_page_shows_a_dead_leader_and_a_partitioned_mirror_and_all_pages_are_accessible() {
     let mut browser = Chromium::start();
     let source = Cluster::with_dirs(1, |_, _| None, &[]);
-    source.format_file(VOLUME, &[]);
+    source.format_file(VOLUME, &[BACKUP]);
     let link = Relay::start(&source.nodes[0].address(), Duration::ZERO);
     let mut mirror = mirror_of(&source, &format!("helio://{}", link.address()), 3, &[]);
     let client = Client::attach(&source, VOLUME, HOST);

@@ -7,6 +7,7 @@ use heliofs_proto::v1::FileKind;
 
 use super::Client;
 use super::served::{Console, Visitor, secret};
+use crate::support::BACKUP;
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, wait_for};
 
@@ -24,8 +25,8 @@ const THEIRS: [&str; 3] = ["theirs", "their-host", "their-file"];
 impl Tenants {
     fn start() -> Self {
         let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-        cluster.format_file("ours", &[]);
-        cluster.format_file("theirs", &[]);
+        cluster.format_file("ours", &[BACKUP]);
+        cluster.format_file("theirs", &[BACKUP]);
         let ours = Client::attach(&cluster, "ours", "our-host");
         ours.create(Ino::ROOT, "our-file", FileKind::File);
         let theirs = Client::attach(&cluster, "theirs", "their-host");
@@ -146,7 +147,10 @@ fn a_limited_token_sees_only_its_scope_and_nobody_changes_anything() {
     // The admin fills every cache first.
     let admin = console.signed_in(0, &cluster.token_file);
     admin.sees("/volumes/paris/theirs", &["their-file"]);
-    admin.sees("/volumes/paris/ours", &["our-file", "/team", " of 77"]);
+    admin.sees(
+        "/volumes/paris/ours",
+        &["our-file", "/team", " of 77", "Restorable"],
+    );
     admin.sees(&tenants.theirs.page("paris", "theirs"), &["/their-file"]);
     let secrets = [&cluster.token_file, &reader, &team, &metrics].map(|it| secret(it));
     let secrets = secrets.each_ref().map(String::as_str);
@@ -162,7 +166,7 @@ fn a_limited_token_sees_only_its_scope_and_nobody_changes_anything() {
         ],
     );
     let statuses = tenants.assert_hidden(&reader, &THEIRS);
-    assert_eq!(statuses[..9], [200, 403, 200, 200, 200, 200, 200, 403, 200]);
+    assert_eq!(statuses[..9], [200; 9]);
     assert_eq!(statuses[14..], [404; 4]);
 
     let team = console.signed_in(0, &team);

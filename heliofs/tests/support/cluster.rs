@@ -414,10 +414,11 @@ impl Cluster {
     }
 }
 
-/// A test that sets the deletion grace expects objects to be deleted, which a backup would prevent.
+/// Many tests count objects and requests, or wait for a deletion. They get a backup only with this.
+pub const BACKUP: &str = "--backup-retention=1d";
+
 fn backup_flag(flags: &[&str]) -> Option<&'static &'static str> {
-    let has = |part| flags.iter().any(|flag| flag.contains(part));
-    (has("--deletion-grace") && !has("backup")).then_some(&"--no-backup")
+    (!flags.iter().any(|flag| flag.contains("backup"))).then_some(&"--no-backup")
 }
 
 /// Runs a command to its end.

@@ -13,7 +13,7 @@ use crate::assess::{Deployment, Level, Mirror, exposure};
 use crate::collect::history::Finish;
 use crate::text;
 
-const NEEDS: &str = "an admin, metrics or replication token";
+const NEEDS: &str = "a token for a whole volume";
 
 pub(crate) async fn list(all: &Deployment) -> Result<Page, Denial> {
     // A region that has never responded may well permit it.

@@ -32,7 +32,7 @@ fn no_destructive_command_changes_a_bucket_without_authority() {
         bucket,
         dump,
     } = &production;
-    cluster.format_file("other", &["--no-backup"]);
+    cluster.format_file("other", &[]);
     // A leaked object, so that `gc --delete` has work to do.
     let names = production.objects().into_keys();
     let ids = names.filter_map(|path| u64::from_str_radix(path.file_name()?.to_str()?, 16).ok());
