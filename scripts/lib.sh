@@ -185,7 +185,7 @@ print(json.load(sys.stdin).get("leader") or 0)') || return 1
 
 # A link between regions: a relay, since these machines have no netem.
 RTT_MS=100
-LOAD=$CARGO_TARGET_DIR/release/heliofs-load
+LOAD=${HELIOFS_LOAD:-$CARGO_TARGET_DIR/release/heliofs-load}
 
 # relay NAME PORT: sets RELAYED, where 127.0.0.1:PORT is reached across the link.
 relay() {
