@@ -21,7 +21,9 @@ pub use heliofs_backup::replay::At;
 use heliofs_sdk::{Error, ErrorKind};
 
 pub use self::origin::{Origin, ReadOptions};
-pub use self::state::{BackupInfo, Mark, State, Verification, Window, status, status_of};
+pub use self::state::{
+    BackupInfo, Mark, State, Verification, Window, further_stores, status, status_of,
+};
 
 /// Adds the kind and the advice to an error of the backup library.
 fn failure(error: heliofs_backup::Error) -> Error {

@@ -6,7 +6,8 @@ pub(crate) mod settings;
 
 use clap::Subcommand;
 
-use crate::show::failure::Outcome;
+use crate::service::signals::Stop;
+use crate::show::failure::{Failure, Outcome};
 
 /// What to do with a backup.
 #[derive(Subcommand)]
@@ -38,9 +39,20 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
         Command::Status(options) => settings::status(options, json).await,
         Command::List(backup) => read::list(backup, json).await,
         Command::Mark(options) => settings::mark(options, json).await,
-        Command::Verify(backup) => read::verify(backup, json).await,
-        Command::History(options) => read::history(options, json).await,
-        Command::Recover(options) => recover::run(options, json).await,
+        Command::Verify(backup) => until_stopped(read::verify(backup, json)).await,
+        Command::History(options) => until_stopped(read::history(options, json)).await,
+        Command::Recover(options) => until_stopped(recover::run(options, json)).await,
         Command::Rm(options) => settings::remove(options, json).await,
+    }
+}
+
+/// A signal drops the command instead of killing it, so that its replayed records are removed.
+async fn until_stopped(command: impl Future<Output = Outcome>) -> Outcome {
+    let mut stop = Stop::catch()?;
+    tokio::select! {
+        outcome = command => outcome,
+        signal = stop.wait() => {
+            Err(Failure::new(format!("interrupted by {signal}")).hint("you can repeat the command"))
+        }
     }
 }

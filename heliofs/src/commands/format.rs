@@ -6,7 +6,7 @@ use clap::Args;
 use heliofs_admin::backup;
 use heliofs_admin::volume::format::{self, BucketLocation, FormatOptions, Location};
 
-use crate::commands::backup::settings::describe_new;
+use crate::commands::backup::settings::{describe_new, parse_retention};
 use crate::directories;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::progress::Bars;
@@ -97,7 +97,7 @@ pub(crate) struct Options {
     no_backup: bool,
     /// How far back the backup can restore the volume. Deleted and overwritten data stays in the
     /// bucket for as long.
-    #[arg(long, value_parser = units::parse_duration, default_value = "1d", value_name = "TIME")]
+    #[arg(long, value_parser = parse_retention, default_value = "1d", value_name = "TIME")]
     backup_retention: Duration,
     #[command(flatten)]
     fence: FenceAccess,

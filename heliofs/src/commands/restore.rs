@@ -6,6 +6,7 @@ use clap::Args;
 use heliofs_admin::backup::{self, ReadOptions};
 use heliofs_admin::volume::restore::{self, Choice, Previewed, Restored, TrashHour};
 
+use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::progress::Bars;
@@ -100,6 +101,11 @@ async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
         ..ReadOptions::default()
     };
     let bars = Bars { json };
+    let (mut stop, cancel) = (Stop::catch()?, read.cancel.clone());
+    tokio::spawn(async move {
+        stop.wait().await;
+        cancel.cancel();
+    });
     let done = backup::restore::restore(&target, &path, to.as_deref(), &at, &read, &bars).await?;
     if json {
         return print_result(&done);

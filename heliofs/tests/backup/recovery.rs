@@ -25,7 +25,7 @@ fn one_command_restores_the_volumes_tokens_quotas_and_proxy_groups_and_mounts_re
         said.contains("is backed up") && said.contains("--no-backup"),
         "{said}"
     );
-    cluster.format_file("second", &["--trash-days", "3"]);
+    cluster.format_file("second", &[BACKUP, "--trash-days", "3"]);
     let shards = format!("{bucket}-%d");
     cluster
         .run(&[
@@ -113,7 +113,7 @@ fn one_command_restores_the_volumes_tokens_quotas_and_proxy_groups_and_mounts_re
 #[ignore = "needs root and FUSE"]
 fn a_live_volume_is_not_taken_over_and_an_earlier_moment_can_be_chosen() {
     let (mut lost, new) = (one_node(), one_node());
-    lost.format_file(VOLUME, &[]);
+    lost.format_file(VOLUME, &[BACKUP]);
     let (bucket, mount) = (bucket(&lost), lost.mount(VOLUME));
     store(&mount.join("good"), &noise(100_000, 1));
     mark(&lost, "good");
@@ -165,7 +165,7 @@ fn an_encrypted_volume_on_s3_is_recovered_and_its_backup_shows_no_secret() {
     let passphrase = cluster.directory.join("passphrase");
     keep(&passphrase, "correct horse");
     let key = ["--passphrase-file", passphrase.to_str().unwrap()];
-    cluster.format_s3(VOLUME, &s3, &[&["--encrypt"], &key[..]].concat());
+    cluster.format_s3(VOLUME, &s3, &[&[BACKUP, "--encrypt"], &key[..]].concat());
     // A directory, so that the test can read the files.
     let separate = cluster.directory.join("backups").display().to_string();
     backup(&cluster, "create", &["--bucket", &separate]).success();
@@ -217,7 +217,7 @@ fn an_encrypted_volume_on_s3_is_recovered_and_its_backup_shows_no_secret() {
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn the_backup_of_a_plain_volume_has_names_but_no_credential() {
     let (cluster, s3) = (one_node(), S3::start());
-    cluster.format_s3(VOLUME, &s3, &[]);
+    cluster.format_s3(VOLUME, &s3, &[BACKUP]);
     let separate = cluster.directory.join("backups").display().to_string();
     backup(&cluster, "create", &["--bucket", &separate]).success();
     store(&cluster.mount(VOLUME).join("merger-plans.txt"), b"x");
@@ -231,7 +231,7 @@ fn the_backup_of_a_plain_volume_has_names_but_no_credential() {
 #[test]
 fn new_nodes_at_the_old_addresses_can_have_another_token() {
     let mut cluster = one_node();
-    cluster.format_file(VOLUME, &[]);
+    cluster.format_file(VOLUME, &[BACKUP]);
     let old = cluster.directory.join("old");
     fs::copy(&cluster.token_file, &old).unwrap();
     cluster.kill_node(0);
@@ -259,4 +259,62 @@ fn reveals(file: &Path, text: &str) -> bool {
             let frame = zstd::Decoder::new(&bytes[at..]).unwrap();
             frame.single_frame().read_to_end(&mut plain).is_ok() && has(&plain)
         })
+}
+
+#[test]
+fn volumes_return_to_their_meta_stores_whichever_of_them_were_lost() {
+    let (mut first, mut second) = (one_node(), one_node());
+    let address = second.nodes[0].address();
+    first
+        .admin(&format!(
+            "create meta-store --code second --addresses {address}"
+        ))
+        .success();
+    first.format_file(VOLUME, &[BACKUP]);
+    let (bucket, far) = (bucket(&first), ["far-1", "far-2"]);
+    for name in far {
+        first.format_file(name, &[BACKUP, "--meta-store", "second"]);
+    }
+    let kept = token(&first, "kept", &["far-2"]);
+    let accepts = |cluster: &Cluster, file: &Path| {
+        let (url, file) = (cluster.volume_url("far-2"), file.to_str().unwrap());
+        cluster.run(&["config", &url, "--token-file", file]).code == 0
+    };
+    for (round, lost) in [[true, true], [true, false], [false, true]]
+        .into_iter()
+        .enumerate()
+    {
+        let name = format!("round-{round}");
+        let revoked = token(&first, &name, &["far-2"]);
+        for volume in [VOLUME, far[0], far[1]] {
+            first
+                .run(&["backup", "mark", &first.volume_url(volume), &name])
+                .success();
+        }
+        for (cluster, _) in [&mut first, &mut second]
+            .into_iter()
+            .zip(lost)
+            .filter(|it| it.1)
+        {
+            cluster.wipe();
+        }
+        if lost[1] {
+            let alone = ["backup", "recover", &second.volume_url("far-1"), &bucket];
+            second
+                .run(&alone)
+                .failure(1, "belongs in the meta store `second`");
+        }
+        recover(&first, &bucket, &[]).success();
+        assert_eq!(second.status()["volumes"].as_array().unwrap().len(), 2);
+        let all = first
+            .run(&["backup", "status", &first.url(), "--json"])
+            .success();
+        assert_eq!(all.json().as_array().unwrap().len(), 3);
+        assert!(
+            accepts(&first, &kept) && accepts(&second, &revoked),
+            "{lost:?}"
+        );
+        first.admin(&format!("delete token {name}")).success();
+        assert!(!accepts(&second, &revoked), "{lost:?}");
+    }
 }

@@ -60,6 +60,11 @@ fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
     backup(&cluster, "verify", &[]).success();
 
     fs::remove_file(mount.join("new")).unwrap();
+    assert!(
+        backup(&cluster, "create", &["--retention", "7"])
+            .err
+            .contains("needs a unit")
+    );
     backup(&cluster, "rm", &[]).failure(2, "must be confirmed");
     backup(&cluster, "rm", &["--yes"]).success();
     wait_for_objects(&bucket, 0);
@@ -228,7 +233,7 @@ fn a_hold_outlives_a_promotion_and_a_load() {
 #[test]
 fn destroy_leaves_nothing_of_the_backup_and_a_dump_can_go_into_a_pipe() {
     let cluster = one_node();
-    cluster.format_file(VOLUME, &[]);
+    cluster.format_file(VOLUME, &[BACKUP]);
     let (url, pipe) = (cluster.volume_url(VOLUME), cluster.directory.join("pipe"));
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let reader = std::thread::spawn({

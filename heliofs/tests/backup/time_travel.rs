@@ -9,7 +9,7 @@ use rand::{Rng, SeedableRng};
 use super::*;
 use crate::support::mirror::{catch_up, mirror_of, tree};
 use crate::support::user::{User, open_to_all};
-use crate::support::{Load, noise};
+use crate::support::{Load, Outage, Process, noise, scratch};
 
 /// Overwrites, truncates, renames and removes files of many sizes.
 fn churn(directory: &Path, random: &mut StdRng) {
@@ -226,4 +226,41 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
     let past = mount_at(&cluster, "whole");
     let error = fs::write(past.join("new"), b"x").unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_interrupted_restore_leaves_nothing_behind() {
+    let cluster = one_node();
+    cluster.format_file(VOLUME, &[BACKUP]);
+    let mount = cluster.mount(VOLUME);
+    fs::create_dir(mount.join("tree")).unwrap();
+    store(&mount.join("tree/file"), &noise(100_000, 1));
+    mark(&cluster, "whole");
+    // The copy waits for this object for as long as it cannot be read.
+    let object = data_objects(&bucket(&cluster)).remove(0);
+    let _outage = Outage::begin(object.parent().unwrap());
+    let (scratch, log) = (scratch(), cluster.directory.join("restore.log"));
+    let mut restore = Process::start("restore", &log, Path::new(crate::HELIOFS), |command| {
+        command.args([
+            "restore",
+            &cluster.volume_url(VOLUME),
+            "/tree",
+            "--at",
+            "whole",
+        ]);
+        command
+            .args(["--to", "/copy", "--token-file"])
+            .arg(&cluster.token_file);
+        command.env("TMPDIR", scratch.path());
+    });
+    let names = || fs::read_dir(&mount.path).unwrap().count();
+    wait_for("the partial copy", WITHIN, || (names() == 2).then_some(()));
+    restore.signal(nix::sys::signal::Signal::SIGTERM);
+    assert_eq!(restore.wait(WITHIN).code(), Some(1));
+    assert!(restore.log().contains("interrupted"), "{}", restore.log());
+    assert_eq!(
+        (names(), fs::read_dir(scratch.path()).unwrap().count()),
+        (1, 0)
+    );
 }

@@ -35,8 +35,18 @@ pub async fn mark(target: &Target, name: Option<&str>, progress: &dyn Progress) 
             .any(|it| it.recovery_point >= it.started);
         is_current || has_problem(status) || status.mirror || !is_on(status)
     };
-    if !is_on(&wait_for(target, UPLOAD_MAX, has_begun).await?) {
+    let status = wait_for(target, UPLOAD_MAX, has_begun).await?;
+    if !is_on(&status) {
         return Err(no_backup(target));
+    }
+    if BackupInfo::from(status)
+        .marks
+        .iter()
+        .any(|it| it.name == name)
+    {
+        return Err(Error::new(format!("the mark `{name}` exists already"))
+            .with_kind(ErrorKind::AlreadyExists)
+            .hint("choose another name, or remove it with `heliofs backup rm --mark`"));
     }
     let session = target.session(true).await?;
     let stored = unstored::store_all(&session, |what| progress.note(&what)).await;

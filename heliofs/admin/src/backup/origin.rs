@@ -13,6 +13,7 @@ use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Token;
+use tokio_util::sync::CancellationToken;
 
 use super::settings::volume_key;
 use super::state::{BackupInfo, fetch, has_problem, is_on, no_backup, wait_for};
@@ -52,6 +53,8 @@ pub struct ReadOptions {
     pub token: Option<Token>,
     /// Where the volume's records are replayed. The default is TMPDIR, or /var/tmp.
     pub scratch: Option<PathBuf>,
+    /// Ends a restore, which then removes its partial copy. Other operations can simply be dropped.
+    pub cancel: CancellationToken,
 }
 
 /// A backup that was located, and has not been replayed yet.

@@ -1,6 +1,7 @@
 //! Disaster recovery: restores volumes from their backups into a cluster that lacks them.
 
 mod search;
+mod stores;
 
 use blockstore::object::backend::layout::Layout;
 use blockstore::{Bucket, StoreError};
@@ -14,6 +15,7 @@ use mirror_sync::fence;
 use serde::Serialize;
 
 use self::search::{Backups, is_same};
+use self::stores::Store;
 use super::origin::{Found, Part};
 use super::past::send;
 use super::time::show_exact;
@@ -86,7 +88,8 @@ pub struct Recovery {
 }
 
 /// Restores volumes into `cluster`, with their quotas, tokens and proxy groups. Each continues in a
-/// new epoch, and so does its backup. One volume that fails does not stop the others.
+/// new epoch, and so does its backup. One volume that fails does not stop the others. `cluster` is
+/// the deployment's first meta store, and the volumes of further ones return to those.
 ///
 /// # Errors
 ///
@@ -101,55 +104,68 @@ pub async fn recover(
     let mut read = options.read.clone();
     let token = read.token.get_or_insert_with(|| cluster.token()).clone();
     let backups = Backups::search(options, &read).await?;
-    let mut existing = cluster.list_volumes().await?;
-    existing.retain(|volume| !volume.is_left_over());
-    let is_backed_up = |it: &&v1::Volume| backups.volumes.iter().any(|of| is_same(it, &of.volume));
-    let in_use: Vec<_> = existing.iter().filter(|it| !it.is_drill()).collect();
+    let mut in_use = cluster.list_volumes().await?;
+    in_use.retain(|volume| !volume.is_left_over() && !volume.is_drill());
+    let is_backed_up = |it: &v1::Volume| backups.volumes.iter().any(|of| is_same(it, &of.volume));
     // A cluster with volumes has its own admins, who decide which tokens it accepts.
     let mut with_shared = in_use.is_empty();
-    if !in_use.iter().all(is_backed_up) && options.mode != LoadMode::Drill {
+    let is_drill = options.mode == LoadMode::Drill;
+    if !in_use.iter().all(is_backed_up) && !is_drill {
         progress.note(
             "note: the cluster has other volumes, so only the volumes' own tokens are restored",
         );
     }
-    let job = Job {
-        cluster,
-        options,
-        authority,
-        access: Lazy::new(ClusterAccess {
-            token,
-            ..ClusterAccess::same_as(cluster)
-        }),
-        progress,
-    };
+    let access = Lazy::new(ClusterAccess {
+        token,
+        ..ClusterAccess::same_as(cluster)
+    });
     let mut recovery = Recovery {
         failed: backups.failed.clone(),
         ..Recovery::default()
     };
     for found in &backups.volumes {
-        let volume = found.volume.name.clone();
-        let recovered = match existing.iter().find(|it| is_same(it, &found.volume)) {
-            Some(it) if it.mirror.is_none() || options.mode == LoadMode::Drill => {
-                recovery.present.push(volume);
-                continue;
+        let recovered = async {
+            let store = match is_drill {
+                true => None,
+                false => Store::of(cluster, found, &backups, progress).await?,
+            };
+            let job = Job {
+                cluster: store.as_ref().map_or(cluster, |store| &store.cluster),
+                options,
+                authority,
+                access: access.clone(),
+                progress,
+            };
+            let mut existing = job.cluster.list_volumes().await?;
+            existing.retain(|volume| !volume.is_left_over());
+            match existing.iter().find(|it| is_same(it, &found.volume)) {
+                Some(it) if it.mirror.is_none() || is_drill => return Ok(None),
+                Some(copy) => {
+                    let why = format!("the cluster has a read-only copy of it, `{}`", copy.name);
+                    return Err(Error::new(why).hint(
+                        "promote it if it is a mirror, or remove it with `heliofs destroy`",
+                    ));
+                }
+                None => {}
             }
-            Some(copy) => Err(Error::new(format!(
-                "the cluster has a read-only copy of it, `{}`",
-                copy.name
-            ))
-            .hint("promote it if it is a mirror, or remove it with `heliofs destroy`")),
-            None => {
-                job.run(found, &read, backups.objects(found, with_shared))
-                    .await
-            }
+            let objects = match &store {
+                Some(store) => store.objects(found, &backups, &existing),
+                None => backups.objects(found, with_shared),
+            };
+            job.run(found, &read, objects).await.map(Some)
         };
-        match recovered {
-            Ok(recovered) => {
+        let volume = found.volume.name.clone();
+        match recovered.await {
+            Ok(Some(recovered)) => {
                 with_shared = false;
                 recovery.recovered.push(recovered);
             }
+            Ok(None) => recovery.present.push(volume),
             Err(error) => recovery.failed.push(Failed { volume, error }),
         }
+    }
+    if !is_drill && !recovery.recovered.is_empty() {
+        stores::link_all(cluster, progress).await?;
     }
     Ok(recovery)
 }

@@ -12,6 +12,7 @@ use heliofs_vfs::fs::file::{FileHandle, OpenHow};
 use heliofs_vfs::{Errno, Fs};
 use meta_client::Session;
 use serde::Serialize;
+use tokio_util::sync::CancellationToken;
 
 use super::past::Past;
 use super::time::show_local;
@@ -71,7 +72,9 @@ pub async fn restore(
                 .with_kind(ErrorKind::AlreadyExists)
                 .hint("nothing is ever overwritten: restore it under another name with --to"));
         }
-        let past = Past::open(&Origin::Cluster(target.clone()), at, options, progress).await?;
+        let origin = Origin::Cluster(target.clone());
+        let past =
+            until_cancelled(&options.cancel, Past::open(&origin, at, options, progress)).await?;
         let copied = async {
             let copier = Copier::open(&past.target, target, options).await?;
             let cloner = Cloner::new(&session, Kind::Restore(&copier), progress);
@@ -95,6 +98,18 @@ pub async fn restore(
     restored
 }
 
+pub(crate) async fn until_cancelled<T>(
+    cancel: &CancellationToken,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    let done = cancel.run_until_cancelled(work).await;
+    done.unwrap_or_else(|| {
+        Err(Error::new(
+            "the restore was interrupted, and nothing was restored",
+        ))
+    })
+}
+
 async fn copy(
     cloner: &Cloner<'_>,
     copier: &Copier,
@@ -108,10 +123,16 @@ async fn copy(
             .with_kind(ErrorKind::NotFound)
             .hint("`heliofs backup history` shows when it did"));
     }
-    match to {
+    let copied = match to {
         Some(to) => cloner.run(path, to).await,
         None => cloner.run_with_parents(path).await,
-    }
+    };
+    copied.map_err(|error| match error.kind() {
+        ErrorKind::QuotaExceeded | ErrorKind::StorageFull => error
+            .context(format_args!("restore /{}", to.unwrap_or(path).display()))
+            .hint("the copy needs space of its own: raise the limit, or choose another place with --to"),
+        _ => error,
+    })
 }
 
 /// Copies the content of files from the past into the volume.
@@ -120,6 +141,7 @@ pub(crate) struct Copier {
     to: Client,
     /// The session of `from`, in which the originals are read.
     pub(crate) source: Session,
+    pub(crate) cancel: CancellationToken,
 }
 
 impl Copier {
@@ -128,6 +150,7 @@ impl Copier {
         match client(live, false, options).await {
             Ok(to) => Ok(Self {
                 source: from.fs.session(),
+                cancel: options.cancel.clone(),
                 from,
                 to,
             }),

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use heliofs_proto::v1;
-use heliofs_sdk::internal::Target;
+use heliofs_proto::v1::{self, admin_object::Is};
+use heliofs_sdk::internal::{Target, meta_store_at};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError};
 use serde::Serialize;
@@ -193,6 +193,25 @@ impl BackupInfo {
 pub async fn status(cluster: &Cluster) -> Result<Vec<BackupInfo>> {
     let all = cluster.backups(None, false).await?.unwrap_or_default();
     Ok(all.into_iter().map(BackupInfo::from).collect())
+}
+
+/// The deployment's other meta stores by name, each of which has its own [`status`]. It is empty for
+/// a token that may not list them.
+///
+/// # Errors
+///
+/// Fails without a leader.
+pub async fn further_stores(first: &Cluster) -> Result<Vec<(String, Cluster)>> {
+    let stores = match first.list_objects("meta-store", None).await {
+        // Releases without this call have a single meta store.
+        Err(ClusterError::Denied(_) | ClusterError::Invalid(_)) => Vec::new(),
+        listed => listed?,
+    };
+    let stores = stores.into_iter().filter_map(|object| match object.is? {
+        Is::MetaStore(store) => Some((object.name, meta_store_at(first, store.addresses))),
+        _ => None,
+    });
+    Ok(stores.collect())
 }
 
 /// The backup of one volume.

@@ -69,7 +69,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         read: ReadOptions {
             key: Some(volume_key(&options.passphrase)),
             token: source.transpose()?,
-            scratch: None,
+            ..ReadOptions::default()
         },
         without_tokens: options.without_tokens,
     };

@@ -28,7 +28,7 @@ pub(crate) struct CreateOptions {
     url: String,
     /// How far back the volume can be restored, such as 7d. Deleted and overwritten data stays in
     /// the volume's bucket for as long [default for a new backup: 1d].
-    #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
+    #[arg(long, value_parser = parse_retention, value_name = "TIME")]
     retention: Option<Duration>,
     /// How often the leader verifies the backup. 0 means never [default for a new backup: 1d].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
@@ -81,6 +81,18 @@ pub(crate) struct RemoveOptions {
     yes: bool,
 }
 
+/// A bare number would mean seconds, and someone who means days would lose the history.
+pub(crate) fn parse_retention(text: &str) -> Result<Duration, String> {
+    if text.trim().parse::<u64>().is_ok() {
+        return Err(format!("`{text:.80}` needs a unit: write 7d or 12h"));
+    }
+    let period = units::parse_duration(text)?;
+    match period.as_secs() {
+        0 => Err("it must be at least 1s; `heliofs backup rm` turns a backup off".to_owned()),
+        _ => Ok(period),
+    }
+}
+
 pub(super) async fn create(options: CreateOptions, json: bool) -> Outcome {
     let flags = &options.flags;
     if options.bucket.is_none() && (flags.storage.is_some() || flags.keys.given()) {
@@ -113,10 +125,22 @@ pub(super) async fn status(options: StatusOptions, json: bool) -> Outcome {
             false => describe(&info),
         };
     }
-    let all = backup::status(&connected.cluster).await?;
-    if json {
-        return print_result(&all);
+    let (mut all, mut complete) = (backup::status(&connected.cluster).await?, Ok(()));
+    for (name, store) in backup::further_stores(&connected.cluster).await? {
+        match backup::status(&store).await {
+            Ok(more) => all.extend(more),
+            Err(error) => {
+                complete = Err(error.context(format_args!("ask the meta store `{name}`")))
+            }
+        }
     }
+    match json {
+        true => print_result(&all).and(complete),
+        false => list(all).and(complete),
+    }
+}
+
+fn list(all: Vec<BackupInfo>) -> Outcome {
     if all.is_empty() {
         return output::line("there are no volumes with a backup on these nodes");
     }

@@ -5,7 +5,7 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1::{AdminObject, BackupSecrets, Volume, admin_object::Is};
 use heliofs_sdk::{Error, ErrorKind, Result};
 
-use super::{Failed, RecoverOptions};
+use super::{Failed, RecoverOptions, stores};
 use crate::backup::origin::{Found, first_bucket};
 use crate::backup::{Origin, ReadOptions, failure};
 use crate::volume::storage::store_options;
@@ -18,7 +18,7 @@ pub(super) struct Backups {
     /// The wanted volumes whose backup cannot be read.
     pub(super) failed: Vec<Failed>,
     /// What the token has unlocked in any catalog, also of a volume that is not wanted.
-    secrets: Vec<BackupSecrets>,
+    pub(super) secrets: Vec<BackupSecrets>,
 }
 
 /// Whether both are the same volume, in any of its regions.
@@ -37,7 +37,10 @@ impl Backups {
         for location in &options.buckets {
             let bucket = first_bucket(location)?;
             if layout::lacks_directory(&bucket) {
-                return Err(Error::no_file(&bucket.bucket));
+                let why = format!("the bucket directory {} does not exist", bucket.bucket);
+                return Err(Error::new(why)
+                    .with_kind(ErrorKind::NotFound)
+                    .hint("check the path"));
             }
             let prefixes = match blockstore::object::prefixes(&bucket, &store_options()).await {
                 // Credentials may be limited to the prefix of one volume.
@@ -74,7 +77,9 @@ impl Backups {
                 backups.volumes.push(found);
             }
         }
-        backups.volumes.sort_by_key(|found| found.volume.id);
+        // The first meta store knows where the others are.
+        let is_further = |found: &Found| found.secrets.as_ref().and_then(stores::home).is_some();
+        (backups.volumes).sort_by_key(|found| (is_further(found), found.volume.id));
         backups.expect(&options.volumes).map(|()| backups)
     }
 
@@ -110,7 +115,7 @@ impl Backups {
             // The volume may refer to these.
             Some(Is::Provider(_) | Is::Region(_) | Is::ProxyGroup(_) | Is::BlockStore(_)) => true,
             Some(Is::MetaStore(_) | Is::Volume(_)) => with_shared,
-            // A further meta store gets this when it is added to a deployment.
+            // It names the lost cluster.
             Some(Is::Deployment(_)) | None => false,
         };
         let objects = newest.iter().flat_map(|it| &it.objects);

@@ -14,7 +14,7 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 
-use crate::backup::restore::Copier;
+use crate::backup::restore::{Copier, until_cancelled};
 use crate::progress::{Progress, Stage, Unit};
 use crate::volume::snapshot::access::{self, ACCESS_ACL, Top, Xattrs};
 use crate::volume::snapshot::layout;
@@ -205,7 +205,11 @@ impl<'a> Cloner<'a> {
     async fn publish(&self, source: &Top, parent: u64, name: Bytes) -> Result<bool> {
         let hidden = Bytes::from(format!(".heliofs-clone-{}", units::random_hex()));
         let outcome = async {
-            let top = self.one(source, parent, &hidden).await?;
+            let copied = self.one(source, parent, &hidden);
+            let top = match self.kind {
+                Kind::Restore(copier) => until_cancelled(&copier.cancel, copied).await?,
+                _ => copied.await?,
+            };
             if let (Some(top), Kind::Snapshot { source }) = (top, &self.kind) {
                 self.change(self.root(), layout::mark(top, source)).await?;
             }

@@ -6,11 +6,13 @@ use tonic::Status;
 use crate::grpc::admin::AdminService;
 use crate::store::objects;
 
-/// Whether the object refers to the volume with this id.
+/// Whether the object must wait for the volume with this id.
 pub(super) fn is_of(object: &v1::AdminObject, volume: u32) -> bool {
     match &object.is {
         Some(Is::Token(token)) => token.volume == volume,
         Some(Is::VolumeProxyGroup(of)) => of.volume == volume,
+        // The first meta store forgets the volumes that this one lacks once they are linked.
+        Some(Is::Deployment(_)) => true,
         _ => false,
     }
 }
