@@ -286,3 +286,26 @@ fn a_full_bucket_gets_the_space_of_expired_objects() {
     wait_for_objects(&bucket, 0);
     wait_for_status(&cluster, "the backup", |it| it["state"] == "running");
 }
+
+#[test]
+#[ignore = "needs SeaweedFS"]
+fn a_follower_names_the_leader_when_asked_to_release_a_hold_of_a_fenced_volume() {
+    let (cluster, s3) = (Cluster::start(), crate::support::S3::start());
+    cluster.format_s3(VOLUME, &s3, &["--fence-store", &s3.bucket_url("fence")]);
+    let dump = cluster.directory.join("dump.json").display().to_string();
+    let url = cluster.volume_url(VOLUME);
+    cluster
+        .run(&["dump", &url, &dump, "--hold", "nightly"])
+        .success();
+    let follower = format!("{}/{VOLUME}", cluster.url_of(&[cluster.follower()]));
+    cluster
+        .run(&["mirror", "delete", &follower, "nightly"])
+        .success();
+    assert!(
+        !cluster
+            .run(&["mirror", "list", &url])
+            .success()
+            .out
+            .contains("nightly")
+    );
+}

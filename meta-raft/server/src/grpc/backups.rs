@@ -187,6 +187,8 @@ impl AdminService {
         volume: VolumeId,
         change: Change,
     ) -> Result<Position, Status> {
+        // A follower would wait for the lease of a fence store instead of naming the leader.
+        self.ctx.check_lead()?;
         let rejected = match retain(&self.ctx.proposer, volume, change).await {
             Ok(position) => return Ok(position),
             Err(RetainError::Propose(error)) => return Err(status::propose(error)),
