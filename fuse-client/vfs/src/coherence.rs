@@ -519,6 +519,9 @@ impl Watcher for Coherence {
             self.nameless.remember(attr);
         }
         self.cache.invalidate(invalidation);
+        if let Some(attr) = &invalidation.current {
+            self.cache.put_attr(self.cache.generation(), attr, at);
+        }
         self.ahead.outdated(ino);
         let is_about_it = invalidation.content || invalidation.attr;
         if is_about_it && let Some(inode) = self.inodes.get(ino) {

@@ -5,6 +5,7 @@ mod dir_sync;
 mod files;
 mod late;
 mod settings;
+mod shared;
 
 use crate::support;
 

@@ -293,6 +293,7 @@ impl Confined {
             // A lease was granted inside, and somebody may wait for it although the inode is gone.
             let lies_inside = message.recalls_read_lease || self.holds(message.ino);
             self.show_ino(&mut message.ino);
+            self.show_attrs(&mut message.current);
             lies_inside
         });
         for lease in recalls {

@@ -88,6 +88,8 @@ struct Effect {
     what: What,
     /// Single entries that changed.
     names: Vec<Bytes>,
+    /// Its attributes after the command, if they may be sent along.
+    current: Option<v1::Attr>,
 }
 
 /// What one command touched, by inode. A command touches a handful, so a list is searched faster than a map.
@@ -123,9 +125,16 @@ impl Effects {
     pub fn held(inos: &[u64]) -> Self {
         let effect = Effect {
             what: What::ALL,
-            names: Vec::new(),
+            ..Effect::default()
         };
         Self(inos.iter().map(|ino| (*ino, effect.clone())).collect())
+    }
+
+    /// Lets the invalidation of a touched inode carry its new attributes.
+    pub(crate) fn carry(&mut self, attr: v1::Attr) {
+        if let Some((_, effect)) = self.0.iter_mut().find(|(ino, _)| *ino == attr.ino) {
+            effect.current = Some(attr);
+        }
     }
 
     pub(crate) fn inos(&self) -> impl Iterator<Item = u64> + Clone {
@@ -281,9 +290,16 @@ impl Interest {
                     return false;
                 }
                 if Some(holder.stream) != by
-                    && let Some(message) = invalidate(*ino, effect, holder, crowded(holder.stream))
+                    && let Some(mut message) =
+                        invalidate(*ino, effect, holder, crowded(holder.stream))
                     && !self.followers.iter().any(|(it, _)| *it == holder.stream)
                 {
+                    // A client that is at work in the directory would ask for them at once.
+                    let is_active = self.second.saturating_sub(holder.second) <= 1;
+                    if is_active && message.attr && !message.all_names && effect.current.is_some() {
+                        message.current = effect.current;
+                        holder.what = holder.what.and(What::ATTR);
+                    }
                     send(holder.stream, message);
                 }
                 holder.what != What::NONE

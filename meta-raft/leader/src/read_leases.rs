@@ -182,6 +182,12 @@ impl ReadLeases {
         !self.inodes.is_empty()
     }
 
+    /// Whether any response may have to wait once `inos` have changed.
+    pub(crate) fn may_block(&self, mut inos: impl Iterator<Item = u64>) -> bool {
+        let is_leased = |ino| self.granted.contains(&ino) || self.recalled.contains_key(&ino);
+        self.is_blocking() || inos.any(is_leased)
+    }
+
     /// What a response to `session` waits for if it depends on `inos`.
     pub(crate) fn before_showing(
         &self,

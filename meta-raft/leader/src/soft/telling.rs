@@ -37,7 +37,10 @@ impl Soft {
                 Effects::held(&applied.reply.holds)
             }
             _ => {
-                let effects = Effects::of(&applied.touched);
+                let mut effects = Effects::of(&applied.touched);
+                if let Some(parent) = self.parent_to_show(applied, &effects) {
+                    effects.carry(parent);
+                }
                 self.interest.change(by, &effects, now, crowded, send);
                 effects
             }
@@ -124,6 +127,15 @@ impl Soft {
             _ => {}
         }
         Wake::default()
+    }
+
+    /// The directory of a create or an unlink, if a read of it would not have to wait now.
+    fn parent_to_show(&self, applied: &AppliedItem<'_>, effects: &Effects) -> Option<v1::Attr> {
+        let is_plain = matches!(applied.command.op, Some(Op::Create(_) | Op::Unlink(_)));
+        let is_repeated = applied.reply.position.map(Position::from) != Some(applied.position);
+        let may_wait = self.mirror || self.read_leases.may_block(effects.inos());
+        let parent = applied.reply.parent.filter(|parent| !parent.held);
+        parent.filter(|_| is_plain && !is_repeated && !may_wait)
     }
 
     /// Follows unnamed files from their creation to their link. Returns whether one was created.

@@ -417,3 +417,61 @@ async fn who_comes_when_all_were_sent_away_is_sent_after_them() {
         assert_eq!(next(frames).await.moved.as_deref(), Some("other:1"));
     }
 }
+
+#[tokio::test]
+async fn a_client_at_work_in_a_directory_gets_its_new_attributes_with_the_invalidation() {
+    let now = Instant::now();
+    let mut soft = soft(&[1, 2], now);
+    let mut reader = attach(&mut soft, 1, now);
+    let _writer = attach(&mut soft, 2, now);
+    soft.start_at(position(5));
+    let create = |seq, held| {
+        let parent = v1::Attr {
+            ino: 7,
+            size: seq,
+            held,
+            ..Default::default()
+        };
+        let reply = v1::Reply {
+            parent: Some(parent),
+            ..reply_about(seq, 100 + seq)
+        };
+        applied(
+            seq,
+            2,
+            Op::Create(v1::Create::default()),
+            reply,
+            vec![attr(7)],
+        )
+    };
+    let mut after = async |soft: &mut Soft, asks: bool, item: AppliedItem<'_>| {
+        if asks {
+            let _ = soft.tell(101, soft.seen(), &told(7, What::ATTR), &mut None);
+        }
+        let _ = soft.applied(&item, now);
+        let told = queued(&mut reader).await?.invalidations.pop()?;
+        Some(told.current.map(|attr| attr.size))
+    };
+    assert_eq!(
+        after(&mut soft, true, create(6, false)).await,
+        Some(Some(6))
+    );
+    // It has cached them, so it must hear of the next change.
+    assert_eq!(after(&mut soft, false, chmod(7, 2, 7)).await, Some(None));
+    assert_eq!(after(&mut soft, false, create(8, false)).await, None);
+    // A delegation holder may have changed them again.
+    assert_eq!(after(&mut soft, true, create(9, true)).await, Some(None));
+    assert_eq!(
+        after(&mut soft, true, create(10, false)).await,
+        Some(Some(10))
+    );
+    soft.interest.tick(Duration::from_secs(2));
+    assert_eq!(after(&mut soft, false, create(11, false)).await, Some(None));
+    // A third client may still report the name as missing.
+    let leased = crate::read_leases::Reader {
+        session: 3,
+        stream: 103,
+    };
+    soft.read_leases.grant(leased, 7);
+    assert_eq!(after(&mut soft, true, create(12, false)).await, Some(None));
+}
