@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use futures::future::{join, join_all};
@@ -45,7 +45,9 @@ impl Upkeep {
             let (directories, files): (Vec<_>, _) = recalled
                 .into_iter()
                 .partition(|it| state.is_leased(it.ino) || session.owes_directory(Ino(it.ino)));
+            let tops = directories.iter().map(|it| it.ino).collect();
             directories.into_iter().for_each(|it| state.recalled(it));
+            state.give_back_idle_below(&tops, Instant::now());
             ahead.wake();
             self.cx.spawn_until_stop(self.clone().return_files(files));
         }

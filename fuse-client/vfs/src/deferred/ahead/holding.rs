@@ -1,6 +1,6 @@
 //! Directories that were there before: when it pays to ask for their leases, and what is known of them then.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::num::NonZeroUsize;
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,9 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 /// Names of so many bytes are listed in about the time that one change waits for the cluster. A directory is asked for when as much
 /// time was spent waiting there as its listing takes: at worst that doubles it.
 const BYTES_PER_CHANGE: u64 = 1024;
+
+/// A mount that has changed no name for this long has finished its work for now.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Larger directories are not asked for.
 pub(crate) const ENTRIES_MAX: usize = NAMES_MAX / 2;
@@ -111,6 +114,22 @@ impl Wishes {
 }
 
 impl State {
+    /// Returns the directories below those that were recalled, if this mount is idle. Whoever
+    /// looks at a finished tree is likely to walk it, and would wait for one recall after another.
+    pub(crate) fn give_back_idle_below(&mut self, recalled: &HashSet<u64>, now: Instant) {
+        let is_busy = |(last, _): (Instant, u32)| now < last + IDLE_AFTER;
+        if recalled.is_empty() || self.wishes.burst.is_some_and(is_busy) || !self.is_settled() {
+            return;
+        }
+        let is_below = |ino: &u64| {
+            let above = std::iter::successors(self.parent_of(*ino), |it| self.parent_of(*it));
+            let mut above = above.take(self.directories.len());
+            !recalled.contains(ino) && above.any(|it| recalled.contains(&it))
+        };
+        let below: Vec<u64> = self.directories.keys().copied().filter(is_below).collect();
+        self.give_back(below);
+    }
+
     /// The session was granted the lease of a directory with these `pages`, each as of its position. `false`: they can't be relied on,
     /// and the lease is to be returned.
     pub(crate) fn held(&mut self, session: SessionId, pages: Vec<(v1::DirPage, Position)>) -> bool {

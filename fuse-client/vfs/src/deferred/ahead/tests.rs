@@ -316,3 +316,23 @@ fn a_lost_file_cancels_the_removal_of_its_source_and_the_rename_of_its_ancestors
     }
     assert_eq!(lose(&mut state, Rejected::One(6)), [6, 7, 9]);
 }
+
+#[test]
+fn only_an_idle_mount_returns_the_tree_below_a_recalled_directory() {
+    let (mut state, now) = (leased(), Instant::now());
+    let top = create(&mut state, 10, "top", FileKind::Directory).ino;
+    create(&mut state, 10, "beside", FileKind::Directory);
+    let sub = create(&mut state, top, "sub", FileKind::Directory).ino;
+    let deep = create(&mut state, sub, "deep", FileKind::Directory).ino;
+    state.wishes.change_begins(now);
+    let returned = |state: &mut State, seconds| {
+        let now = now + std::time::Duration::from_secs(seconds);
+        state.give_back_idle_below(&[top].into(), now);
+        Vec::from_iter(state.returning().iter().map(|it| it.ino))
+    };
+    assert_eq!(returned(&mut state, 2), [0; 0], "changes are queued");
+    let taken = state.take(10);
+    state.took_effect(&taken, at(2));
+    assert_eq!(returned(&mut state, 0), [0; 0]);
+    assert_eq!(returned(&mut state, 2), [sub, deep]);
+}
