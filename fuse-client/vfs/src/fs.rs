@@ -28,6 +28,7 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::data::write::whole::Placed;
+use crate::deferred::gaps::Gap;
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
 use crate::kernel::Kernel;
@@ -327,9 +328,13 @@ impl Fs {
     /// fsync: once this is `Ok`, everything that was written before is stored and committed, or staged.
     pub async fn sync(&self, file: &FileHandle) -> FsResult<()> {
         let synced = self.kernel.sync(file).await;
-        match file.is_unsyncable {
-            true => Err(Errno::IO),
-            false => synced,
+        // An interrupted call is repeated, and so has reported nothing.
+        let has_gap =
+            synced != Err(Errno::INTR) && self.data.take_gap(Gap::of_file(file.inode.ino));
+        match synced {
+            _ if file.is_unsyncable => Err(Errno::IO),
+            Ok(()) if has_gap => Err(Errno::IO),
+            synced => synced,
         }
     }
 

@@ -168,7 +168,7 @@ impl HandOff<'_> {
         }
         coherence.inodes.restore_closed_losses(closed);
         let has_lost = snapshot.inodes.iter().any(|it| it.lost != 0);
-        if has_lost || !snapshot.unreported.is_empty() {
+        if has_lost || !snapshot.unreported.is_empty() || !snapshot.gaps.is_empty() {
             fs.data.has_lost.store(true, Ordering::Relaxed);
         }
         fs.data.dropped.lock().extend(&snapshot.dropped);

@@ -51,10 +51,13 @@ pub(crate) enum Kind {
     Operation = 6,
     /// A program has locked it.
     Locked = 7,
+    /// It, or the name in it whose hash takes the place of the handle, would be a
+    /// [gap](crate::deferred::gaps) after a crash.
+    Gap = 8,
 }
 
 impl Kind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Reader,
         Self::Writer,
         Self::Broken,
@@ -62,6 +65,7 @@ impl Kind {
         Self::Data,
         Self::Operation,
         Self::Locked,
+        Self::Gap,
     ];
 }
 
@@ -70,7 +74,7 @@ impl Kind {
 pub(crate) struct Fact {
     pub(crate) kind: Kind,
     pub(crate) ino: u64,
-    /// 0 unless the fact is about an open file.
+    /// 0 unless the fact is about an open file or a name.
     pub(crate) handle: u64,
 }
 
@@ -172,6 +176,10 @@ impl Marks {
             journal: journal.clone(),
             marked: HashMap::new(),
         }
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        &self.journal
     }
 
     pub(crate) fn set(&mut self, kind: Kind, ino: u64) {

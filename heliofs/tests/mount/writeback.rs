@@ -512,6 +512,41 @@ fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away()
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_the_unmount() {
+    let set = Writeback::new("told", &[]);
+    let mut mount = set.mount(HELD);
+    let names = ["synced", "continued", "rewritten", "forgotten"];
+    for name in names {
+        write_synced(&mount.join(name), &content(1, 100_000));
+    }
+    mount.process.kill();
+    drop(mount);
+    let other = set.other();
+    for name in names {
+        write_synced(&other.join(name), b"newer");
+    }
+    let mount = set.mount(HELD);
+    let errno = |result: std::io::Result<()>| result.unwrap_err().raw_os_error();
+    let synced = File::open(mount.join("synced")).unwrap();
+    assert_eq!(errno(synced.sync_all()), Some(libc::EIO));
+    synced.sync_all().unwrap();
+    let continued = File::options().append(true).open(mount.join("continued"));
+    let mut continued = continued.unwrap();
+    assert_eq!(errno(continued.write_all(b"more")), Some(libc::EIO));
+    continued.write_all(b"more").unwrap();
+    drop((synced, continued));
+    write_synced(&mount.join("rewritten"), b"whole");
+    let ran = set.cluster.run(&["umount", mount.path.to_str().unwrap()]);
+    let named = names.map(|name| ran.err.contains(name));
+    assert_eq!(
+        (ran.code, named),
+        (1, [false, false, false, true]),
+        "{ran:?}"
+    );
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
     let set = Writeback::new("damaged", &[]);
     let mut mount = set.mount(HELD);

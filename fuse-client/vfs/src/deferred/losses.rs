@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::gaps::{Gap, Gaps};
 use crate::errno::Errno;
 use crate::handoff::{Snapshot, Uncreated, Unreported};
 use crate::journal::{Journal, Kind, Marks};
@@ -66,6 +67,7 @@ pub(crate) struct Losses {
     sources: Option<(HashSet<u64>, Instant)>,
     /// The losses of operations and of data that `fsync` has yet to report, also after a crash.
     marks: [Marks; 2],
+    pub(crate) gaps: Gaps,
 }
 
 impl Losses {
@@ -91,6 +93,7 @@ impl Losses {
 
     pub(crate) fn keep_journal(&mut self, journal: &Journal) {
         self.marks = [Marks::of(journal), Marks::of(journal)];
+        self.gaps.journal = journal.clone();
     }
 
     fn update_marks(&mut self, ino: u64) {
@@ -109,6 +112,7 @@ impl Losses {
 
     /// A file is written from scratch, so what a crash has taken from it no longer matters.
     pub(crate) fn replaced(&mut self, ino: u64) {
+        self.gaps.take(Gap::of_file(ino));
         if !self.is_incomplete(ino) {
             return;
         }
@@ -138,6 +142,7 @@ impl Losses {
             snapshot.unreported.extend(unreported);
         }
         snapshot.affected.extend(&self.affected);
+        snapshot.gaps.extend(self.gaps.all());
         for (ino, (parent, name)) in self.names() {
             snapshot.uncreated.push(Uncreated { ino, parent, name });
         }
@@ -152,6 +157,9 @@ impl Losses {
             }
         }
         self.affected.extend(&snapshot.affected);
+        for gap in &snapshot.gaps {
+            self.gaps.record(*gap);
+        }
         for saved in &snapshot.uncreated {
             self.not_created(saved.ino, (saved.parent, saved.name.clone()));
         }
@@ -175,7 +183,7 @@ impl Losses {
     }
 
     pub(crate) fn affected(&self) -> impl Iterator<Item = u64> {
-        self.affected.iter().copied()
+        self.affected.iter().copied().chain(self.gaps.files())
     }
 
     pub(crate) fn not_created(&mut self, ino: u64, name: (u64, Bytes)) {

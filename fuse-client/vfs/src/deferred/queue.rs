@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use crate::journal::{Kind, Marks};
+use super::gaps::Gap;
+use crate::journal::{Kind, Mark, Marks};
 
 #[cfg(test)]
 mod tests;
@@ -71,6 +72,8 @@ struct Entry {
     after: u64,
     /// It also depends on the commits with these numbers.
     commits: Vec<u64>,
+    /// The name that a deferred operation makes, in the crash journal.
+    _name: Option<Mark>,
 }
 
 /// See the module.
@@ -119,7 +122,10 @@ impl Queue {
         for ino in queued.all_inos() {
             self.marks.set(Kind::Operation, ino);
         }
+        let name = queued.new_name();
+        let name = name.map(|(parent, name)| Gap::of_name(parent, &name));
         let entry = Entry {
+            _name: name.map(|name| name.mark(self.marks.journal())),
             after: std::mem::replace(&mut self.last_deferred, number),
             commits: self.commits_of(&queued.inos),
             work: Work::Deferred(Box::new(queued)),
@@ -150,6 +156,7 @@ impl Queue {
                 work,
                 after,
                 commits,
+                _name: None,
             },
         );
         number

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
+use crate::deferred::gaps::Gap;
 use crate::deferred::losses::{Lost, Observer};
 use crate::errno::Errno;
 use crate::journal::{Fact, Kind};
@@ -34,6 +35,8 @@ pub struct Snapshot {
     /// The session may have reserved space or inodes, which the successor returns.
     #[prost(bool, tag = "8")]
     pub(crate) has_reservations: bool,
+    #[prost(message, repeated, tag = "9")]
+    pub(crate) gaps: Vec<Gap>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -116,7 +119,7 @@ impl Snapshot {
                 Kind::Reader | Kind::Unsyncable => false,
                 Kind::Writer => changed.contains(&ino),
                 Kind::Broken => true,
-                Kind::Data | Kind::Operation | Kind::Locked => return None,
+                Kind::Data | Kind::Operation | Kind::Locked | Kind::Gap => return None,
             };
             Some(OpenFile {
                 handle,
@@ -137,7 +140,14 @@ impl Snapshot {
                 errno: Errno::IO.number(),
             })
         });
+        let gaps = facts.iter().filter(|fact| fact.kind == Kind::Gap);
+        let gaps = gaps.map(|fact| Gap {
+            ino: fact.ino,
+            name_hash: fact.handle,
+        });
+        let gaps = gaps.chain(changed.iter().copied().map(Gap::of_file));
         Self {
+            gaps: gaps.collect(),
             files: facts.iter().filter_map(file).collect(),
             unreported: unreported.collect(),
             affected: changed.iter().copied().collect(),

@@ -16,6 +16,7 @@ use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
 use crate::data::write::stage::Stage;
+use crate::deferred::gaps::Gap;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
@@ -97,6 +98,10 @@ impl Kernel {
         let (inode, budget) = (&file.inode, &self.cx.coherence.budget);
         let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         self.cx.writable()?;
+        // Nobody would get the error for a mapped page.
+        if how.uid.is_some() && self.data.take_gap(Gap::of_file(inode.ino)) {
+            return Err(inode.lock().lost().unwrap_or(Errno::IO));
+        }
         let (first, moved) = {
             let mut state = inode.lock();
             if let Some(error) = state.lost().or(file.lost_lock()) {

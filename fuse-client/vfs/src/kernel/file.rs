@@ -12,6 +12,7 @@ use scopeguard::ScopeGuard;
 use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
+use crate::deferred::gaps::Gap;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::OpenFile;
 use crate::inode::{Content, Inode, Trouble};
@@ -309,6 +310,10 @@ impl Kernel {
             made => made?,
         };
         let ino = entry.attr.ino;
+        // With O_EXCL or O_TRUNC, the program expects an empty file.
+        if self.data.take_gap(Gap::of_name(parent, name)) && !exclusive && !how.truncate {
+            self.data.record_gap(Gap::of_file(ino));
+        }
         if created && let Some(opened) = self.open_made(&entry, quota_room) {
             let name = bytes::Bytes::copy_from_slice(name);
             *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));

@@ -1,8 +1,9 @@
 //! The keeper restarts a worker that has crashed, and programs learn of everything that was lost.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
@@ -15,6 +16,12 @@ use crate::support::mount::is_mounted;
 use crate::support::{Mount, noise, wait_for};
 
 const EIO: Option<i32> = Some(libc::EIO);
+
+/// Does what `echo line >> PATH` does.
+fn append(path: &Path) -> io::Result<()> {
+    let mut file = File::options().append(true).create(true).open(path)?;
+    file.write_all(b"line\n")
+}
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -90,10 +97,10 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
 /// The bucket is away, so that a file can be closed but not flushed.
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
+fn a_file_that_was_closed_and_lost_is_not_silently_synced_continued_or_published() {
     let cluster = cluster();
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    for name in ["good", "synced", "renamed"] {
+    for name in ["good", "synced", "renamed", "log"] {
         let mut file = File::create_new(mount.join(name)).unwrap();
         file.write_all(b"old").unwrap();
         file.sync_all().unwrap();
@@ -102,7 +109,7 @@ fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
     let away = bucket.with_extension("away");
     fs::rename(&bucket, &away).unwrap();
     fs::write(&bucket, "not a directory").unwrap();
-    for name in ["synced", "renamed"] {
+    for name in ["synced", "renamed", "log"] {
         fs::write(mount.join(name), noise(300_000, 1)).unwrap();
     }
     mount.process.freeze();
@@ -113,6 +120,8 @@ fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
 
     let synced = File::open(mount.join("synced")).unwrap();
     assert_eq!(errno(synced.sync_all()), EIO);
+    assert_eq!(errno(append(&mount.join("log"))), EIO);
+    append(&mount.join("log")).unwrap();
     // git falls back from one of these calls to the other.
     let (renamed, good) = (mount.join("renamed"), mount.join("good"));
     assert_eq!(errno(fs::hard_link(&renamed, mount.join("link"))), EIO);
@@ -131,6 +140,37 @@ fn a_file_that_was_closed_and_lost_is_neither_synced_nor_published() {
         "{unmounted:?}"
     );
     assert!(!unmounted.err.contains("/good"), "{unmounted:?}");
+}
+
+/// The node is frozen and then killed, so that it never gets the deferred creates.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
+    let mut cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let directory = mount.join("d");
+    fs::create_dir(&directory).unwrap();
+    append(&directory.join("first")).unwrap();
+    File::open(&directory).unwrap().sync_all().unwrap();
+    cluster.nodes[0].process.as_ref().unwrap().freeze();
+    for name in ["log", "rewritten"] {
+        File::create_new(directory.join(name)).unwrap();
+    }
+    kill(mount.worker(), Signal::SIGKILL).unwrap();
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    mount.process.wait_for_line("recovered from a crash");
+    assert!(!directory.join("log").exists());
+    // The loss stays known to later workers.
+    mount.crash_worker();
+    upgrade(&mount, &[]);
+
+    append(&directory.join("first")).unwrap();
+    append(&directory.join("unrelated")).unwrap();
+    fs::write(directory.join("rewritten"), "whole").unwrap();
+    assert_eq!(errno(append(&directory.join("log"))), EIO);
+    append(&directory.join("log")).unwrap();
+    assert_eq!(fs::read(directory.join("log")).unwrap(), b"line\n");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use heliofs_proto::ids::Ino;
 
 use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
+use crate::deferred::gaps::Gap;
 use crate::errno::Errno;
 use crate::inode::{Inode, Trouble};
 
@@ -118,6 +119,10 @@ impl Data {
         drop(state);
         if let Some(errno) = lost.filter(|_| cause.is_some() && bytes > 0) {
             self.outbox.data_lost(ino, errno);
+            if staged > 0 {
+                // The trouble ends with the last close, which may have happened already.
+                self.record_gap(Gap::of_file(ino));
+            }
         }
     }
 }

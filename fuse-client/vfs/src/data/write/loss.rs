@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use blockstore::SegmentStore;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::buffer::pieces::Seen;
 use crate::cause::{Cause, Overtaken};
 use crate::context::{Context, paths};
 use crate::data::Data;
+use crate::deferred::gaps::Gap;
 use crate::inode::{Inode, InodeState};
 use crate::options::StagingOptions;
 use crate::staging::record::Header;
@@ -86,6 +88,16 @@ impl Data {
             parts: Vec::new(),
             name: None,
         });
+    }
+
+    pub(crate) fn record_gap(&self, gap: Gap) {
+        self.cx.coherence.ahead.lock().losses.gaps.record(gap);
+    }
+
+    /// Returns whether this gap was yet to be reported, which the caller now does.
+    pub(crate) fn take_gap(&self, gap: Gap) -> bool {
+        let ahead = &self.cx.coherence.ahead;
+        self.has_lost.load(Ordering::Relaxed) && ahead.lock().losses.gaps.take(gap)
     }
 
     fn queue_loss(&self, loss: Loss) {
