@@ -1,6 +1,7 @@
 //! File data in object stores: codecs, faults, damage and garbage collection.
 
 mod block_stores;
+mod checksums;
 mod churn;
 mod cloud_credentials;
 mod clouds;

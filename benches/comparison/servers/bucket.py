@@ -3,8 +3,8 @@
 Usage: bucket PORT GET_MS PUT_MS MB_PER_SECOND
 
 Each request waits for its first byte and is then limited per connection. The server checks no
-signatures, so that it takes little CPU time from the client under test. `GET /counters` returns the
-number of requests and of bytes sent.
+signatures or checksums, so that it takes little CPU time from the client under test.
+`GET /counters` returns the number of requests and of bytes sent.
 """
 
 import collections
@@ -20,6 +20,8 @@ from xml.sax.saxutils import escape
 # A response is paced in pieces of this size.
 STEP = 512 << 10
 ETAG = '"x"'
+# S3 returns the checksum of an upload.
+CHECKSUM = "x-amz-checksum-crc64nvme"
 
 
 def wait_until(moment: float) -> None:
@@ -126,7 +128,8 @@ class Request(BaseHTTPRequestHandler):
             self.reject(412, "PreconditionFailed")
         else:
             self.server.objects[path] = body
-            self.reply(200, ETag=ETAG)
+            checksum = {CHECKSUM: self.headers[CHECKSUM]} if CHECKSUM in self.headers else {}
+            self.reply(200, ETag=ETAG, **checksum)
 
     def get_object(self, path: str) -> None:
         if (data := self.server.objects.get(path)) is None:

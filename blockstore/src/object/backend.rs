@@ -1,6 +1,7 @@
 //! Opens the object store that a volume's settings name.
 
 pub(super) mod azure;
+pub(super) mod checksums;
 mod cloud;
 mod directories;
 pub(super) mod gcs;
@@ -18,6 +19,7 @@ use object_store::{ObjectStore, PutMode, PutPayload, PutResult, path::Path};
 use parking_lot::Mutex;
 
 pub use self::azure::is_sas_token;
+use self::checksums::Checksums;
 pub use self::gcs::service_account;
 use super::s3;
 use super::storage_class::for_segments;
@@ -32,15 +34,37 @@ pub(crate) struct Backend {
     pub(crate) prefix: Path,
     /// Where the `file` backend keeps its objects.
     pub(crate) directory: Option<PathBuf>,
+    /// Set for S3 over plain HTTP.
+    checksums: Option<Arc<Checksums>>,
 }
 
 impl Backend {
+    pub(super) fn over(store: Arc<dyn ObjectStore>) -> Self {
+        Self {
+            store,
+            prefix: Path::default(),
+            directory: None,
+            checksums: None,
+        }
+    }
+
     fn remote(store: impl ObjectStore, prefix: &str, config: &StorageConfig) -> Self {
         Self {
-            store: for_segments(Arc::new(store), &config.storage_class),
             prefix: Path::from(prefix),
-            directory: None,
+            ..Self::over(for_segments(Arc::new(store), &config.storage_class))
         }
+    }
+
+    fn s3(config: &StorageConfig, options: &StoreOptions) -> Result<Self, StoreError> {
+        let (builder, place) = s3::builder(config, options)?;
+        let invalid = |error| s3::invalid(config, &error);
+        // Object Lock needs a checksum that the store is sure to know.
+        let checksums = (place.plain_http() && !options.put_checksums)
+            .then(|| Checksums::new(builder.clone(), &config.storage_class));
+        Ok(Self {
+            checksums: checksums.transpose().map_err(invalid)?.map(Arc::new),
+            ..Self::remote(builder.build().map_err(invalid)?, &place.prefix, config)
+        })
     }
 
     /// Stores an object of a volume. The `file` backend creates the volume's directory first,
@@ -63,7 +87,10 @@ impl Backend {
                     source: error.into(),
                 })?;
         }
-        self.store.put_opts(path, payload, mode.into()).await
+        match &self.checksums {
+            Some(checksums) => checksums.put(&*self.store, (path, payload, mode)).await,
+            None => self.store.put_opts(path, payload, mode.into()).await,
+        }
     }
 }
 
@@ -88,15 +115,11 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
                 // An acknowledged put survives a power loss; object_store leaves this off by default.
                 .with_fsync(true);
             Ok(Backend {
-                store: Arc::new(store),
-                prefix: Path::default(),
                 directory: Some(directory.to_owned()),
+                ..Backend::over(Arc::new(store))
             })
         }
-        "s3" => {
-            let (store, place) = s3::open(config, options)?;
-            Ok(Backend::remote(store, &place.prefix, config))
-        }
+        "s3" => Backend::s3(config, options),
         layout::AZURE => {
             let (store, place) = azure::open(config, options)?;
             Ok(Backend::remote(store, &place.prefix, config))
@@ -108,11 +131,7 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
         "memory" => {
             let mut buckets = MEMORY_BUCKETS.lock();
             let store = buckets.entry(config.bucket.clone()).or_default();
-            Ok(Backend {
-                store: Arc::clone(store) as Arc<dyn ObjectStore>,
-                prefix: Path::default(),
-                directory: None,
-            })
+            Ok(Backend::over(Arc::clone(store) as Arc<dyn ObjectStore>))
         }
         other => Err(StoreError::Invalid(format!(
             "unknown storage type `{other}`; use file, s3, azure or gcs"

@@ -284,11 +284,7 @@ impl Bucket {
         volume_name: &str,
         options: &StoreOptions,
     ) -> Result<Self, StoreError> {
-        let backend = Backend {
-            store,
-            prefix: Path::default(),
-            directory: None,
-        };
+        let backend = Backend::over(store);
         let metrics = Arc::new(Metrics::new(volume_name, options.registry.as_ref()));
         let way = Way::new(vec![Shard::new(backend, None, volume_name)]);
         Self::over(way, volume_name, options, metrics)

@@ -19,6 +19,7 @@ use object_store::client::{
 };
 use parking_lot::Mutex;
 
+use super::backend::checksums::{CRC_HEADER, CrcReturned};
 use super::trust::{Trust, untrusted};
 
 /// Bytes of an upload that are handed to the connection at once. Shorter ones are not counted.
@@ -238,7 +239,13 @@ fn failed(error: reqwest::Error) -> HttpError {
 #[async_trait]
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let sent = self.send(request).await;
+        let crc = request.headers().get(CRC_HEADER).cloned();
+        let mut sent = self.send(request).await;
+        if let (Ok(response), Some(crc)) = (&mut sent, crc)
+            && response.headers().get(CRC_HEADER) == Some(&crc)
+        {
+            response.extensions_mut().insert(CrcReturned);
+        }
         sent.map_err(|error| match untrusted(&error) {
             Some(advice) => HttpError::new(error.kind(), std::io::Error::other(advice)),
             None => error,

@@ -12,6 +12,7 @@ use aws_sdk_s3::types::{
 use aws_smithy_http_client::proxy::ProxyConfig;
 use heliofs_proto::v1::StorageConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum, S3ConditionalPut};
+use object_store::client::HttpConnector;
 
 use super::aws_credentials;
 use super::fault::{as_error, innermost, refusal};
@@ -208,7 +209,7 @@ impl S3Place {
         })
     }
 
-    fn plain_http(&self) -> bool {
+    pub(super) fn plain_http(&self) -> bool {
         self.endpoint
             .as_deref()
             .is_some_and(|endpoint| endpoint.starts_with("http://"))
@@ -220,9 +221,24 @@ pub fn open(
     config: &StorageConfig,
     options: &StoreOptions,
 ) -> Result<(AmazonS3, S3Place), StoreError> {
+    let (builder, place) = builder(config, options)?;
+    let store = builder.build().map_err(|error| invalid(config, &error))?;
+    Ok((store, place))
+}
+
+pub(super) fn invalid(config: &StorageConfig, error: &object_store::Error) -> StoreError {
+    StoreError::Invalid(format!("bucket `{}`: {error}", config.bucket))
+}
+
+/// The clients that clones of the result build share their connections and credentials.
+pub(super) fn builder(
+    config: &StorageConfig,
+    options: &StoreOptions,
+) -> Result<(AmazonS3Builder, S3Place), StoreError> {
     let place = S3Place::parse(&config.bucket, &config.region)?;
     let http = http::settings(&config.bucket, !place.plain_http(), options)?;
-    let invalid = |error| StoreError::Invalid(format!("bucket `{}`: {error}", config.bucket));
+    let client = http.connector.connect(&http.client);
+    let client = client.map_err(|error| invalid(config, &error))?;
     let mut builder = with_encryption(AmazonS3Builder::new(), config)?;
     builder = match config.access_key.is_empty() {
         true => {
@@ -242,7 +258,7 @@ pub fn open(
     } else if options.put_checksums {
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
-    let store = builder
+    let builder = builder
         .with_bucket_name(&place.bucket)
         .with_region(&place.region)
         .with_virtual_hosted_style_request(place.host_style)
@@ -252,11 +268,9 @@ pub fn open(
         // TLS protects the body already; over plain HTTP the signature's SHA-256 does.
         .with_unsigned_payload(!place.plain_http())
         .with_client_options(http.client)
-        .with_http_connector(http.connector)
-        .with_retry(http.retry)
-        .build()
-        .map_err(invalid)?;
-    Ok((store, place))
+        .with_http_connector(http::Shared(client))
+        .with_retry(http.retry);
+    Ok((builder, place))
 }
 
 /// Requests server-side encryption for every new object. Control objects are included, because a

@@ -172,7 +172,7 @@ impl Drop for FaultyS3 {
     }
 }
 
-pub(super) fn read_request(client: &mut TcpStream) -> io::Result<Option<Request>> {
+pub fn read_request(client: &mut TcpStream) -> io::Result<Option<Request>> {
     let mut bytes = Vec::new();
     let mut buffer = [0; 16 << 10];
     let end = loop {

@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex};
 use super::cluster::run;
 use super::faults::{Request, read_request};
 
+pub const CRC: &str = "x-amz-checksum-crc64nvme";
+
 /// What a server does.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Habit {
@@ -34,6 +36,8 @@ pub enum Habit {
     Lock,
     /// A put with this header fails with status 400, this code and this message.
     RejectsHeader(&'static str, &'static str, &'static str),
+    /// A put's [`CRC`] is returned, as by stores that verify it.
+    ReturnsCrc,
     /// This access key has expired.
     Expired(&'static str),
 }
@@ -257,7 +261,12 @@ impl State {
                         return Answer::refusal(412, "PreconditionFailed");
                     }
                     objects.insert(path, request.body.clone());
-                    Answer::new(200, "").header("ETag", "\"x\"")
+                    let stored = Answer::new(200, "").header("ETag", "\"x\"");
+                    let mut headers = request.head.lines().filter_map(|it| it.split_once(": "));
+                    match headers.find(|(name, _)| *name == CRC && has(Habit::ReturnsCrc)) {
+                        Some((name, crc)) => stored.header(name, crc),
+                        None => stored,
+                    }
                 }
                 _ => {
                     objects.remove(&path);
