@@ -59,17 +59,30 @@ async fn the_crc_replaces_the_hash_only_while_the_store_returns_it() {
 }
 
 #[tokio::test]
-async fn a_store_that_ignores_or_rejects_the_crc_gets_it_once() {
-    let rejects = Habit::RejectsHeader(CRC, "InvalidRequest", "unknown checksum");
-    for (habits, first) in [
-        (vec![], vec!["both"]),
-        (vec![rejects], vec!["both", "hash"]),
-    ] {
-        let s3 = OddS3::start(&habits);
-        let bucket = open(&config(s3.url("b")));
-        assert_eq!(put(&s3, &bucket, LARGE).await, first);
-        assert_eq!(put(&s3, &bucket, LARGE).await, ["hash"]);
+async fn a_store_that_ignores_the_crc_gets_it_once() {
+    let s3 = OddS3::start(&[]);
+    let bucket = open(&config(s3.url("b")));
+    assert_eq!(put(&s3, &bucket, LARGE).await, ["both"]);
+    assert_eq!(put(&s3, &bucket, LARGE).await, ["hash"]);
+}
+
+#[tokio::test]
+async fn an_upload_whose_crc_is_rejected_succeeds_without_it() {
+    let rejects = [Habit::RejectsHeader(
+        CRC,
+        "NotImplemented",
+        "unknown checksum",
+    )];
+    let s3 = OddS3::start(&rejects);
+    let bucket = open(&config(s3.url("b")));
+    assert_eq!(put(&s3, &bucket, LARGE).await, ["both", "hash"]);
+    s3.set(&[Habit::ReturnsCrc]);
+    assert_eq!(put(&s3, &bucket, LARGE).await, ["both"]);
+    s3.set(&rejects);
+    for _ in 0..3 {
+        assert_eq!(put(&s3, &bucket, LARGE).await, ["crc", "hash"]);
     }
+    assert_eq!(put(&s3, &bucket, LARGE).await, ["hash"]);
 }
 
 /// Forwards requests to `server`, and flips a bit in the next large body once `damages` is set.

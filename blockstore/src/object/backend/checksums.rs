@@ -6,6 +6,7 @@
 //! carry both until a response tells.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::path::Path;
@@ -19,6 +20,10 @@ pub(in crate::object) const CRC_HEADER: &str = "x-amz-checksum-crc64nvme";
 
 /// Smaller uploads cost more for the request than for the hash.
 const BYTES_MIN: usize = 256 << 10;
+
+/// After this many uploads in a row that succeeded only without a CRC, it is no longer sent. One
+/// may have failed for any reason.
+const REJECTIONS_MAX: u32 = 3;
 
 /// Marks a response that returned the CRC of its request.
 #[derive(Clone, Copy)]
@@ -37,6 +42,7 @@ pub(super) struct Checksums {
     with_both: Arc<dyn ObjectStore>,
     with_crc: Arc<dyn ObjectStore>,
     support: Mutex<Support>,
+    rejections: AtomicU32,
 }
 
 impl Checksums {
@@ -51,6 +57,7 @@ impl Checksums {
             with_both: build(builder.clone())?,
             with_crc: build(builder.with_unsigned_payload(true))?,
             support: Mutex::new(Support::Unknown),
+            rejections: AtomicU32::new(0),
         })
     }
 
@@ -75,6 +82,7 @@ impl Checksums {
             Ok(stored) => {
                 let has_verified = stored.extensions.get::<CrcReturned>().is_some();
                 self.learn(has_verified);
+                self.rejections.store(0, Ordering::Relaxed);
                 match has_verified || support == Support::Unknown {
                     true => Ok(stored),
                     // Nothing has protected it. If a conditional put now finds its object, the
@@ -84,16 +92,13 @@ impl Checksums {
             }
             Err(error @ (Error::AlreadyExists { .. } | Error::Precondition { .. })) => Err(error),
             // Stores reject the header in many ways, so only another attempt without it tells.
-            Err(error) if support == Support::Unknown => {
+            Err(error) => {
                 tracing::debug!(%error, "an upload with a CRC failed; trying without one");
                 let stored = signing.put_opts(path, payload, mode.into()).await?;
-                self.learn(false);
+                if self.rejections.fetch_add(1, Ordering::Relaxed) + 1 >= REJECTIONS_MAX {
+                    self.learn(false);
+                }
                 Ok(stored)
-            }
-            Err(error) => {
-                // The endpoint may lead to another server by now.
-                self.forget();
-                Err(error)
             }
         }
     }
@@ -105,12 +110,5 @@ impl Checksums {
             true => Support::Verifies,
             false => Support::Lacks,
         };
-    }
-
-    fn forget(&self) {
-        let mut support = self.support.lock();
-        if *support == Support::Verifies {
-            *support = Support::Unknown;
-        }
     }
 }
