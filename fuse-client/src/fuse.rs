@@ -555,8 +555,11 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::Write, arguments);
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
-        let file = self.fs.file(handle.0);
-        let file = match file.and_then(|file| (!is_in_doubt).then_some(file).ok_or(Errno::IO)) {
+        let file = self.fs.file(handle.0).and_then(|file| match is_in_doubt {
+            true => Err(self.fs.kernel_side().reject_repeated_append(&file)),
+            false => Ok(file),
+        });
+        let file = match file {
             Ok(file) => file,
             Err(error) => {
                 self.answered(asked, &Err::<(), _>(error));

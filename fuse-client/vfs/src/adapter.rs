@@ -110,12 +110,24 @@ impl KernelSide<'_> {
 
     /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
     pub async fn read(self, file: &FileHandle, offset: u64, length: u64) -> FsResult<Vec<Bytes>> {
+        let may_have_shrunk = file.may_have_shrunk.load(Ordering::Acquire);
         let pieces = self.0.data.read_vectored(file, offset, length).await?;
+        // The kernel fills a short read with zeros, and may show them up to the former size.
+        if may_have_shrunk && pieces.iter().map(|it| it.len() as u64).sum::<u64>() < length {
+            return Err(Errno::IO);
+        }
         self.0
             .kernel
             .names
             .touch_atime(file.inode.ino, &file.atime_done);
         Ok(pieces)
+    }
+
+    /// Rejects an append that a crashed process may have applied, and every later call on the
+    /// handle. If it is part of a larger `write`, the program sees only a short count and repeats it.
+    pub fn reject_repeated_append(self, file: &FileHandle) -> Errno {
+        file.lose_lock();
+        Errno::IO
     }
 
     /// Keeps the data of an unnamed file that is about to be linked.

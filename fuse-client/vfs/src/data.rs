@@ -22,6 +22,7 @@ use self::write::backlog::Backlog;
 use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
 use crate::context::Context;
+use crate::deferred::gaps::Gap;
 use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 use crate::staging::Staging;
@@ -113,6 +114,7 @@ impl Data {
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it
     /// open, and wait for what can be stored.
     pub(crate) fn orphaned(&self, ino: u64) {
+        self.take_gap(Gap::of_file(ino));
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };

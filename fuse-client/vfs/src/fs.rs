@@ -208,8 +208,13 @@ impl Fs {
         node: NewNode,
         caller: Caller,
     ) -> FsResult<Entry> {
+        let is_directory = node.kind == v1::FileKind::Directory;
         let made = self.names.make(parent, name, node, true, false, caller);
-        Ok(made.await?.0)
+        let entry = made.await?.0;
+        if self.data.take_gap(Gap::of_name(parent, name)) && is_directory {
+            self.data.record_gap(Gap::of_directory(entry.attr.ino));
+        }
+        Ok(entry)
     }
 
     /// unlink, or rmdir if `directory`.
@@ -328,13 +333,10 @@ impl Fs {
     /// fsync: once this is `Ok`, everything that was written before is stored and committed, or staged.
     pub async fn sync(&self, file: &FileHandle) -> FsResult<()> {
         let synced = self.kernel.sync(file).await;
-        // An interrupted call is repeated, and so has reported nothing.
-        let has_gap =
-            synced != Err(Errno::INTR) && self.data.take_gap(Gap::of_file(file.inode.ino));
-        match synced {
-            _ if file.is_unsyncable => Err(Errno::IO),
-            Ok(()) if has_gap => Err(Errno::IO),
-            synced => synced,
+        let reported = self.data.report_gap(&file.inode);
+        match file.is_unsyncable {
+            true => Err(Errno::IO),
+            false => synced.and(reported),
         }
     }
 

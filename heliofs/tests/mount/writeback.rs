@@ -515,7 +515,7 @@ fn what_others_changed_meanwhile_is_not_overwritten_and_nothing_is_thrown_away()
 fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_the_unmount() {
     let set = Writeback::new("told", &[]);
     let mut mount = set.mount(HELD);
-    let names = ["synced", "continued", "rewritten", "forgotten"];
+    let names = ["synced", "continued", "rewritten", "removed", "forgotten"];
     for name in names {
         write_synced(&mount.join(name), &content(1, 100_000));
     }
@@ -536,11 +536,13 @@ fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_t
     continued.write_all(b"more").unwrap();
     drop((synced, continued));
     write_synced(&mount.join("rewritten"), b"whole");
+    fs::remove_file(mount.join("removed")).unwrap();
     let ran = set.cluster.run(&["umount", mount.path.to_str().unwrap()]);
+    assert!(!ran.err.contains("inode"), "{ran:?}");
     let named = names.map(|name| ran.err.contains(name));
     assert_eq!(
         (ran.code, named),
-        (1, [false, false, false, true]),
+        (1, [false, false, false, false, true]),
         "{ran:?}"
     );
 }
@@ -564,6 +566,8 @@ fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
     let mount = set.mount(HELD);
     assert!(fs::read(mount.join("f0")).unwrap() == content(0, 100_000));
     assert_eq!(fs::read(mount.join("f1")).unwrap(), b"");
+    let synced = File::open(mount.join("f1")).unwrap().sync_all();
+    assert_eq!(synced.unwrap_err().raw_os_error(), Some(libc::EIO));
     assert!(fs::read(mount.join("f2")).unwrap() == content(2, 100_000));
     assert_eq!(set.staged("conflicts").len(), 1);
     assert!(mount.process.log().contains("it is damaged"));

@@ -8,12 +8,18 @@ use std::collections::HashMap;
 
 use crate::journal::{Journal, Kind, Mark};
 
+const FILE: u64 = 0;
+
+/// The directory was made again under a lost name. The names in its predecessor are recorded
+/// under that one's inode number, which nobody knows any more.
+const DIRECTORY: u64 = 1;
+
 /// A file, or a name in a directory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub(crate) struct Gap {
     #[prost(uint64, tag = "1")]
     pub(crate) ino: u64,
-    /// 0 for the file itself. A hash fits into the crash journal, and a collision within one
+    /// [`FILE`], [`DIRECTORY`], or the hash of a name. A hash fits into the crash journal, and a collision within one
     /// directory only reports a loss for the wrong one of two files.
     #[prost(uint64, tag = "2")]
     pub(crate) name_hash: u64,
@@ -21,7 +27,17 @@ pub(crate) struct Gap {
 
 impl Gap {
     pub(crate) fn of_file(ino: u64) -> Self {
-        Self { ino, name_hash: 0 }
+        Self {
+            ino,
+            name_hash: FILE,
+        }
+    }
+
+    pub(crate) fn of_directory(ino: u64) -> Self {
+        Self {
+            ino,
+            name_hash: DIRECTORY,
+        }
     }
 
     pub(crate) fn of_name(parent: u64, name: &[u8]) -> Self {
@@ -51,7 +67,15 @@ impl Gaps {
 
     /// Returns whether there was such a gap, which now counts as reported.
     pub(crate) fn take(&mut self, gap: Gap) -> bool {
-        self.unreported.remove(&gap).is_some()
+        if self.unreported.remove(&gap).is_some() {
+            return true;
+        }
+        let is_made_again = self.unreported.contains_key(&Gap::of_directory(gap.ino));
+        let is_namesake = |it: &Gap| gap.name_hash > DIRECTORY && it.name_hash == gap.name_hash;
+        let namesake = is_made_again
+            .then(|| self.all().find(is_namesake))
+            .flatten();
+        namesake.is_some_and(|it| self.unreported.remove(&it).is_some())
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Gap> {
@@ -59,6 +83,8 @@ impl Gaps {
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = u64> {
-        self.all().filter(|it| it.name_hash == 0).map(|it| it.ino)
+        self.all()
+            .filter(|it| it.name_hash == FILE)
+            .map(|it| it.ino)
     }
 }

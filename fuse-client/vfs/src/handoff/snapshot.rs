@@ -61,6 +61,9 @@ pub(crate) struct OpenFile {
     pub(crate) flock_owners: Vec<u64>,
     #[prost(bool, tag = "9")]
     pub(crate) was_locked_exclusively: bool,
+    /// The crash that has just happened has lost data of the file.
+    #[prost(bool, tag = "10")]
+    pub(crate) may_have_shrunk: bool,
 }
 
 /// An inode that is open, or whose data was lost.
@@ -128,6 +131,7 @@ impl Snapshot {
                 // As after a lost session: a process's fcntl locks cover all of its descriptors.
                 is_broken: is_broken || locked.contains(&ino),
                 is_unsyncable: kind == Kind::Unsyncable || changed.contains(&ino),
+                may_have_shrunk: data.contains(&ino),
                 ..OpenFile::default()
             })
         };

@@ -16,7 +16,6 @@ use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
 use crate::data::write::stage::Stage;
-use crate::deferred::gaps::Gap;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
@@ -99,8 +98,8 @@ impl Kernel {
         let length = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         self.cx.writable()?;
         // Nobody would get the error for a mapped page.
-        if how.uid.is_some() && self.data.take_gap(Gap::of_file(inode.ino)) {
-            return Err(inode.lock().lost().unwrap_or(Errno::IO));
+        if how.uid.is_some() {
+            self.data.report_gap(inode)?;
         }
         let (first, moved) = {
             let mut state = inode.lock();
@@ -274,6 +273,7 @@ impl Kernel {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let inode = &file.inode;
+        self.data.report_gap(inode)?;
         let changing = inode.changing.lock().await;
         let _staging = inode.staging.lock().await;
         self.data.flush_locked(inode).await?;
@@ -324,6 +324,7 @@ impl Kernel {
         if length.min(left.saturating_sub(source_offset)) < SHARED_MIN {
             return Err(Errno::NOTSUP);
         }
+        self.data.report_gap(target)?;
         // The answer has 32 bits, and whole pages keep the kernel's copies aligned.
         let length = length.min(u64::from(u32::MAX) & !0xfff);
         let same = source.ino == target.ino;

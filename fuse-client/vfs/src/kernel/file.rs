@@ -93,6 +93,7 @@ impl Kernel {
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),
             is_unsyncable: file.is_unsyncable,
+            may_have_shrunk: AtomicBool::new(file.may_have_shrunk),
             number: file.handle,
             read_failure: Mutex::default(),
         };

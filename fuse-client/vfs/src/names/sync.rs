@@ -8,6 +8,7 @@ use futures::StreamExt;
 use heliofs_proto::ids::Ino;
 
 use super::Names;
+use crate::cancel;
 use crate::data::write::stage::Stage;
 use crate::deferred::losses::{Lost, Observer};
 use crate::errno::{Errno, FsResult};
@@ -132,6 +133,8 @@ impl Names {
             state.handles == 0 || state.is_held_back()
         });
         let synced = self.sync_files(closed).await;
+        // Nobody gets the result of an interrupted call, so the next one has to report a loss.
+        cancel::check()?;
         let rejected = self.cx.coherence.ahead.lock().losses.fsync(ino);
         let lost = self.report_losses(scope, Observer::Fsync).await;
         rejected.map_or(lost, Err).and(synced)
@@ -228,7 +231,7 @@ impl Names {
             };
             // A program that tries again must not publish what a crash has left of a file.
             let lasts = matches!((observer, lost), (Observer::Rename, Lost::InCrash(_)));
-            if is_obsolete || (is_in_scope && !lasts) {
+            if is_obsolete || (is_in_scope && !lasts && cancel::check().is_ok()) {
                 coherence.ahead.lock().losses.report(observer, lost);
             }
             if is_in_scope {

@@ -6,6 +6,7 @@
 use heliofs_proto::ids::Ino;
 
 use super::{Outbox, WAIT_MAX};
+use crate::cancel;
 use crate::deferred::ahead::Ahead;
 use crate::deferred::queue::{Request, Status};
 use crate::errno::{Errno, FsResult};
@@ -88,6 +89,8 @@ impl Outbox {
         let ahead = &self.cx.coherence.ahead;
         let last = ahead.lock().queue.last_deferred();
         self.enqueue(Request::Barrier(last)).wait().await?;
+        // Nobody gets the result of an interrupted call, so the next one has to report the loss.
+        let ino = ino.filter(|_| cancel::check().is_ok());
         let failure = ino.and_then(|ino| ahead.lock().losses.fsync(ino));
         failure.map_or(Ok(()), Err)
     }

@@ -4,9 +4,12 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::mpsc;
+use std::thread::{Scope, ScopedJoinHandle};
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
+use nix::unistd::gettid;
 
 use super::{
     SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, preload, read_at, try_upgrade,
@@ -153,7 +156,8 @@ fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     append(&directory.join("first")).unwrap();
     File::open(&directory).unwrap().sync_all().unwrap();
     cluster.nodes[0].process.as_ref().unwrap().freeze();
-    for name in ["log", "rewritten"] {
+    fs::create_dir_all(directory.join("sub/deep")).unwrap();
+    for name in ["log", "rewritten", "sub/deep/nested"] {
         File::create_new(directory.join(name)).unwrap();
     }
     kill(mount.worker(), Signal::SIGKILL).unwrap();
@@ -171,6 +175,83 @@ fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     assert_eq!(errno(append(&directory.join("log"))), EIO);
     append(&directory.join("log")).unwrap();
     assert_eq!(fs::read(directory.join("log")).unwrap(), b"line\n");
+    fs::create_dir_all(directory.join("sub/deep")).unwrap();
+    append(&directory.join("sub/deep/unrelated")).unwrap();
+    assert_eq!(errno(append(&directory.join("sub/deep/nested"))), EIO);
+}
+
+/// Runs `call` on a thread, and returns when that waits for the mount in system call `number`.
+fn blocked<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    number: libc::c_long,
+    call: impl FnOnce() -> T + Send + 'scope,
+) -> ScopedJoinHandle<'scope, T> {
+    let (sender, receiver) = mpsc::channel();
+    let thread = scope.spawn(move || {
+        sender.send(gettid()).unwrap();
+        call()
+    });
+    let state = format!("/proc/self/task/{}/syscall", receiver.recv().unwrap());
+    wait_for("the call to block", SOON, || {
+        let state = fs::read_to_string(&state).expect("the call has returned");
+        state.starts_with(&format!("{number} ")).then_some(())
+    });
+    thread
+}
+
+/// The frozen node gets the request later, so a repetition would apply it twice.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_change_that_was_running_in_a_crash_fails_instead_of_being_repeated() {
+    let cluster = cluster();
+    let mount = cluster.mount(VOLUME);
+    let file = File::create_new(mount.join("file")).unwrap();
+    let log = File::open(mount.join(".accesslog")).unwrap();
+    let node = cluster.nodes[0].process.as_ref().unwrap();
+    file.sync_all().unwrap();
+    node.freeze();
+    std::thread::scope(|scope| {
+        let allocate = || fallocate(&file, FallocateFlags::empty(), 0, 4096);
+        let allocated = blocked(scope, libc::SYS_fallocate, allocate);
+        // The worker reads requests in order, and answers this one by itself.
+        log.metadata().unwrap();
+        kill(mount.worker(), Signal::SIGKILL).unwrap();
+        node.signal(Signal::SIGCONT);
+        assert_eq!(allocated.join().unwrap(), Err(nix::errno::Errno::EIO));
+    });
+    file.write_all_at(b"still usable", 0).unwrap();
+    file.sync_all().unwrap();
+}
+
+/// While a write extends a file, the kernel does not take a short read for the file's end.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_read_of_data_that_a_crash_loses_does_not_return_zeros() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let (path, data) = (mount.join("file"), noise(200_000, 1));
+    let mut writer = File::create_new(&path).unwrap();
+    writer.write_all(&data[..100_000]).unwrap();
+    writer.sync_all().unwrap();
+    writer.write_all(&data[100_000..]).unwrap();
+    let reader = File::open(&path).unwrap();
+    posix_fadvise(&reader, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+    mount.process.freeze();
+    let mut found = [0; 4096];
+    let read = std::thread::scope(|scope| {
+        let read = blocked(scope, libc::SYS_pread64, || {
+            reader.read_at(&mut found, 150_000)
+        });
+        let write = blocked(scope, libc::SYS_write, || writer.write_all(b"more"));
+        kill(mount.worker(), Signal::SIGKILL).unwrap();
+        mount.process.signal(Signal::SIGCONT);
+        assert_eq!(errno(write.join().unwrap()), EIO);
+        read.join().unwrap().map_err(|error| error.raw_os_error())
+    });
+    assert!(matches!(read, Ok(0) | Err(EIO)), "{read:?}");
+    wait_for("the rest of the file", SOON, || {
+        (read_at(&reader, 99_000, 1000).ok()? == data[99_000..100_000]).then_some(())
+    });
 }
 
 #[test]

@@ -12,10 +12,12 @@ use parking_lot::Mutex;
 
 use super::stage::frames;
 use crate::buffer::pieces::Seen;
+use crate::cancel;
 use crate::cause::{Cause, Overtaken};
 use crate::context::{Context, paths};
 use crate::data::Data;
 use crate::deferred::gaps::Gap;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 use crate::options::StagingOptions;
 use crate::staging::record::Header;
@@ -80,6 +82,7 @@ impl Data {
         let Some(header) = header else {
             return self.cx.metrics.lost_data(cause);
         };
+        self.record_gap(Gap::of_file(header.ino));
         self.queue_loss(Loss {
             cause,
             bytes: header.ranges.iter().map(|(_, length)| length).sum(),
@@ -91,10 +94,19 @@ impl Data {
     }
 
     pub(crate) fn record_gap(&self, gap: Gap) {
+        self.has_lost.store(true, Ordering::Relaxed);
         self.cx.coherence.ahead.lock().losses.gaps.record(gap);
     }
 
-    /// Returns whether this gap was yet to be reported, which the caller now does.
+    /// Fails once if the file has a gap. An interrupted call reports nothing: its caller is gone.
+    pub(crate) fn report_gap(&self, inode: &Inode) -> FsResult<()> {
+        match cancel::check().is_ok() && self.take_gap(Gap::of_file(inode.ino)) {
+            true => Err(inode.lock().lost().unwrap_or(Errno::IO)),
+            false => Ok(()),
+        }
+    }
+
+    /// Forgets a gap, and returns whether there was one.
     pub(crate) fn take_gap(&self, gap: Gap) -> bool {
         let ahead = &self.cx.coherence.ahead;
         self.has_lost.load(Ordering::Relaxed) && ahead.lock().losses.gaps.take(gap)

@@ -4,6 +4,7 @@
 
 use crate::cause::Overtaken;
 use crate::data::Data;
+use crate::deferred::gaps::Gap;
 use crate::inode::{Inode, InodeState};
 
 impl Inode {
@@ -23,6 +24,7 @@ impl Data {
     /// Drops the rejected data of a file that has moved to the trash, where it would take the
     /// space that the user is trying to free.
     pub(crate) fn trashed(&self, ino: u64) {
+        self.take_gap(Gap::of_file(ino));
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };
