@@ -127,6 +127,7 @@ proxy:
   replicas: 0
   # The size of each proxy's cache, in an emptyDir volume.
   cacheSize: 20Gi
+  # A proxy fetches a fixed number of blocks at once, so the memory limit must be at least 1Gi.
   resources:
     requests: {cpu: 100m, memory: 512Mi}
     limits: {memory: 2Gi}

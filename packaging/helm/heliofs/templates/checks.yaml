@@ -11,6 +11,9 @@
 {{- if lt (int (include "heliofs.mebibytes" .Values.meta.resources.limits.memory)) 512 }}
 {{- fail "meta.resources.limits.memory must be at least 512Mi" }}
 {{- end }}
+{{- if and .Values.proxy.replicas (lt (int (include "heliofs.mebibytes" .Values.proxy.resources.limits.memory)) 1024) }}
+{{- fail "proxy.resources.limits.memory must be at least 1Gi" }}
+{{- end }}
 {{- if and .Values.csi.enabled .Values.storageClass.create (eq .Values.meta.storageClassName (ternary "" .Values.storageClass.name .Values.storageClass.default) .Values.storageClass.name) }}
 {{- fail "the metadata nodes cannot store their data in heliofs: set meta.storageClassName to another class" }}
 {{- end }}
