@@ -29,6 +29,9 @@ const HOLD_TIME: Duration = Duration::from_secs(2);
 /// and many get equal shares, without anybody counting them.
 const SHARE_OF_FREE: u64 = 2;
 
+/// A connection's buffers grow with the response, up to about this size.
+const CONNECTION_BYTES_MAX: u64 = 1 << 20;
+
 /// Threads that ask the kernel to load parts of cache files. They only submit the reads.
 const DISK_LOADS_MAX: usize = 8;
 
@@ -48,6 +51,8 @@ struct State {
     runs: BTreeMap<PageKey, Held>,
     /// The memory of `runs`, whether it has arrived or not.
     bytes: u64,
+    /// The memory of the connections over which they arrive.
+    connection_bytes: u64,
     allowance: Allowance,
     /// The first window of the next file. Files that are read to their end earn it.
     head_start: u64,
@@ -156,7 +161,7 @@ impl Prefetcher {
         let mut state = self.state.lock();
         // A run that is just being released may still have some of the pages.
         let is_taken = state.overlapping(at, pages.clone()).next().is_some();
-        if is_taken || state.bytes + demanded + bytes > self.bytes_max {
+        if is_taken || state.bytes + state.connection_bytes + demanded + bytes > self.bytes_max {
             return None;
         }
         let alongside = Some(state.allowance.begin(bytes)?);
@@ -169,6 +174,7 @@ impl Prefetcher {
             all_read: Arc::clone(&all_read),
         };
         state.bytes += bytes;
+        state.connection_bytes += bytes.min(CONNECTION_BYTES_MAX);
         state.runs.insert(first, held);
         Some(Reservation {
             prefetcher: Arc::clone(self),
@@ -186,6 +192,7 @@ impl Reservation {
         if let Some(alongside) = self.alongside.take() {
             let mut state = self.prefetcher.state.lock();
             state.allowance.end(self.bytes, alongside, took);
+            state.connection_bytes -= self.bytes.min(CONNECTION_BYTES_MAX);
         }
     }
 

@@ -325,10 +325,9 @@ impl Config {
                 .min(self.io_timeout / 3),
             uploads_max: self.max_uploads,
             downloads_max: self.max_downloads,
-            // The last quarter is for receive buffers, and for what the allocator has yet to release.
-            memory_cache_bytes: self.buffer_size / 4 * 3,
-            // The rest is for the pages that are used again, and for the disk cache's queue.
-            prefetch_bytes_max: self.buffer_size / 3 * 2,
+            // Downloads borrow from it, and leave the rest to pages that are used again.
+            memory_cache_bytes: download_bytes_max(self.buffer_size) / 8 * 9,
+            prefetch_bytes_max: download_bytes_max(self.buffer_size),
             disk_cache: self.disk_cache().split_first().map(|(first, others)| {
                 let own = |directory: &PathBuf| directory.join(&storage.uuid);
                 DiskCacheOptions {
@@ -421,4 +420,11 @@ pub fn encode_metrics(registry: &Registry) -> String {
     prometheus::TextEncoder::new()
         .encode_to_string(&registry.gather())
         .unwrap_or_else(|error| format!("# {error}\n"))
+}
+
+/// How many bytes may be downloading or waiting for a reader. The rest of the buffer is for what
+/// the store does not count: the allocator rounds each response up by as much as a quarter, reads
+/// and the disk cache's queue may exceed this for a moment, and idle connections keep their buffers.
+fn download_bytes_max(buffer_size: u64) -> u64 {
+    (buffer_size.saturating_sub(40 << 20) / 5 * 3).max(buffer_size / 4)
 }
