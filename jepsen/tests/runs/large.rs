@@ -82,10 +82,22 @@ fn the_bucket_alone_restores_a_wiped_cluster_with_every_feature_enabled() {
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn mounts_are_upgraded_and_crash_with_every_feature_enabled() {
-    let words = "--profile production run --nemesis hand-off,crash-mount --time 1 --seed 2";
+    let words =
+        "--profile production run --nemesis hand-off,crash-mount --time 1 --faults 6 --seed 2";
     let directory = TempDir::new().unwrap();
     let told = ends_with(0, &mut jepsen(&directory, &paced(words, 1000, 300)));
-    assert!(told.contains(": 2 faults"), "{told}");
+    assert!(told.contains(": 6 faults"), "{told}");
+}
+
+/// Without pauses, a crash often finds a file that is closed and about to be opened again.
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn programs_that_reopen_their_logs_never_append_after_what_a_crash_lost() {
+    let words = "--profile production run --nemesis crash-mount --workload stream --time 1 \
+                 --faults 8 --pause 3 --seed 11";
+    let directory = TempDir::new().unwrap();
+    let told = ends_with(0, &mut jepsen(&directory, words));
+    assert!(told.contains(": 8 faults"), "{told}");
 }
 
 /// Runs its arguments as the user nobody, who finds programs and a usable /dev/fuse through mounts that only it has.
