@@ -129,7 +129,7 @@ class Request(BaseHTTPRequestHandler):
         else:
             self.server.objects[path] = body
             checksum = {CHECKSUM: self.headers[CHECKSUM]} if CHECKSUM in self.headers else {}
-            self.reply(200, ETag=ETAG, **checksum)
+            self.reply(200, b"", ETag=ETAG, **checksum)
 
     def get_object(self, path: str) -> None:
         if (data := self.server.objects.get(path)) is None:

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use heliofs_proto::v1;
 use meta_client::{ClientError, Session};
 
+use crate::cancel;
 use crate::coherence::Coherence;
 use crate::context::Context;
 use crate::data::Data;
@@ -333,6 +334,10 @@ impl Fs {
     /// fsync: once this is `Ok`, everything that was written before is stored and committed, or staged.
     pub async fn sync(&self, file: &FileHandle) -> FsResult<()> {
         let synced = self.kernel.sync(file).await;
+        if synced.is_ok() {
+            // An interrupted call has not looked for losses, so it must not succeed.
+            cancel::check()?;
+        }
         let reported = self.data.report_gap(&file.inode);
         match file.is_unsyncable {
             true => Err(Errno::IO),

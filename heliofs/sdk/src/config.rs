@@ -77,7 +77,7 @@ pub struct Config {
     /// The default is 300 MiB.
     pub buffer_size: u64,
     /// The largest read-ahead window of one reader in bytes; 0 disables read-ahead. All readers
-    /// together use about half of `buffer_size`. The default is 128 MiB.
+    /// together use at most 60% of `buffer_size`. The default is 128 MiB.
     pub max_readahead: u64,
     /// The number of concurrent uploads to the bucket, from 1 to 1024. The default is 64.
     pub max_uploads: usize,

@@ -4,7 +4,7 @@
 //! could have learned of the loss is closed. So the next write or `fsync` of the file fails, once.
 //! If the file's creation was lost, O_CREAT hides even that, so lost names are remembered too.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use crate::journal::{Journal, Kind, Mark};
 
@@ -58,6 +58,8 @@ impl Gap {
 pub(crate) struct Gaps {
     pub(crate) journal: Journal,
     unreported: HashMap<Gap, Mark>,
+    /// The names that were reported in directories which were made again.
+    inherited: HashSet<Gap>,
 }
 
 impl Gaps {
@@ -72,10 +74,8 @@ impl Gaps {
         }
         let is_made_again = self.unreported.contains_key(&Gap::of_directory(gap.ino));
         let is_namesake = |it: &Gap| gap.name_hash > DIRECTORY && it.name_hash == gap.name_hash;
-        let namesake = is_made_again
-            .then(|| self.all().find(is_namesake))
-            .flatten();
-        namesake.is_some_and(|it| self.unreported.remove(&it).is_some())
+        // The namesake may belong to another directory, so it stays.
+        is_made_again && self.all().any(|it| is_namesake(&it)) && self.inherited.insert(gap)
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = Gap> {

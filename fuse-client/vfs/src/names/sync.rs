@@ -133,10 +133,9 @@ impl Names {
             state.handles == 0 || state.is_held_back()
         });
         let synced = self.sync_files(closed).await;
-        // Nobody gets the result of an interrupted call, so the next one has to report a loss.
+        let lost = self.report_losses(scope, Observer::Fsync).await;
         cancel::check()?;
         let rejected = self.cx.coherence.ahead.lock().losses.fsync(ino);
-        let lost = self.report_losses(scope, Observer::Fsync).await;
         rejected.map_or(lost, Err).and(synced)
     }
 
@@ -217,6 +216,7 @@ impl Names {
         let coherence = &self.cx.coherence;
         let unreported = coherence.ahead.lock().losses.unreported(observer).clone();
         let (mut search, mut outcome) = (self.search(scope), Ok(()));
+        let mut reported = Vec::new();
         for (lost, errno) in unreported {
             let is_obsolete = match (scope, lost) {
                 (Scope::Mount, _) | (Scope::Directory(_), Lost::Operation(_)) => false,
@@ -231,12 +231,19 @@ impl Names {
             };
             // A program that tries again must not publish what a crash has left of a file.
             let lasts = matches!((observer, lost), (Observer::Rename, Lost::InCrash(_)));
-            if is_obsolete || (is_in_scope && !lasts && cancel::check().is_ok()) {
-                coherence.ahead.lock().losses.report(observer, lost);
+            if is_obsolete || (is_in_scope && !lasts) {
+                reported.push(lost);
             }
             if is_in_scope {
                 outcome = outcome.and(Err(errno));
             }
+        }
+        if !reported.is_empty() {
+            // Nobody may get the result of an interrupted call, so the next one reports these.
+            cancel::check()?;
+        }
+        for lost in reported {
+            coherence.ahead.lock().losses.report(observer, lost);
         }
         outcome
     }

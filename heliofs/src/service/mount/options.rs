@@ -60,7 +60,7 @@ pub(crate) struct Serving {
     /// Memory for buffering reads from and writes to the bucket.
     #[arg(long, value_parser = units::parse_large_size, default_value = "300M", value_name = "SIZE")]
     pub(crate) buffer_size: u64,
-    /// Largest read-ahead window of one reader. All readers together use about half of
+    /// Largest read-ahead window of one reader. All readers together use at most 60% of
     /// --buffer-size. 0 disables read-ahead.
     #[arg(long, value_parser = units::parse_large_size, default_value = "128M", value_name = "SIZE")]
     pub(crate) max_readahead: u64,

@@ -208,17 +208,22 @@ fn a_change_that_was_running_in_a_crash_fails_instead_of_being_repeated() {
     let file = File::create_new(mount.join("file")).unwrap();
     let log = File::open(mount.join(".accesslog")).unwrap();
     let node = cluster.nodes[0].process.as_ref().unwrap();
-    file.sync_all().unwrap();
-    node.freeze();
-    std::thread::scope(|scope| {
-        let allocate = || fallocate(&file, FallocateFlags::empty(), 0, 4096);
-        let allocated = blocked(scope, libc::SYS_fallocate, allocate);
-        // The worker reads requests in order, and answers this one by itself.
-        log.metadata().unwrap();
-        kill(mount.worker(), Signal::SIGKILL).unwrap();
-        node.signal(Signal::SIGCONT);
-        assert_eq!(allocated.join().unwrap(), Err(nix::errno::Errno::EIO));
-    });
+    let crash_in_fallocate = |_| {
+        file.sync_all().unwrap();
+        node.freeze();
+        std::thread::scope(|scope| {
+            let allocate = || fallocate(&file, FallocateFlags::empty(), 0, 4096);
+            let allocated = blocked(scope, libc::SYS_fallocate, allocate);
+            // The worker reads requests in order, and answers this one by itself.
+            log.metadata().unwrap();
+            kill(mount.worker(), Signal::SIGKILL).unwrap();
+            node.signal(Signal::SIGCONT);
+            allocated.join().unwrap()
+        })
+    };
+    // The call may still be asking for the file's capabilities, and then rightly succeeds.
+    let failure = (0..4).map(crash_in_fallocate).find_map(Result::err);
+    assert_eq!(failure, Some(nix::errno::Errno::EIO));
     file.write_all_at(b"still usable", 0).unwrap();
     file.sync_all().unwrap();
 }
