@@ -36,7 +36,7 @@ fn step(retention: Duration) -> Duration {
 
 pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
     let (mut tidied, mut retired) = (None::<Instant>, writer.job.separate.is_none());
-    let mut retry_at = Instant::now();
+    let (mut retry_at, mut has_failed) = (Instant::now(), false);
     loop {
         let settings = writer.retention().ok().and_then(|it| it.backup);
         // Without settings the backup was turned off, and this task is about to be stopped.
@@ -51,13 +51,18 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
                     retry_at = Instant::now() + RETRY.1;
                 }
             }
-            if tidied.is_none_or(|at| at.elapsed() >= step(retention)) {
+            // The status shows a failure until the next attempt, which must not wait for minutes.
+            let pause = match has_failed {
+                true => step(retention).min(RETRY.1),
+                false => step(retention),
+            };
+            if tidied.is_none_or(|at| at.elapsed() >= pause) {
                 let tidy = async {
                     tidy(writer, retention).await?;
                     retired = retired || delete_if_expired(writer.term, writer.job).await?;
                     Ok(())
                 };
-                note(writer, Activity::Upkeep, tidy.await);
+                has_failed = !note(writer, Activity::Upkeep, tidy.await);
                 tidied = Some(Instant::now());
             }
         }
