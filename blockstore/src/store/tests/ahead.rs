@@ -208,6 +208,10 @@ async fn read_ahead_that_nobody_reads_frees_its_budget_and_stays_cached() {
     let store = file.store(LINKS[1], 18 * MIB);
     let budget = store.read_ahead_bytes();
     store.prefetch(file.locate(0..12 * MIB));
+    // The last segment fits only when the connections of the others need no memory any more.
+    assert_ne!(store.read_ahead_bytes(), 0);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    store.prefetch(file.locate(0..12 * MIB));
     assert_eq!(store.read_ahead_bytes(), 0);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(store.read_ahead_bytes(), budget);
