@@ -83,6 +83,13 @@ async fn crash_beside_a_refused_record(
     pause(6_000..7_000).await;
     a.bucket.set_down(true);
     let open = a.open(place, "file", true).await?;
+    let first = open.write_at(5, [8; 5_000].into()).await;
+    if first != Err(Errno::IO) {
+        broken(
+            "refusals",
+            format!("the write after a loss gives {first:?}"),
+        );
+    }
     open.write_at(5, [8; 5_000].into()).await?;
     open.sync().await?;
     let folder = a.staging.as_ref().expect("it has one").directory();
