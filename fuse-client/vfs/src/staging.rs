@@ -305,6 +305,7 @@ impl Staging {
         let part = record.path().with_extension("part");
         let write = || {
             let mut file = io::BufWriter::with_capacity(1 << 20, File::create(&part)?);
+            record::label(file.get_ref(), record.ino());
             file.write_all(&head)?;
             for chunk in &segment.chunks {
                 file.write_all(chunk)?;

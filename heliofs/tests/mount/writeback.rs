@@ -1,5 +1,6 @@
 //! Mounts with `--writeback`: what fsync confirmed is on local disk, and gets into the bucket whatever happens to the mount.
 
+mod damaged;
 mod leftovers;
 mod refused;
 
@@ -545,60 +546,6 @@ fn rejected_staged_data_of_a_closed_file_fails_the_next_fsync_or_write_or_else_t
         (1, [false, false, false, false, true]),
         "{ran:?}"
     );
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
-    let set = Writeback::new("damaged", &[]);
-    let mut mount = set.mount(HELD);
-    for number in 0..3 {
-        write_synced(&mount.join(format!("f{number}")), &content(number, 100_000));
-    }
-    mount.process.kill();
-    drop(mount);
-    let records = set.staged("");
-    assert_eq!(records.len(), 3);
-    let mut bytes = fs::read(&records[1]).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&records[1], bytes).unwrap();
-    let mount = set.mount(HELD);
-    assert!(fs::read(mount.join("f0")).unwrap() == content(0, 100_000));
-    assert_eq!(fs::read(mount.join("f1")).unwrap(), b"");
-    let synced = File::open(mount.join("f1")).unwrap().sync_all();
-    assert_eq!(synced.unwrap_err().raw_os_error(), Some(libc::EIO));
-    assert!(fs::read(mount.join("f2")).unwrap() == content(2, 100_000));
-    assert_eq!(set.staged("conflicts").len(), 1);
-    assert!(mount.process.log().contains("it is damaged"));
-}
-
-/// Small files share objects: those beside one that can't be read any more are stored.
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_record_that_rots_keeps_no_other_file_from_the_bucket() {
-    let set = Writeback::new("rots", &[]);
-    let mut mount = set.mount(HELD);
-    for number in 0..3 {
-        write_synced(&mount.join(format!("f{number}")), &content(number, 100_000));
-    }
-    mount.process.kill();
-    drop(mount);
-    // Taken over, and on disk alone.
-    let mut mount = set.mount(HELD);
-    let records = set.staged("");
-    assert_eq!(records.len(), 3);
-    let mut bytes = fs::read(&records[1]).unwrap();
-    let middle = bytes.len() / 2;
-    bytes[middle] ^= 1;
-    fs::write(&records[1], bytes).unwrap();
-    mount.process.signal(Signal::SIGTERM);
-    mount.process.wait(SOON);
-    let other = set.other();
-    for number in [0, 2] {
-        let read = fs::read(other.join(format!("f{number}"))).unwrap();
-        assert!(read == content(number, 100_000), "file {number}");
-    }
 }
 
 #[test]

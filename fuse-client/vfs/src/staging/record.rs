@@ -20,7 +20,11 @@
 //! | 72 | 8 | seq up to which others' changes of the file were known; 0: that `data_seq` |
 //! | 80 | 16 n | file offset and length of each range |
 //! | 16 + L | | a segment whose id is the record's number; its frames, end to end, hold the ranges, end to end |
+//!
+//! The extended attribute `user.heliofs.inode` repeats the inode in 8 bytes, so that the loss of a
+//! record can be reported for its file even if the header is damaged. It is optional.
 
+use std::fs::File;
 use std::io::Read;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
@@ -39,6 +43,40 @@ const PREFIX_BYTES: usize = 16;
 const FIXED_BYTES: usize = 64;
 /// More would be no header of ours.
 const HEADER_BYTES_MAX: usize = 64 << 20;
+
+const INODE_ATTRIBUTE: &str = "user.heliofs.inode";
+
+/// Notes whose data a record holds, if the file system has extended attributes.
+pub(super) fn label(record: &File, ino: u64) {
+    let flags = rustix::fs::XattrFlags::empty();
+    if let Err(error) = rustix::fs::fsetxattr(record, INODE_ATTRIBUTE, &ino.to_le_bytes(), flags) {
+        tracing::debug!(%error, "cannot label a staged record with its inode");
+    }
+}
+
+/// What is still known of a record that cannot be used.
+#[derive(Debug)]
+pub(crate) enum Remains {
+    Header(Header),
+    /// Only the inode whose data it held.
+    Inode(u64),
+    Nothing,
+}
+
+impl Remains {
+    /// Looks at the record at `path`, which should belong to `volume`. Blocks.
+    pub(crate) fn of(path: &Path, volume: u32) -> Self {
+        let mut ino = [0; 8];
+        match File::open(path).map(|mut file| Header::read(&mut file)) {
+            Ok(Ok(header)) if header.volume == volume => Self::Header(header),
+            Ok(Ok(_)) => Self::Nothing,
+            _ if rustix::fs::getxattr(path, INODE_ATTRIBUTE, &mut ino) == Ok(8) => {
+                Self::Inode(u64::from_le_bytes(ino))
+            }
+            _ => Self::Nothing,
+        }
+    }
+}
 
 /// A record that is needed, as long as one of these refers to it. Whoever only reads goes by its [`RecordFile`], which may be gone.
 #[derive(Debug)]

@@ -17,10 +17,11 @@ use crate::cause::{Cause, Overtaken};
 use crate::context::{Context, paths};
 use crate::data::Data;
 use crate::deferred::gaps::Gap;
+use crate::deferred::losses::Lost;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 use crate::options::StagingOptions;
-use crate::staging::record::Header;
+use crate::staging::record::{Header, Remains};
 use crate::staging::{RECORD_BYTES_MAX, conflicts};
 
 /// One file's loss.
@@ -76,12 +77,28 @@ impl Data {
         });
     }
 
-    /// Reports a record that an earlier mount staged and that was moved to `conflicts`. Without a
-    /// readable header nobody knows its file, and the log names only the record.
-    pub(super) fn report_lost_record(&self, header: Option<Header>, cause: Cause) {
-        let Some(header) = header else {
-            return self.cx.metrics.lost_data(cause);
-        };
+    /// Like [`Self::report_lost_record`], for a record that failed verification.
+    pub(super) fn report_damaged_record(&self, remains: Remains) {
+        match remains {
+            Remains::Header(header) => return self.report_lost_record(header, Cause::Damaged),
+            Remains::Inode(ino) => {
+                self.record_gap(Gap::of_file(ino));
+                self.cx.log_of(ino, |path| {
+                    tracing::error!(path, "staged data is damaged and is not stored");
+                });
+            }
+            // Any file may lack the data, so the loss counts as one of the whole mount.
+            Remains::Nothing => {
+                let lost = Lost::Operation(self.cx.coherence.root());
+                let mut state = self.cx.coherence.ahead.lock();
+                state.losses.record(lost, Errno::IO, false);
+            }
+        }
+        self.cx.metrics.lost_data(Cause::Damaged);
+    }
+
+    /// Reports a record that an earlier mount staged and that was moved to `conflicts`.
+    pub(super) fn report_lost_record(&self, header: Header, cause: Cause) {
         self.record_gap(Gap::of_file(header.ino));
         self.queue_loss(Loss {
             cause,

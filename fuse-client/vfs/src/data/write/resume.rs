@@ -16,7 +16,7 @@ use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::inode::Inode;
-use crate::staging::record::Header;
+use crate::staging::record::{Header, Remains};
 use crate::staging::{StagedRecord, Staging};
 
 /// Extents asked for at once.
@@ -104,16 +104,14 @@ impl Data {
                         _ => Ok(read),
                     });
                 read.map_err(|why| {
-                    let file = std::fs::File::open(&path).ok();
+                    let remains = Remains::of(&path, volume);
                     staging.put_aside(&path, &format!("it is damaged: {why}"));
-                    Header::read(&mut file?)
-                        .ok()
-                        .filter(|it| it.volume == volume)
+                    remains
                 })
             });
             match read.await {
                 Ok(Ok(read)) => files.entry(read.0.ino).or_default().push(read),
-                Ok(Err(header)) => self.report_lost_record(header, Cause::Damaged),
+                Ok(Err(remains)) => self.report_damaged_record(remains),
                 Err(error) => return Err(ClientError::Invalid(error.to_string())),
             }
         }
@@ -157,7 +155,7 @@ impl Data {
         // Below core level 11 not even this mount's own commit between two records can be told from another's.
         let first = records.iter().position(stands).unwrap_or(0);
         for (header, record) in records.drain(..first) {
-            self.report_lost_record(Some(header), Cause::Conflict);
+            self.report_lost_record(header, Cause::Conflict);
             staging.put_aside(record.path(), &format!("inode {ino}: it was changed since"));
         }
         put_staged(&inode, &records);
