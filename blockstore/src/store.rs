@@ -7,6 +7,7 @@
 //! - `keep`: what goes into the caches
 //! - `local`: segments that lie on local disk
 //! - `prefetch`: read-ahead, and the memory that it takes
+//! - `sweep`: read-ahead into the disk tier, for shuffled reads
 //! - `scans`: how far a fetch reaches
 //! - [`nearby`]: caches in front of the bucket
 //! - `second`: another region's bucket, for what the own one lacks
@@ -24,6 +25,7 @@ mod responses;
 mod scans;
 mod second;
 mod stored;
+mod sweep;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -233,6 +233,10 @@ impl DiskTier {
         !self.inner.full.load(Ordering::Relaxed) && !self.inner.failing.load(Ordering::Relaxed)
     }
 
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.inner.options.bytes_max
+    }
+
     /// Bytes that wait in memory to be written.
     pub(super) fn pending_bytes(&self) -> u64 {
         self.inner.pending_bytes.load(Ordering::Relaxed)

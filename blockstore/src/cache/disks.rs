@@ -93,6 +93,11 @@ impl Disks {
         self.of(segment).takes_writes()
     }
 
+    /// The budget of all disks together.
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.0.iter().map(DiskTier::bytes_max).sum()
+    }
+
     /// Bytes that wait in memory to be written.
     pub(crate) fn pending_bytes(&self) -> u64 {
         self.0.iter().map(DiskTier::pending_bytes).sum()

@@ -51,6 +51,11 @@ impl Allowance {
         }
     }
 
+    /// Whether half of the allowance would be left beside a request of `bytes`.
+    pub(crate) fn can_spare(&self, bytes: u64) -> bool {
+        self.in_flight + bytes <= self.bytes / 2
+    }
+
     /// Begins a request unless the allowance is used up. Returns the bytes in flight with it.
     pub(crate) fn begin(&mut self, bytes: u64) -> Option<u64> {
         (self.in_flight < self.bytes).then(|| {

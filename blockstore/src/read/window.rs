@@ -7,6 +7,7 @@
 
 use std::ops::Range;
 
+use super::shuffle::Shuffle;
 use super::stream::Stream;
 
 /// Bounds of a window.
@@ -76,6 +77,7 @@ pub struct ReadAhead {
     /// The most recently read one is last.
     streams: Vec<Tracked>,
     stride: Option<Stride>,
+    pub(crate) shuffle: Shuffle,
     reads: u64,
     /// The first window of a first read at offset 0.
     head_start: u64,
@@ -90,6 +92,7 @@ impl ReadAhead {
             options,
             streams: Vec::new(),
             stride: None,
+            shuffle: Shuffle::default(),
             reads: 0,
             head_start: 0,
             unknown_from: None,
@@ -115,10 +118,13 @@ impl ReadAhead {
         };
         let mut current = self.streams.remove(index);
         current.last_read = self.reads;
+        let before = current.stream.bytes();
         let ahead = current.stream.advance(read, size, self.options);
         self.streams
             .retain(|other| !current.stream.absorb(&other.stream));
-        if current.stream.bytes() >= OVERTAKEN_BYTES {
+        let (span, bytes) = (current.stream.span(), current.stream.bytes());
+        self.shuffle.advance(span, before..bytes);
+        if bytes >= OVERTAKEN_BYTES {
             for other in &mut self.streams {
                 other.has_ended |= other.last_read < current.first_read;
             }

@@ -211,9 +211,13 @@ impl Shared {
 
     /// The disk tier, if reads of `segment` may take its pages from there without a task.
     pub(super) fn disk_for_direct_reads(&self, segment: SegmentId) -> Option<&Arc<Disks>> {
-        let is_plain = !self.mixed.load(Ordering::Relaxed);
         let disk = self.disk.as_ref();
-        disk.filter(|disk| is_plain && disk.can_read_cached(segment))
+        disk.filter(|disk| self.is_plain() && disk.can_read_cached(segment))
+    }
+
+    /// Whether no frame is encoded, as far as is known.
+    pub(super) fn is_plain(&self) -> bool {
+        !self.mixed.load(Ordering::Relaxed)
     }
 
     /// Reads pages of the disk tier on this thread, if the kernel has all of them cached. That is

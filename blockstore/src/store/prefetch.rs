@@ -18,6 +18,7 @@ use super::fetch::{Reuse, Shared};
 use super::flights::{Landing, Run};
 use crate::cache::PageKey;
 use crate::read::allowance::Allowance;
+use crate::read::shuffle::PIECE_BYTES;
 use crate::segment::layout::PAGE_BYTES;
 use crate::{FrameRange, ReadAhead, StoreOptions};
 
@@ -80,6 +81,31 @@ struct Reservation {
     all_read: Arc<Notify>,
 }
 
+/// Where prefetched pages wait for their reader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Delivery {
+    /// In their response, for up to [`HOLD_TIME`].
+    Memory,
+    /// Only in the disk tier, because the read may be a long way off.
+    Disk,
+}
+
+/// What [`Shared::request`] has begun to fetch.
+#[derive(Clone, Copy)]
+pub(super) struct Requested {
+    /// Without what is fetched from the disk tier.
+    pub(super) downloaded_bytes: u64,
+    /// The budgets allowed all of it.
+    pub(super) is_complete: bool,
+}
+
+impl Requested {
+    const ALL_CACHED: Self = Self {
+        downloaded_bytes: 0,
+        is_complete: true,
+    };
+}
+
 fn key_of(at: &FrameRange, page: u32) -> PageKey {
     PageKey {
         segment: at.segment,
@@ -122,6 +148,12 @@ impl Prefetcher {
     /// The memory that read-ahead takes now.
     pub(super) fn bytes(&self) -> u64 {
         self.state.lock().bytes
+    }
+
+    /// Whether half of the memory and of the link would be left beside a request of `bytes`.
+    pub(super) fn can_spare(&self, bytes: u64, demanded: u64) -> bool {
+        let state = self.state.lock();
+        state.bytes + demanded + bytes <= self.bytes_max / 2 && state.allowance.can_spare(bytes)
     }
 
     /// Whether a run begins with this page.
@@ -270,16 +302,24 @@ impl SegmentStore {
                 let rest = rest.min(first.length);
                 (first.offset, first.length) = (first.offset + rest, first.length - rest);
             }
-            if !known.iter().all(|frame| self.shared.prefetch(frame)) {
-                window.retract(range.start);
-                return None;
+            for frame in &known {
+                let requested = self.shared.prefetch(frame);
+                window.shuffle.earn(requested.downloaded_bytes);
+                if !requested.is_complete {
+                    window.retract(range.start);
+                    return None;
+                }
             }
             if let Some(from) = unknown_from {
                 window.retract(from);
                 return window.note_unknown(from).then_some(from);
             }
         }
-        None
+        if bytes_max < PIECE_BYTES {
+            return None;
+        }
+        let unknown_from = self.shared.sweep(&mut window.shuffle, locate);
+        unknown_from.filter(|from| window.note_unknown(*from))
     }
 
     /// Adjusts `window` because the read at `offset`, which begins with `at`, has to wait.
@@ -294,28 +334,41 @@ impl SegmentStore {
 }
 
 impl Shared {
-    fn is_on_disk(&self, at: &FrameRange) -> bool {
+    pub(super) fn is_on_disk(&self, at: &FrameRange) -> bool {
         let disk = self.disk.as_ref();
         disk.is_some_and(|disk| disk.has_all(at.segment, at.frame, at.pages()))
     }
 
-    /// Begins to fetch what is neither cached nor in flight. The fetches are registered when it
-    /// returns, so a read that follows shares them. Returns whether the budgets allowed all of it.
-    fn prefetch(self: &Arc<Self>, at: &FrameRange) -> bool {
+    pub(super) fn pages_not_in_memory(&self, at: &FrameRange) -> Vec<u32> {
         let is_in_memory = |page: &u32| {
             let memory = self.memory.as_ref();
             memory.is_some_and(|memory| memory.contains(&key_of(at, *page)))
         };
-        let missing: Vec<u32> = at.pages().filter(|page| !is_in_memory(page)).collect();
+        at.pages().filter(|page| !is_in_memory(page)).collect()
+    }
+
+    /// The memory of the reads that wait and of the disk tier's queue.
+    pub(super) fn demanded_bytes(&self) -> u64 {
+        self.responses.bytes() + self.queued_for_disk()
+    }
+
+    /// Begins to fetch what is neither cached nor in flight. The fetches are registered when it
+    /// returns, so a read that follows shares them.
+    fn prefetch(self: &Arc<Self>, at: &FrameRange) -> Requested {
+        let missing = self.pages_not_in_memory(at);
         if missing.is_empty() {
-            return true;
+            return Requested::ALL_CACHED;
         }
-        let is_local = self.is_on_disk(at);
-        if is_local && let Some(disk) = self.disk_for_direct_reads(at.segment) {
+        if self.is_on_disk(at)
+            && let Some(disk) = self.disk_for_direct_reads(at.segment)
+        {
             // Reads take it straight from the kernel's page cache, which needs none of our memory.
             let Ok(turn) = Arc::clone(&self.prefetcher.disk_loads).try_acquire_owned() else {
                 // Small extents are not worth another attempt.
-                return (at.length as usize) < PAGE_BYTES;
+                return Requested {
+                    is_complete: (at.length as usize) < PAGE_BYTES,
+                    ..Requested::ALL_CACHED
+                };
             };
             let (disk, at) = (Arc::clone(disk), *at);
             let load = move || {
@@ -323,22 +376,33 @@ impl Shared {
                 drop(turn);
             };
             self.runtime.spawn_blocking(load);
-            return true;
+            return Requested::ALL_CACHED;
         }
         self.prefetcher.extend(at);
-        let metrics = self.bucket.metrics();
-        let (mut is_admitted, mut tasks) = (true, Vec::new());
+        self.request(at, missing, Delivery::Memory)
+    }
+
+    /// Begins to fetch those of the `missing` pages of `at` that are not in flight.
+    pub(super) fn request(
+        self: &Arc<Self>,
+        at: &FrameRange,
+        missing: Vec<u32>,
+        delivery: Delivery,
+    ) -> Requested {
+        let (metrics, is_local) = (self.bucket.metrics(), self.is_on_disk(at));
+        let (mut requested, mut tasks) = (Requested::ALL_CACHED, Vec::new());
         let mut table = self.flights.lock();
         let absent = |page: &u32| !table.contains_key(&key_of(at, *page));
         for pages in super::fetch::runs_of(missing.into_iter().filter(absent)) {
             let bytes = (pages.len() * PAGE_BYTES) as u64;
-            let demanded = self.responses.bytes() + self.queued_for_disk();
+            let demanded = self.demanded_bytes();
             let Some(reservation) = self.prefetcher.reserve(at, pages.clone(), demanded) else {
                 metrics.prefetch_skipped_bytes.inc_by(bytes);
-                is_admitted = false;
+                requested.is_complete = false;
                 continue;
             };
             metrics.prefetched_bytes.inc_by(bytes);
+            requested.downloaded_bytes += if is_local { 0 } else { bytes };
             let (landing, _) = Landing::register(
                 &self.flights,
                 &mut table,
@@ -346,7 +410,8 @@ impl Shared {
                 at.frame,
                 pages.clone(),
             );
-            let task = Arc::clone(self).fetch_and_hold(pages, is_local, landing, reservation);
+            let task =
+                Arc::clone(self).fetch_and_hold(pages, (is_local, delivery), landing, reservation);
             tasks.push(task);
         }
         // A runtime that is shutting down drops a task at once, and its landing needs the lock.
@@ -355,13 +420,13 @@ impl Shared {
             self.runtime.spawn(task);
         }
         self.share_memory();
-        is_admitted
+        requested
     }
 
     async fn fetch_and_hold(
         self: Arc<Self>,
         pages: Range<u32>,
-        is_local: bool,
+        (is_local, delivery): (bool, Delivery),
         mut landing: Landing,
         mut reservation: Reservation,
     ) {
@@ -380,14 +445,27 @@ impl Shared {
         let error = run.pages.iter().find_map(|page| page.clone().err());
         reservation.arrived((error.is_none() && !is_local).then(|| begun.elapsed()));
         let run = landing.land(run);
+        // Readers find the pages in the landing until the disk tier has them.
+        if delivery == Delivery::Disk
+            && error.is_none()
+            && tokio::time::timeout(HOLD_TIME, self.flush_disk())
+                .await
+                .is_err()
+        {
+            tracing::trace!(
+                segment = segment.0,
+                "prefetched data was not cached in time"
+            );
+        }
         // The task must not keep a store open that its owner has dropped.
         let shared = Arc::downgrade(&self);
         drop(self);
         if let Some(error) = &error {
             tracing::debug!(segment = segment.0, %error, "read-ahead failed; the read itself will retry");
-        } else if tokio::time::timeout(HOLD_TIME, reservation.all_read.notified())
-            .await
-            .is_err()
+        } else if delivery == Delivery::Memory
+            && tokio::time::timeout(HOLD_TIME, reservation.all_read.notified())
+                .await
+                .is_err()
         {
             tracing::trace!(segment = segment.0, "prefetched data was not read in time");
         }
@@ -396,6 +474,7 @@ impl Shared {
         };
         // With a disk tier, a second read finds the pages there.
         let keep_from = match shared.caches_on_disk(segment) {
+            true if delivery == Delivery::Disk => pages.end,
             true => reservation.first_unread_page(),
             false => pages.start,
         };

@@ -9,7 +9,7 @@ use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::{ReadAhead, ReadAheadOptions};
+use crate::{DiskCacheOptions, ReadAhead, ReadAheadOptions};
 
 const MIB: u64 = 1 << 20;
 
@@ -45,7 +45,16 @@ impl File {
     }
 
     /// A store with empty caches and `memory` bytes, divided as in a mount.
-    fn store(&self, (millis, nanos): (u64, u64), memory: u64) -> Arc<SegmentStore> {
+    fn store(&self, link: (u64, u64), memory: u64) -> Arc<SegmentStore> {
+        self.store_with(link, memory, None)
+    }
+
+    fn store_with(
+        &self,
+        (millis, nanos): (u64, u64),
+        memory: u64,
+        disk_cache: Option<DiskCacheOptions>,
+    ) -> Arc<SegmentStore> {
         let link = ThrottleConfig {
             wait_get_per_call: Duration::from_millis(millis),
             wait_get_per_byte: Duration::from_nanos(nanos),
@@ -55,6 +64,7 @@ impl File {
             memory_cache_bytes: memory,
             prefetch_bytes_max: memory / 3 * 2,
             downloads_max: 128,
+            disk_cache,
             ..Default::default()
         };
         let slow = ThrottledStore::new(Arc::clone(&self.rig.failing), link);
@@ -156,6 +166,39 @@ async fn files_that_are_read_whole_take_one_round_trip_and_headers_soon_waste_no
         wasted = store.metrics().prefetched_bytes.get() - before;
     }
     assert!(wasted <= 192 << 10, "{wasted}");
+}
+
+#[tokio::test]
+async fn a_shuffled_read_of_a_region_that_fits_the_disk_cache_finds_later_runs_there() {
+    const RUN: u64 = 5 * MIB;
+    let file = File::new(32 * RUN, 4 * MIB).await;
+    let starts = Vec::from_iter((0..32).map(|n| n * 13 % 32 * RUN));
+    let mut counts = Vec::new();
+    for cache_bytes in [2 * file.size, 8 * file.size] {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = DiskCacheOptions {
+            free_space_ratio: 0.0,
+            ..DiskCacheOptions::new(directory.path(), cache_bytes)
+        };
+        let store = file.store_with((0, 0), 300 * MIB, Some(disk));
+        let (window, before) = (window(), file.rig.failing.gets().1);
+        let mut cached_runs = 0;
+        for &start in &starts {
+            let disk = store.shared.disk.as_ref().unwrap();
+            let parts = file.locate(start..start + RUN);
+            let is_cached = |at: &FrameRange| disk.has_all(at.segment, at.frame, at.pages());
+            cached_runs += usize::from(parts.iter().all(is_cached));
+            for at in (start..start + RUN).step_by(MIB as usize) {
+                file.read(&store, &window, at..at + MIB).await;
+                store.flush_cache().await;
+            }
+        }
+        counts.push(cached_runs);
+        let fetched = file.rig.failing.gets().1 - before;
+        assert!(fetched < file.size + file.size / 8, "{fetched}");
+    }
+    // Ordinary read-ahead reaches into some runs, too.
+    assert!(counts[1] >= counts[0] + 3, "cached runs: {counts:?}");
 }
 
 #[tokio::test(start_paused = true)]
