@@ -1,7 +1,8 @@
 //! Lists directories ahead of a program that walks a tree, such as `find`, `du` or `rsync`.
 //!
-//! The listings wait under their read leases. Each directory that the program enters as predicted
-//! earns two more, so a program that does not walk causes at most three times its own listings.
+//! The listings wait under their read leases. A directory that the program enters as predicted
+//! earns two more, and each further one in a row earns twice as many. A program that only looks
+//! into a subdirectory therefore causes few listings, and a walk soon has many in one round trip.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -29,15 +30,32 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// as the program's own listing is about to. Shorter walks leave writers alone.
 const FOLLOWED_TO_RECALL: u32 = 3;
 
+/// In such a walk, this many subdirectories of a directory that was listed ahead are listed too.
+/// The program enters the first one right after their parent, and would wait for it.
+const GUESSES_PER_LISTING: usize = 2;
+
+/// Why a directory is listed ahead.
+#[derive(Clone, Copy)]
+enum Reason {
+    /// The program has seen it in a listing.
+    Seen { recalls: bool },
+    /// The program may skip its parent, so nothing is recalled and nothing below it is listed.
+    Guessed,
+}
+
 /// Predicts which directories are listed next: depth first, in the order of the listings. Pure.
 pub(super) struct Walk {
     /// The next one is last.
     waiting: Vec<u64>,
     /// With the end of each one's request. Those that the program skips make room in the end.
     ahead: LruCache<u64, CancellationToken>,
+    /// The same for those that the program has not seen yet.
+    guessed: LruCache<u64, CancellationToken>,
     last: Option<Instant>,
     /// Directories that were entered as predicted, in a row.
     followed: u32,
+    /// How many more directories may be listed ahead.
+    credit: usize,
 }
 
 impl Default for Walk {
@@ -46,8 +64,10 @@ impl Default for Walk {
         Self {
             waiting: Vec::new(),
             ahead: LruCache::new(remembered),
+            guessed: LruCache::new(remembered),
             last: None,
             followed: 0,
+            credit: 0,
         }
     }
 }
@@ -60,6 +80,7 @@ impl Walk {
         if last.is_some_and(|last| now > last + PAUSE_MAX) {
             self.waiting.clear();
             self.ahead.clear();
+            self.guessed.clear();
         }
         let predicted = self.ahead.pop(&ino).or_else(|| {
             let at = self.waiting.iter().rposition(|it| *it == ino)?;
@@ -68,24 +89,34 @@ impl Walk {
             done.cancel();
             Some(done)
         });
-        self.followed = match predicted {
-            Some(_) => self.followed.saturating_add(1),
-            None => 0,
-        };
+        if predicted.is_none() {
+            (self.followed, self.credit) = (0, 0);
+            return None;
+        }
+        self.followed = self.followed.saturating_add(1);
+        let earned = 2_usize.saturating_pow(self.followed);
+        // The one always granted pushes out directories that the program has skipped.
+        let room = AHEAD_MAX.saturating_sub(self.ahead.len()).max(1);
+        self.credit = self.credit.saturating_add(earned).min(room);
         predicted
     }
 
     /// The program has been given these subdirectories.
-    fn found(&mut self, directories: impl DoubleEndedIterator<Item = u64>) {
-        self.waiting.extend(directories.rev());
+    fn found(&mut self, directories: Vec<u64>) {
+        for ino in directories.into_iter().rev() {
+            match self.guessed.pop(&ino) {
+                Some(done) => drop(self.ahead.put(ino, done)),
+                None => self.waiting.push(ino),
+            }
+        }
         let excess = self.waiting.len().saturating_sub(WAITING_MAX);
         self.waiting.drain(..excess);
     }
 
-    /// Takes the directories to list now that a prediction has come true.
+    /// Takes the directories to list now.
     fn next(&mut self) -> Vec<(u64, CancellationToken)> {
-        let earned = if self.ahead.len() < AHEAD_MAX { 2 } else { 1 };
-        let rest = self.waiting.len().saturating_sub(earned);
+        let rest = self.waiting.len().saturating_sub(self.credit);
+        self.credit -= self.waiting.len() - rest;
         let begin = |ino| {
             let done = CancellationToken::new();
             self.ahead.put(ino, done.clone());
@@ -93,52 +124,81 @@ impl Walk {
         };
         self.waiting.drain(rest..).rev().map(begin).collect()
     }
+
+    /// Takes those to list now of the subdirectories in a listing that was made ahead.
+    fn guess(&mut self, mut directories: Vec<u64>) -> Vec<(u64, CancellationToken)> {
+        if self.followed < FOLLOWED_TO_RECALL {
+            return Vec::new();
+        }
+        directories.truncate(GUESSES_PER_LISTING);
+        let begin = |ino| {
+            let done = CancellationToken::new();
+            self.guessed.put(ino, done.clone());
+            (ino, done)
+        };
+        directories.into_iter().map(begin).collect()
+    }
 }
 
 impl Names {
-    /// A program begins to list `ino`. Returns whether it walks a tree, after a listing that is
-    /// under way has arrived.
-    pub(super) async fn enter_directory(&self, ino: u64) -> bool {
-        let Some(listed) = self.walk.lock().enter(ino, Instant::now()) else {
-            return false;
-        };
-        listed.cancelled().await;
-        true
+    /// A program begins to list `ino`. Waits for a listing of it that is under way.
+    pub(super) async fn enter_directory(&self, ino: u64) {
+        let listed = self.walk.lock().enter(ino, Instant::now());
+        if let Some(listed) = listed {
+            listed.cancelled().await;
+        }
     }
 
     /// Notes the subdirectories in a page that a program is given, and lists ahead if it walks.
-    pub(super) fn list_ahead(self: &Arc<Self>, page: &v1::DirPage, is_walking: bool) {
+    pub(super) fn list_ahead(self: &Arc<Self>, page: &v1::DirPage) {
+        let directories = self.subdirectories(page);
+        let mut walk = self.walk.lock();
+        walk.found(directories);
+        let recalls = walk.followed >= FOLLOWED_TO_RECALL;
+        self.begin_listings(walk.next(), Reason::Seen { recalls });
+    }
+
+    /// The directories in a page that nobody has a delegation of.
+    fn subdirectories(&self, page: &v1::DirPage) -> Vec<u64> {
         // An entry has attributes only if no other mount has its delegation, whatever `held` says.
         let session = self.cx.session();
         let is_free = |attr: &v1::Attr| {
             attr.kind() == FileKind::Directory && !session.holds_directory(Ino(attr.ino))
         };
         let attrs = page.entries.iter().filter_map(|entry| entry.attr);
-        let directories: Vec<u64> = attrs.filter(is_free).map(|attr| attr.ino).collect();
-        let mut walk = self.walk.lock();
-        walk.found(directories.into_iter());
-        if !is_walking {
-            return;
-        }
-        let recalls = walk.followed >= FOLLOWED_TO_RECALL;
-        for (ino, done) in walk.next() {
+        attrs.filter(is_free).map(|attr| attr.ino).collect()
+    }
+
+    fn begin_listings(self: &Arc<Self>, listings: Vec<(u64, CancellationToken)>, reason: Reason) {
+        for (ino, done) in listings {
             let (names, done) = (self.clone(), done.drop_guard());
             self.cx.spawn_until_stop(async move {
                 // The program meets the same error if it lists the directory.
-                if let Err(error) = names.lease_listing(ino, recalls, done).await {
+                if let Err(error) = names.lease_listing(ino, reason, done).await {
                     tracing::debug!(ino, ?error, "cannot list a directory ahead");
                 }
             });
         }
     }
 
-    async fn lease_listing(&self, ino: u64, recalls: bool, done: DropGuard) -> FsResult<()> {
+    async fn lease_listing(
+        self: &Arc<Self>,
+        ino: u64,
+        reason: Reason,
+        done: DropGuard,
+    ) -> FsResult<()> {
         let (generation, session) = (self.cx.generation(), self.cx.session());
         if session.list_leased(Ino(ino), 0, 1).is_some() {
             return Ok(());
         }
         let (mut page, at) = session.list_and_lease(Ino(ino), 0, PAGE_MIN, true).await?;
         self.cx.keep_page(generation, ino, &page, at);
+        let Reason::Seen { recalls } = reason else {
+            return Ok(());
+        };
+        let directories = self.subdirectories(&page);
+        let guessed = self.walk.lock().guess(directories);
+        self.begin_listings(guessed, Reason::Guessed);
         // A program that only needs the names must not wait for a slow writer.
         drop(done);
         if recalls && page.entries.iter().any(|entry| entry.attr.is_none()) {
@@ -161,9 +221,10 @@ mod tests {
     fn a_walk_is_predicted_depth_first_and_ends_with_a_pause() {
         let (mut walk, now) = (Walk::default(), Instant::now());
         assert!(walk.enter(1, now).is_none());
-        walk.found([2, 3, 4, 5].into_iter());
+        walk.found(vec![2, 3, 4, 5]);
+        assert!(next(&mut walk).is_empty(), "one listing is no walk");
         assert!(walk.enter(2, now).unwrap().is_cancelled());
-        walk.found([20].into_iter());
+        walk.found(vec![20]);
         assert_eq!(next(&mut walk), [20, 3]);
         assert!(!walk.enter(20, now).unwrap().is_cancelled());
         assert!(walk.enter(3, now + 2 * PAUSE_MAX).is_none());
@@ -171,9 +232,34 @@ mod tests {
     }
 
     #[test]
+    fn a_walk_earns_more_and_more_until_it_surprises() {
+        let (mut walk, now) = (Walk::default(), Instant::now());
+        walk.found((0..100).collect());
+        let listed = [0, 1, 2, 999].map(|ino| {
+            walk.enter(ino, now);
+            walk.next().len()
+        });
+        assert_eq!(listed, [2, 4, 8, 0]);
+    }
+
+    #[test]
+    fn only_a_long_walk_guesses_below_a_listing_and_lists_nothing_twice() {
+        let (mut walk, now) = (Walk::default(), Instant::now());
+        walk.found(vec![1, 2, 3]);
+        walk.enter(1, now).unwrap();
+        assert!(walk.guess(vec![20]).is_empty());
+        walk.enter(2, now).unwrap();
+        walk.enter(3, now).unwrap();
+        assert_eq!(walk.guess(vec![30, 31, 32]).len(), 2);
+        walk.found(vec![30, 31, 32]);
+        assert_eq!(next(&mut walk), [32]);
+        assert!(!walk.enter(30, now).unwrap().is_cancelled());
+    }
+
+    #[test]
     fn a_long_walk_stays_a_bounded_number_of_directories_ahead() {
         let (mut walk, now) = (Walk::default(), Instant::now());
-        walk.found(0..1000);
+        walk.found((0..1000).collect());
         let mut listed = 0;
         for ino in 0..500 {
             assert!(walk.enter(ino, now).is_some());
