@@ -22,10 +22,13 @@ const IN_FLIGHT_MAX: usize = 32;
 /// How long a follower may be left without news of what is committed. Under load it hears it with an append, and applies many
 /// entries as one group; a request that would tell only that is sent when nothing else came. Nobody waits for a follower to
 /// apply but readers of its changelog, and whoever reads from it by read index.
-const COMMIT_EVERY: Duration = Duration::from_millis(5);
+const COMMIT_EVERY: Duration = Duration::from_millis(20);
 
-/// Commits that are less than this far apart count as load. Another append is then likely to follow
-/// and to carry the commit index, which saves a request to each follower.
+/// How much longer such a request waits under load for an append that makes it unnecessary.
+const APPEND_WAIT: Duration = Duration::from_millis(5);
+
+/// A commit counts as load until this long after the follower's next news was due. Another append
+/// is then likely to follow and to carry the commit index, which saves a request to each follower.
 const LOAD_PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// An open stream. It outlives openraft's replication sessions as long as no answer is outstanding between them.
@@ -169,7 +172,7 @@ where
         if self.held.replace(request).is_none() {
             let now = Instant::now();
             let deadline = match self.commit.is_some() && now < self.commit_due + LOAD_PAUSE_MAX {
-                true => self.commit_due.max(now) + COMMIT_EVERY,
+                true => self.commit_due.max(now) + APPEND_WAIT,
                 false => now,
             };
             self.hold.as_mut().reset(deadline);
