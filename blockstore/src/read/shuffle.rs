@@ -91,6 +91,10 @@ impl Shuffle {
         Some(start..start.saturating_add(PIECE_BYTES))
     }
 
+    pub(crate) fn has_credit(&self) -> bool {
+        self.credit > 0
+    }
+
     /// Charges for bytes that were requested. What was cached already costs nothing.
     pub(crate) fn spend(&mut self, bytes: u64) {
         self.credit = self.credit.saturating_sub(bytes);

@@ -19,7 +19,7 @@ use super::flights::{Landing, Run};
 use crate::cache::PageKey;
 use crate::read::allowance::Allowance;
 use crate::read::shuffle::PIECE_BYTES;
-use crate::segment::layout::PAGE_BYTES;
+use crate::segment::layout::{FINE_PAGE_BYTES, PAGE_BYTES};
 use crate::{FrameRange, ReadAhead, StoreOptions};
 
 /// Data that nobody has read this long after its arrival moves to the memory tier, so that readers
@@ -93,15 +93,14 @@ pub(super) enum Delivery {
 /// What [`Shared::request`] has begun to fetch.
 #[derive(Clone, Copy)]
 pub(super) struct Requested {
-    /// Without what is fetched from the disk tier.
-    pub(super) downloaded_bytes: u64,
+    pub(super) bytes: u64,
     /// The budgets allowed all of it.
     pub(super) is_complete: bool,
 }
 
 impl Requested {
     const ALL_CACHED: Self = Self {
-        downloaded_bytes: 0,
+        bytes: 0,
         is_complete: true,
     };
 }
@@ -304,7 +303,9 @@ impl SegmentStore {
             }
             for frame in &known {
                 let requested = self.shared.prefetch(frame);
-                window.shuffle.earn(requested.downloaded_bytes);
+                if requested.bytes > 0 && !self.shared.may_be_on_disk(frame) {
+                    window.shuffle.earn(requested.bytes);
+                }
                 if !requested.is_complete {
                     window.retract(range.start);
                     return None;
@@ -337,6 +338,16 @@ impl Shared {
     pub(super) fn is_on_disk(&self, at: &FrameRange) -> bool {
         let disk = self.disk.as_ref();
         disk.is_some_and(|disk| disk.has_all(at.segment, at.frame, at.pages()))
+    }
+
+    /// Like [`Self::is_on_disk`], but a doubt counts as yes. The disk tier counts the stored pages
+    /// of an encoded frame, which are smaller and may be compressed, so any up to there may do.
+    fn may_be_on_disk(&self, at: &FrameRange) -> bool {
+        let Some(disk) = self.disk.as_ref().filter(|_| !self.is_plain()) else {
+            return self.is_on_disk(at);
+        };
+        let stored_end = (at.pages().end + 1) * (PAGE_BYTES / FINE_PAGE_BYTES) as u32;
+        disk.may_have(at.segment, at.frame, 0..stored_end)
     }
 
     pub(super) fn pages_not_in_memory(&self, at: &FrameRange) -> Vec<u32> {
@@ -402,7 +413,7 @@ impl Shared {
                 continue;
             };
             metrics.prefetched_bytes.inc_by(bytes);
-            requested.downloaded_bytes += if is_local { 0 } else { bytes };
+            requested.bytes += bytes;
             let (landing, _) = Landing::register(
                 &self.flights,
                 &mut table,

@@ -35,6 +35,10 @@ impl Shared {
         };
         let is_wanted = |at: &&FrameRange| self.caches_on_disk(at.segment) && !self.is_on_disk(at);
         for at in frames.iter().filter(is_wanted) {
+            // Each small extent costs whole pages, so a fragmented piece may take several turns.
+            if !shuffle.has_credit() {
+                return None;
+            }
             // The disk tier counts the stored pages of an encoded frame, so its index cannot tell
             // for single ones. The fetch then finds them there.
             let is_on_disk =
@@ -42,7 +46,7 @@ impl Shared {
             let mut missing = self.pages_not_in_memory(at);
             missing.retain(|page| !is_on_disk(*page));
             let requested = self.request(at, missing, Delivery::Disk);
-            shuffle.spend(requested.downloaded_bytes);
+            shuffle.spend(requested.bytes);
             if !requested.is_complete {
                 return None;
             }

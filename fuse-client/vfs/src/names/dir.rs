@@ -195,9 +195,10 @@ impl Names {
         from: u64,
         (plus, may_reuse): (bool, bool),
     ) -> FsResult<()> {
-        if from == 0 && may_reuse {
-            self.enter_directory(handle.ino).await;
-        }
+        let earned = match from == 0 && may_reuse {
+            true => self.enter_directory(handle.ino).await,
+            false => 0,
+        };
         self.outbox.settled(&[handle.ino]).await?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
@@ -221,7 +222,7 @@ impl Names {
             cache.listed_bare(handle.ino, &page.entries);
         }
         if may_reuse {
-            self.list_ahead(&page);
+            self.list_ahead(&page, earned);
         }
         handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);

@@ -1,8 +1,8 @@
 //! Lists directories ahead of a program that walks a tree, such as `find`, `du` or `rsync`.
 //!
 //! The listings wait under their read leases. A directory that the program enters as predicted
-//! earns two more, and each further one in a row earns twice as many. A program that only looks
-//! into a subdirectory therefore causes few listings, and a walk soon has many in one round trip.
+//! earns two more, and each further one in a row earns twice as many, up to eight. A program
+//! that only looks into a subdirectory causes few listings, and a walk has many in a round trip.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -20,6 +20,9 @@ use crate::errno::FsResult;
 /// Directories that are listed ahead and have not been entered yet.
 const AHEAD_MAX: usize = 64;
 
+/// The listings that one correct prediction earns.
+const EARNED_MAX: usize = 8;
+
 /// Directories that wait to be listed ahead. A walk reaches the others late anyway.
 const WAITING_MAX: usize = 4096;
 
@@ -30,7 +33,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// as the program's own listing is about to. Shorter walks leave writers alone.
 const FOLLOWED_TO_RECALL: u32 = 3;
 
-/// In such a walk, this many subdirectories of a directory that was listed ahead are listed too.
+/// Only so many of the listings that begin together recall, since the walk may stop any time.
+const RECALLED_MAX: usize = 2;
+
+/// In a long walk, this many subdirectories of a directory that was listed ahead are listed too.
 /// The program enters the first one right after their parent, and would wait for it.
 const GUESSES_PER_LISTING: usize = 2;
 
@@ -49,13 +55,11 @@ pub(super) struct Walk {
     waiting: Vec<u64>,
     /// With the end of each one's request. Those that the program skips make room in the end.
     ahead: LruCache<u64, CancellationToken>,
-    /// The same for those that the program has not seen yet.
+    /// The same for those that were listed before the program saw them.
     guessed: LruCache<u64, CancellationToken>,
     last: Option<Instant>,
     /// Directories that were entered as predicted, in a row.
     followed: u32,
-    /// How many more directories may be listed ahead.
-    credit: usize,
 }
 
 impl Default for Walk {
@@ -67,56 +71,51 @@ impl Default for Walk {
             guessed: LruCache::new(remembered),
             last: None,
             followed: 0,
-            credit: 0,
         }
     }
 }
 
 impl Walk {
-    /// A program begins to list `ino`. Returns `None` if that was not predicted, and otherwise
-    /// the end of the request that lists it ahead.
-    fn enter(&mut self, ino: u64, now: Instant) -> Option<CancellationToken> {
+    /// A program begins to list `ino`. Returns `None` if that was not predicted. Otherwise returns
+    /// the end of the request that lists it ahead, and how many more listings it has earned.
+    fn enter(&mut self, ino: u64, now: Instant) -> Option<(CancellationToken, usize)> {
         let last = self.last.replace(now);
         if last.is_some_and(|last| now > last + PAUSE_MAX) {
             self.waiting.clear();
             self.ahead.clear();
             self.guessed.clear();
         }
-        let predicted = self.ahead.pop(&ino).or_else(|| {
+        let guessed = self.guessed.pop(&ino);
+        // One listing is always earned, so that those which the program skips are pushed out. A
+        // guess has had its own.
+        let earned_min = usize::from(guessed.is_none());
+        let predicted = guessed.or_else(|| self.ahead.pop(&ino)).or_else(|| {
             let at = self.waiting.iter().rposition(|it| *it == ino)?;
             self.waiting.remove(at);
             let done = CancellationToken::new();
             done.cancel();
             Some(done)
         });
-        if predicted.is_none() {
-            (self.followed, self.credit) = (0, 0);
-            return None;
-        }
-        self.followed = self.followed.saturating_add(1);
-        let earned = 2_usize.saturating_pow(self.followed);
-        // The one always granted pushes out directories that the program has skipped.
-        let room = AHEAD_MAX.saturating_sub(self.ahead.len()).max(1);
-        self.credit = self.credit.saturating_add(earned).min(room);
-        predicted
+        self.followed = match predicted {
+            Some(_) => self.followed.saturating_add(1),
+            None => 0,
+        };
+        let room = AHEAD_MAX.saturating_sub(self.ahead.len());
+        let earned = 2_usize.saturating_pow(self.followed).min(EARNED_MAX);
+        Some((predicted?, earned.min(room).max(earned_min)))
     }
 
     /// The program has been given these subdirectories.
-    fn found(&mut self, directories: Vec<u64>) {
-        for ino in directories.into_iter().rev() {
-            match self.guessed.pop(&ino) {
-                Some(done) => drop(self.ahead.put(ino, done)),
-                None => self.waiting.push(ino),
-            }
-        }
+    fn found(&mut self, mut directories: Vec<u64>) {
+        directories.retain(|ino| !self.guessed.contains(ino));
+        self.waiting.extend(directories.into_iter().rev());
         let excess = self.waiting.len().saturating_sub(WAITING_MAX);
         self.waiting.drain(..excess);
     }
 
-    /// Takes the directories to list now.
-    fn next(&mut self) -> Vec<(u64, CancellationToken)> {
-        let rest = self.waiting.len().saturating_sub(self.credit);
-        self.credit -= self.waiting.len() - rest;
+    /// Takes the directories to list now that a prediction has come true.
+    fn next(&mut self, earned: usize) -> Vec<(u64, CancellationToken)> {
+        let rest = self.waiting.len().saturating_sub(earned);
         let begin = |ino| {
             let done = CancellationToken::new();
             self.ahead.put(ino, done.clone());
@@ -141,21 +140,26 @@ impl Walk {
 }
 
 impl Names {
-    /// A program begins to list `ino`. Waits for a listing of it that is under way.
-    pub(super) async fn enter_directory(&self, ino: u64) {
-        let listed = self.walk.lock().enter(ino, Instant::now());
-        if let Some(listed) = listed {
-            listed.cancelled().await;
-        }
+    /// A program begins to list `ino`. Returns how many listings ahead that earns, after a listing
+    /// of it that is under way has arrived.
+    pub(super) async fn enter_directory(&self, ino: u64) -> usize {
+        let Some((listed, earned)) = self.walk.lock().enter(ino, Instant::now()) else {
+            return 0;
+        };
+        listed.cancelled().await;
+        earned
     }
 
-    /// Notes the subdirectories in a page that a program is given, and lists ahead if it walks.
-    pub(super) fn list_ahead(self: &Arc<Self>, page: &v1::DirPage) {
+    /// Notes the subdirectories in a page that a program is given, and lists `earned` ahead.
+    pub(super) fn list_ahead(self: &Arc<Self>, page: &v1::DirPage, earned: usize) {
         let directories = self.subdirectories(page);
         let mut walk = self.walk.lock();
         walk.found(directories);
         let recalls = walk.followed >= FOLLOWED_TO_RECALL;
-        self.begin_listings(walk.next(), Reason::Seen { recalls });
+        let mut nearest = walk.next(earned);
+        let further = nearest.split_off(nearest.len().min(RECALLED_MAX));
+        self.begin_listings(nearest, Reason::Seen { recalls });
+        self.begin_listings(further, Reason::Seen { recalls: false });
     }
 
     /// The directories in a page that nobody has a delegation of.
@@ -213,47 +217,43 @@ impl Names {
 mod tests {
     use super::*;
 
-    fn next(walk: &mut Walk) -> Vec<u64> {
-        walk.next().into_iter().map(|(ino, _)| ino).collect()
+    /// Enters a directory that has `subdirectories`, and returns what is listed ahead then.
+    fn visit(walk: &mut Walk, (ino, now): (u64, Instant), subdirectories: &[u64]) -> Vec<u64> {
+        let earned = walk.enter(ino, now).map_or(0, |(_, earned)| earned);
+        walk.found(subdirectories.to_vec());
+        walk.next(earned).into_iter().map(|(ino, _)| ino).collect()
     }
 
     #[test]
     fn a_walk_is_predicted_depth_first_and_ends_with_a_pause() {
         let (mut walk, now) = (Walk::default(), Instant::now());
-        assert!(walk.enter(1, now).is_none());
-        walk.found(vec![2, 3, 4, 5]);
-        assert!(next(&mut walk).is_empty(), "one listing is no walk");
-        assert!(walk.enter(2, now).unwrap().is_cancelled());
-        walk.found(vec![20]);
-        assert_eq!(next(&mut walk), [20, 3]);
-        assert!(!walk.enter(20, now).unwrap().is_cancelled());
-        assert!(walk.enter(3, now + 2 * PAUSE_MAX).is_none());
-        assert!(next(&mut walk).is_empty());
+        assert!(visit(&mut walk, (1, now), &[2, 3, 4, 5]).is_empty());
+        assert_eq!(visit(&mut walk, (2, now), &[20]), [20, 3]);
+        assert!(!walk.enter(20, now).unwrap().0.is_cancelled());
+        assert!(walk.enter(4, now).unwrap().0.is_cancelled());
+        assert!(visit(&mut walk, (3, now + 2 * PAUSE_MAX), &[30]).is_empty());
     }
 
     #[test]
-    fn a_walk_earns_more_and_more_until_it_surprises() {
+    fn a_walk_earns_more_and_more_and_begins_again_after_another_listing() {
         let (mut walk, now) = (Walk::default(), Instant::now());
         walk.found((0..100).collect());
-        let listed = [0, 1, 2, 999].map(|ino| {
-            walk.enter(ino, now);
-            walk.next().len()
-        });
-        assert_eq!(listed, [2, 4, 8, 0]);
+        let listed = [0, 1, 2, 3, 999, 4].map(|ino| visit(&mut walk, (ino, now), &[]).len());
+        assert_eq!(listed, [2, 4, 8, 8, 0, 2]);
     }
 
     #[test]
     fn only_a_long_walk_guesses_below_a_listing_and_lists_nothing_twice() {
         let (mut walk, now) = (Walk::default(), Instant::now());
         walk.found(vec![1, 2, 3]);
-        walk.enter(1, now).unwrap();
+        visit(&mut walk, (1, now), &[]);
         assert!(walk.guess(vec![20]).is_empty());
-        walk.enter(2, now).unwrap();
-        walk.enter(3, now).unwrap();
+        visit(&mut walk, (2, now), &[]);
+        let (_, earned) = walk.enter(3, now).unwrap();
         assert_eq!(walk.guess(vec![30, 31, 32]).len(), 2);
         walk.found(vec![30, 31, 32]);
-        assert_eq!(next(&mut walk), [32]);
-        assert!(!walk.enter(30, now).unwrap().is_cancelled());
+        assert_eq!(walk.next(earned).len(), 1);
+        assert!(!walk.enter(30, now).unwrap().0.is_cancelled());
     }
 
     #[test]
@@ -262,9 +262,12 @@ mod tests {
         walk.found((0..1000).collect());
         let mut listed = 0;
         for ino in 0..500 {
-            assert!(walk.enter(ino, now).is_some());
-            listed += walk.next().len();
+            let child = 1000 + ino;
+            walk.guess(vec![child]);
+            listed += visit(&mut walk, (ino, now), &[child]).len();
+            listed += visit(&mut walk, (child, now), &[]).len();
+            assert!(walk.followed > 0 && walk.ahead.len() <= AHEAD_MAX, "{ino}");
         }
-        assert!((500..=500 + AHEAD_MAX).contains(&listed), "{listed}");
+        assert!((500..=503 + AHEAD_MAX).contains(&listed), "{listed}");
     }
 }
