@@ -1,6 +1,14 @@
 //! Staged records that are damaged on the cache disk.
 
-use super::*;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::{FallocateFlags, fallocate};
+use nix::sys::signal::Signal;
+use rustix::fs::copy_file_range;
+
+use super::{HELD, SOON, Writeback, content, flush_and_unmount, write_synced};
 
 #[test]
 #[ignore = "needs root and FUSE"]
@@ -98,4 +106,32 @@ fn a_record_of_an_unknown_file_fails_the_fsync_of_the_root_and_the_unmount() {
     assert!(fs::read(mount.join("kept")).unwrap() == content(1, 100_000));
     let ran = set.cluster.run(&["umount", mount.path.to_str().unwrap()]);
     assert_eq!(ran.code, 1, "{ran:?}");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn fallocate_and_copy_file_range_do_not_continue_a_file_after_its_lost_data() {
+    let set = Writeback::new("continued", &[]);
+    let mut mount = set.mount(HELD);
+    for name in ["allocated", "copied"] {
+        write_synced(&mount.join(name), &content(1, 100_000));
+    }
+    mount.process.kill();
+    drop(mount);
+    for record in set.staged("") {
+        fs::write(record, b"").unwrap();
+    }
+    let mount = set.mount(&[]);
+    let open = |name| File::options().write(true).open(mount.join(name)).unwrap();
+
+    let allocated = open("allocated");
+    let allocate = || fallocate(&allocated, FallocateFlags::empty(), 0, 4096);
+    assert_eq!([allocate(), allocate()], [Err(Errno::EIO), Ok(())]);
+
+    // It is large enough for the copy to share its extents, instead of falling back to `write`.
+    let bytes = 8 << 20;
+    write_synced(&mount.join("source"), &content(2, bytes));
+    let (source, copied) = (File::open(mount.join("source")).unwrap(), open("copied"));
+    let copy = || copy_file_range(&source, None, &copied, None, bytes);
+    assert_eq!([copy(), copy()], [Err(rustix::io::Errno::IO), Ok(bytes)]);
 }
