@@ -7,6 +7,7 @@ It uses rattler, the conda project's client on PyPI, because Debian has no conda
 
 import asyncio
 import importlib
+import os
 import sys
 from pathlib import Path
 
@@ -26,3 +27,6 @@ async def install(prefix: Path, cache: Path, specs: list[str]) -> None:
 
 if __name__ == "__main__":
     asyncio.run(install(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3:]))
+    # A thread of rattler may still call into Python, which aborts if it is shutting down by then.
+    sys.stdout.flush()
+    os._exit(0)
