@@ -99,6 +99,8 @@ pub struct Metrics {
     pub ahead_batches: IntCounter,
     /// Those of them that did not, and will not.
     pub ahead_lost: IntCounter,
+    /// Time slices of directory delegations that were granted.
+    pub(crate) time_slices: IntCounter,
     /// Losses of a file's acknowledged data, by [`Cause`].
     data_lost: [IntCounter; Cause::ALL.len()],
     /// Records in `staging/conflicts`.
@@ -203,6 +205,10 @@ impl Metrics {
             ahead_lost: counter(
                 "heliofs_fuse_ahead_lost_total",
                 "Deferred operations that were acknowledged and then lost",
+            )?,
+            time_slices: counter(
+                "heliofs_fuse_time_slices_total",
+                "Time slices received of directories in which several mounts create files",
             )?,
         })
     }

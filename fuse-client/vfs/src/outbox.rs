@@ -3,11 +3,12 @@
 //!
 //! - `turn`: waits for a place in the queue of [`crate::deferred`]
 //! - `send`: sends deferred operations, in one session after the other; `holding`: asks for directories where that pays
-//! - `inodes`: reserves inodes for deferred creates
+//! - `inodes`: reserves inodes for deferred creates; `slices`: takes turns with other mounts in one directory
 
 mod holding;
 mod inodes;
 mod send;
+mod slices;
 mod turn;
 
 use std::collections::HashMap;

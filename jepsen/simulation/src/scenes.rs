@@ -13,6 +13,7 @@ mod missing;
 mod order;
 mod outage;
 mod reports;
+mod slices;
 mod space;
 mod staged;
 mod terms;
@@ -136,6 +137,8 @@ pub(crate) enum Scene {
     CrossedRemovals,
     /// A mount creates files while the lease on the fence marker ends. Its link may be slow.
     FenceLapses,
+    /// Two or three mounts create files in one directory, look for each other's, and rename or remove a few. The leader may change.
+    SharedCreates,
 }
 
 impl Scene {
@@ -195,6 +198,7 @@ impl Scene {
             Self::InodesLimitedLate => terms::inodes_limited_late(&cluster, &a, &b).await,
             Self::CrossedRemovals => terms::crossed_removals(&cluster, &a, &b).await,
             Self::FenceLapses => terms::fence_lapses(&cluster, &a, &b).await,
+            Self::SharedCreates => slices::shared_creates(&cluster, &a, &b).await,
         };
         if let Err(error) = played {
             broken("liveness", format!("a call fails with {error:?}"));

@@ -22,6 +22,7 @@ use crate::orphans::Orphans;
 use crate::outbox::{Outbox, Outgoing};
 use crate::read_leases::ReadLeases;
 use crate::recalls::Recalls;
+use crate::slices::Slices;
 
 pub(crate) mod confirming;
 mod earlier;
@@ -30,6 +31,7 @@ mod holding;
 mod leasing;
 mod locking;
 mod opening;
+mod slicing;
 mod storing;
 mod telling;
 #[cfg(test)]
@@ -176,6 +178,7 @@ pub struct Soft {
     opens: Opens,
     pub(crate) recalls: Recalls,
     pub(crate) read_leases: ReadLeases,
+    pub(crate) slices: Slices,
     /// The last command that moved extents without changing their files.
     relocated: Position,
     /// By inode.
@@ -223,6 +226,7 @@ impl Soft {
             opens: Opens::default(),
             recalls: Recalls::default(),
             read_leases: ReadLeases::new(inodes_told_max),
+            slices: Slices::default(),
             relocated: Position::START,
             earlier: HashMap::new(),
             calls: 0,
@@ -382,6 +386,7 @@ impl Soft {
         self.interest
             .tick(now.saturating_duration_since(self.grace.began()));
         self.read_leases.prune(now);
+        self.slices.prune(now);
         let rested = self.resting && self.grace.may_reap(now);
         if rested {
             self.resting = false;

@@ -8,6 +8,7 @@ pub(crate) mod mutation;
 mod reclaim;
 mod reveal;
 mod round;
+mod slices;
 mod subtree;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -229,6 +230,8 @@ impl SessionStream {
                     let lease = returned.lease.unwrap_or_default();
                     if let Some(mut soft) = self.soft() {
                         soft.return_lease(self.session, lease);
+                        soft.slices
+                            .returned(lease.ino, self.session, Instant::now());
                     }
                 }
                 Body::ReturnReadLease(returned) => {
@@ -291,6 +294,9 @@ impl SessionStream {
                 Body::Maintain(ask) => begin_chore(Chore::Maintain(ask)),
                 Body::Summary(ask) => {
                     work.begin(weight, self.clone().summary(id, weight, ask.ino).boxed())
+                }
+                Body::ReadDir(ask) if ask.time_slice => {
+                    work.begin(weight, self.clone().time_slice(id, ask, wishes).boxed());
                 }
                 body @ (Body::Lookup(_)
                 | Body::GetAttr(_)

@@ -386,16 +386,34 @@ impl Session {
         self.ask_to_hold(ino, after, true).await
     }
 
+    /// Waits for a time slice of a directory's delegation, and returns the first page of the names
+    /// that may be missing from a listing up to the cookie `after`, made at `listed_seq`. The
+    /// caller heeds the page's `terms`, and defers nothing but new files and their attributes.
+    /// `None` means that it is denied. [`Session::return_directory`] ends the slice.
+    pub async fn time_slice(
+        &self,
+        ino: Ino,
+        (after, listed_seq): (u64, u64),
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        let ask = v1::ReadDir {
+            ino: ino.0,
+            after,
+            entries_max: HELD_ENTRIES,
+            time_slice: true,
+            listed_seq,
+            accepts_terms: true,
+            ..Default::default()
+        };
+        self.delegated_page(ask).await
+    }
+
     async fn ask_to_hold(
         &self,
         ino: Ino,
         after: u64,
         accepts_terms: bool,
     ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
-        if !self.shared().options.takes_directories {
-            return Ok(None);
-        }
-        let body = Body::ReadDir(v1::ReadDir {
+        let ask = v1::ReadDir {
             ino: ino.0,
             after,
             entries_max: HELD_ENTRIES,
@@ -403,8 +421,18 @@ impl Session {
             hold: true,
             accepts_terms,
             ..Default::default()
-        });
-        let response = self.read(body).await?;
+        };
+        self.delegated_page(ask).await
+    }
+
+    async fn delegated_page(
+        &self,
+        ask: v1::ReadDir,
+    ) -> Result<Option<(v1::DirPage, Position)>, ClientError> {
+        if !self.shared().options.takes_directories {
+            return Ok(None);
+        }
+        let response = self.read(Body::ReadDir(ask)).await?;
         match response.write_lease {
             0 => Ok(None),
             _ => expect_body!(response, DirPage, "hold_page").map(Some),

@@ -97,7 +97,7 @@ impl Pending {
         match &self.body {
             Body::Command(command) => matches!(command.op, Some(Op::Create(_) | Op::Batch(_))),
             Body::Open(open) => open.write,
-            Body::ReadDir(ask) => ask.hold,
+            Body::ReadDir(ask) => ask.hold || ask.time_slice,
             _ => false,
         }
     }

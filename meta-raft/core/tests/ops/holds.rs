@@ -44,7 +44,7 @@ impl Scene {
             .run(Op::Hold(v1::Hold {
                 session,
                 inos,
-                accepts_terms: false,
+                ..v1::Hold::default()
             }))
             .unwrap();
         let number = reply.position.unwrap().seq;

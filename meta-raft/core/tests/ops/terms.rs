@@ -99,6 +99,7 @@ impl Place {
             session: self.sessions[who].0,
             inos: vec![ino],
             accepts_terms,
+            time_slice: false,
         };
         self.volume.run(Op::Hold(hold)).unwrap().holds == [ino]
     }

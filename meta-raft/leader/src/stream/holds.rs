@@ -101,7 +101,10 @@ impl Wanted {
     pub(super) fn recall(&mut self, holds: &[Grant], at: Position) -> Vec<Returned> {
         let recall = |hold: &Grant| {
             self.add(hold.ino);
-            self.volume.soft().recall(*hold, at)
+            let mut soft = self.volume.soft();
+            soft.slices
+                .recalled_by(hold.ino, self.session, Instant::now());
+            soft.recall(*hold, at)
         };
         holds.iter().filter_map(recall).collect()
     }
@@ -110,7 +113,9 @@ impl Wanted {
 impl Drop for Wanted {
     fn drop(&mut self) {
         for ino in &self.inos {
-            self.volume.soft().recalls.unwant(self.session, *ino);
+            let mut soft = self.volume.soft();
+            soft.recalls.unwant(self.session, *ino);
+            soft.slices.wake(*ino);
         }
     }
 }
@@ -151,8 +156,8 @@ impl SessionStream {
         let (leader, volume) = (&self.leader, &self.volume);
         let (session, stream) = (self.session, self.stream);
         let (mut asking, mut directories) = (Vec::new(), Vec::new());
-        let mut accepts_terms = true;
-        for read in reads {
+        let (mut accepts_terms, mut time_slice) = (true, false);
+        for read in reads.iter_mut() {
             read.grant = 0;
             if let Body::ReadDir(ask) = &mut read.body
                 && std::mem::take(&mut ask.recalls_directories)
@@ -165,6 +170,14 @@ impl SessionStream {
                     if open.write && volume.soft().may_hold_file(session, open.ino) =>
                 {
                     open.ino
+                }
+                // It has its round to itself. The holder will remove no name without asking.
+                Body::ReadDir(ask) if ask.time_slice => {
+                    if !volume.soft().may_hold_slice(session, Instant::now()) {
+                        continue;
+                    }
+                    time_slice = true;
+                    ask.ino
                 }
                 Body::ReadDir(ask) if ask.hold && ask.after == 0 => {
                     let may_defer = |view: &&dyn View| match ask.accepts_terms {
@@ -200,6 +213,7 @@ impl SessionStream {
             session,
             inos,
             accepts_terms,
+            time_slice,
         });
         let hold = leader.node.propose(volume.id, hold);
         let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {
@@ -209,6 +223,15 @@ impl SessionStream {
         for (ino, grant) in asking {
             if reply.holds.contains(&ino) {
                 *grant = reply.position.unwrap_or_default().seq;
+            }
+        }
+        // Only now is it sure that no rename can come between this look and the page.
+        for read in reads {
+            if let Body::ReadDir(ask) = &mut read.body
+                && ask.time_slice
+                && !(volume.soft().slices).continues_listing(ask.ino, ask.listed_seq)
+            {
+                ask.after = 0;
             }
         }
         if !directories.is_empty() {

@@ -80,6 +80,7 @@ impl SessionStream {
                 session,
                 inos,
                 accepts_terms: false,
+                time_slice: false,
             }),
         );
         let reply = match futures::join!(leader.log_yields(volume, true), hold).1 {

@@ -81,7 +81,9 @@ impl State {
                 }
                 needs.push((self.opens.opened(open.ino, id, ok, registration), open.ino));
             }
-            Body::ReadDir(ask) if ask.after == 0 && response.write_lease != 0 => {
+            Body::ReadDir(ask)
+                if (ask.after == 0 || ask.time_slice) && response.write_lease != 0 =>
+            {
                 self.granted(&pending, ask.ino, response.write_lease, true);
             }
             Body::Reclaim(ask) if response.write_lease != 0 => {

@@ -153,6 +153,7 @@ async fn a_directory_is_held_some_seconds_after_the_last_look_of_others_who_drop
     }
     let op = Op::Hold(v1::Hold {
         accepts_terms: false,
+        time_slice: false,
         session: 1,
         inos: vec![HOLD.ino],
     });
