@@ -122,6 +122,7 @@ impl Outbox {
             directories.extend(held.or(cached.map(|(attr, _)| attr.parent)));
         }
         ahead.lock().wishes.proposing(&directories);
+        ahead.lock().slices.proposing(op, &directories);
         let proposing = guard(directories.clone(), |it| ahead.lock().wishes.proposed(&it));
         if !ahead.lock().is_idle() {
             directories.extend(self.moved_directories(op));

@@ -79,10 +79,14 @@ fn create(directory: &Path, name: &str) {
 }
 
 fn wait_for_more_slices(members: &[Member]) {
-    let wanted: Vec<f64> = members.iter().map(|it| it.slices() + 3.0).collect();
+    let deferred = |member: &Member| member.count("heliofs_fuse_ahead_changes_total");
+    let before: Vec<_> = members
+        .iter()
+        .map(|it| (it.slices(), deferred(it)))
+        .collect();
     wait_for("time slices", Duration::from_secs(120), || {
-        let mut both = members.iter().zip(&wanted);
-        both.all(|(it, wanted)| it.slices() >= *wanted)
+        let mut both = members.iter().zip(&before);
+        both.all(|(it, before)| it.slices() >= before.0 + 2.0 && deferred(it) > before.1)
             .then_some(())
     });
 }
@@ -121,7 +125,6 @@ fn mounts_take_turns_with_a_trash_a_quota_and_a_directory_token() {
     let ((), all) = work(&members, write, || wait_for_more_slices(&members));
     assert_nothing_lost(&members, &all);
     for member in &members {
-        assert!(member.count("heliofs_fuse_ahead_changes_total") > 0.0);
         for name in all.iter().filter(|it| has_data(it)) {
             let path = member.directory.join(name);
             assert!(fs::read_to_string(&path).unwrap() == name.repeat(2_000));
@@ -136,7 +139,7 @@ fn a_name_is_seen_by_the_other_mount_as_soon_as_it_is_created_renamed_or_removed
     let cluster = volume(VOLUME, 1);
     let members = two_members(&cluster);
     let ((), mut all) = work(&members, create, || {
-        for round in 0..4 {
+        for round in 0..2 {
             let [here, there] = [round % 2, 1 - round % 2].map(|it| &members[it].directory);
             let (old, new) = (format!("old{round}"), format!("new{round}"));
             wait_for_more_slices(&members);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, SessionId};
-use heliofs_proto::v1;
+use heliofs_proto::v1::{self, FileKind, command::Op};
 use lru::LruCache;
 
 use super::State;
@@ -25,12 +25,18 @@ const DIRECTORIES_MAX: NonZeroUsize = NonZeroUsize::new(4).expect("the number is
 /// limits the credit, so that earlier gains do not hide a change of the workload.
 const CREDIT_MAX: u32 = 128;
 
+/// A program that renames or removes each file would return each slice at once.
+const RUN_MIN: u32 = 8;
+
 /// A mount that hears of no other one's slice for this long tries the whole delegation again.
 const CONTENDED_FOR: Duration = Duration::from_secs(2);
 
 /// The pause after slices have not paid. It doubles each time, up to the second value.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
+
+/// After this many deferred creates, the next pause is the shortest again.
+const PAID_AFTER: u32 = 4 * CREDIT_MAX;
 
 /// The hashes of all names that listings of a directory have shown. Once a listing has reached its
 /// end under a delegation, a name that is not in here does not exist.
@@ -59,6 +65,10 @@ struct Contended {
     /// Until when the mount asks for slices. A denial ends that.
     asks_until: Option<Instant>,
     last_create: Option<Instant>,
+    /// Whether a create has begun since the last wait for a slice.
+    has_created: bool,
+    /// The creates since the last operation that a slice could not have deferred.
+    run: u32,
     names: Arc<KnownNames>,
     /// Another leader may have another history, in which the cookies mean other names.
     generation: Option<Generation>,
@@ -79,6 +89,8 @@ pub(crate) struct Slices {
     create_latency: Option<Duration>,
     /// The creates that were deferred, less those that the waits for slices have cost.
     credit: u32,
+    /// The creates that were deferred since the last pause.
+    deferred: u32,
     /// The end and the length of the last pause.
     pause: Option<(Instant, Duration)>,
 }
@@ -89,6 +101,7 @@ impl Default for Slices {
             directories: LruCache::new(DIRECTORIES_MAX),
             create_latency: None,
             credit: CREDIT_MAX,
+            deferred: 0,
             pause: None,
         }
     }
@@ -109,8 +122,10 @@ impl Slices {
     }
 
     fn pause(&mut self, now: Instant) {
+        let has_paid = std::mem::take(&mut self.deferred) >= PAID_AFTER;
         let length = match self.pause {
-            Some((end, length)) if now < end + PAUSE_MAX => PAUSE_MAX.min(length * 2),
+            Some((end, length)) if now < end => length,
+            Some((end, length)) if now < end + PAUSE_MAX && !has_paid => PAUSE_MAX.min(length * 2),
             _ => PAUSE_MIN,
         };
         (self.pause, self.credit) = (Some((now + length, length)), CREDIT_MAX);
@@ -119,7 +134,20 @@ impl Slices {
     /// A create begins that a slice could defer.
     pub(crate) fn create_begins(&mut self, ino: u64, now: Instant) {
         if let Some(directory) = self.directories.get_mut(&ino) {
-            directory.last_create = Some(now);
+            (directory.last_create, directory.has_created) = (Some(now), true);
+            directory.run = directory.run.saturating_add(1);
+        }
+    }
+
+    /// A command begins that names these directories.
+    pub(crate) fn proposing(&mut self, op: &Op, directories: &[u64]) {
+        if matches!(op, Op::Create(it) if it.kind() == FileKind::File && !it.exclusive) {
+            return;
+        }
+        for ino in directories {
+            if let Some(directory) = self.directories.peek_mut(ino) {
+                directory.run = 0;
+            }
         }
     }
 
@@ -132,7 +160,7 @@ impl Slices {
 
     /// Whether operations on the directory wait for a slice instead of asking the leader.
     pub(crate) fn is_wanted(&self, ino: u64, now: Instant) -> bool {
-        let asks = |it: &Contended| it.asks_until.is_some_and(|end| now < end);
+        let asks = |it: &Contended| it.run >= RUN_MIN && it.asks_until.is_some_and(|end| now < end);
         let directory = self.directories.peek(&ino);
         directory.is_some_and(|it| asks(it) && it.is_creating(now))
             && self.pause.is_none_or(|(end, _)| end <= now)
@@ -140,6 +168,7 @@ impl Slices {
 
     pub(super) fn create_deferred(&mut self) {
         self.credit = CREDIT_MAX.min(self.credit + 1);
+        self.deferred = self.deferred.saturating_add(1);
     }
 
     /// Up to which cookie the names are known, and as of which seq.
@@ -182,15 +211,23 @@ impl Slices {
     /// A wait for a slice has ended after `waited`.
     pub(crate) fn asked(&mut self, ino: u64, is_granted: bool, waited: Duration, now: Instant) {
         if let Some(directory) = self.directories.peek_mut(&ino) {
-            // The programs would have gone on creating files meanwhile.
-            directory.last_create = Some(now);
+            if std::mem::take(&mut directory.has_created) {
+                // The programs would have gone on creating files meanwhile.
+                directory.last_create = Some(now);
+            }
             directory.asks_until = directory.asks_until.filter(|_| is_granted);
         }
         let latency = self.create_latency.unwrap_or(waited).as_nanos().max(1);
         // The return of a slice waits for one more commit.
         let cost = waited.as_nanos().div_ceil(latency) + u128::from(is_granted);
         let cost = u32::try_from(cost).unwrap_or(u32::MAX);
-        self.credit = self.credit.saturating_sub(cost);
+        // One slow hand-over, or a new listing, says little about the next.
+        let cost_max = if is_granted {
+            CREDIT_MAX * 3 / 4
+        } else {
+            CREDIT_MAX
+        };
+        self.credit = self.credit.saturating_sub(cost.min(cost_max));
         if self.credit == 0 {
             self.pause(now);
         }

@@ -1,5 +1,3 @@
-use heliofs_proto::v1::FileKind;
-
 use super::super::holding::Ask;
 use super::super::{Listed, Plan};
 use super::*;
@@ -30,8 +28,12 @@ fn creating(now: Instant) -> Slices {
     let mut slices = Slices::default();
     slices.create_took(LATENCY);
     slices.contended(DIRECTORY, now);
-    slices.create_begins(DIRECTORY, now);
+    create_some(&mut slices, DIRECTORY, now);
     slices
+}
+
+fn create_some(slices: &mut Slices, ino: u64, now: Instant) {
+    (0..RUN_MIN).for_each(|_| slices.create_begins(ino, now));
 }
 
 fn directory(ino: u64) -> v1::Attr {
@@ -154,12 +156,36 @@ fn slices_that_defer_one_create_each_do_not_pay_in_any_number_of_directories() {
     let paused_at = (0..1000).position(|round| {
         let ino = 100 + round % 16;
         slices.contended(ino, now);
-        slices.create_begins(ino, now);
+        create_some(&mut slices, ino, now);
         slices.asked(ino, true, LATENCY / 2, now);
         slices.create_deferred();
         !slices.is_wanted(ino, now)
     });
     assert_eq!(paused_at, Some(126));
+}
+
+#[test]
+fn a_program_that_renames_each_file_asks_for_no_slice() {
+    let now = Instant::now();
+    let mut slices = creating(now);
+    for _ in 0..RUN_MIN * 2 {
+        slices.proposing(&Op::Rename(v1::Rename::default()), &[DIRECTORY]);
+        slices.create_begins(DIRECTORY, now);
+        assert!(!slices.is_wanted(DIRECTORY, now));
+    }
+    create_some(&mut slices, DIRECTORY, now);
+    assert!(slices.is_wanted(DIRECTORY, now));
+}
+
+#[test]
+fn lookups_alone_do_not_keep_a_mount_asking() {
+    let now = Instant::now();
+    let mut slices = creating(now);
+    for (gaps, is_wanted) in [(1, true), (2, true), (3, false)] {
+        let later = now + BURST_GAP * gaps;
+        assert_eq!(slices.is_wanted(DIRECTORY, later), is_wanted, "{gaps}");
+        slices.asked(DIRECTORY, true, LATENCY, later);
+    }
 }
 
 #[test]
@@ -173,11 +199,15 @@ fn a_mount_that_is_left_alone_stops_asking_for_slices() {
 }
 
 #[test]
-fn each_pause_is_longer_than_the_one_before() {
+fn each_pause_is_longer_than_the_one_before_unless_slices_have_paid_in_between() {
     let mut now = Instant::now();
     let mut slices = creating(now);
-    for pause in [PAUSE_MIN, PAUSE_MIN * 2] {
-        slices.asked(DIRECTORY, true, LATENCY * CREDIT_MAX, now);
+    for (deferred, pause) in [(0, PAUSE_MIN), (0, PAUSE_MIN * 2), (PAID_AFTER, PAUSE_MIN)] {
+        (0..deferred).for_each(|_| slices.create_deferred());
+        for is_wanted in [true, false] {
+            slices.asked(DIRECTORY, true, LATENCY * 1000, now);
+            assert_eq!(slices.is_wanted(DIRECTORY, now), is_wanted);
+        }
         for (later, is_wanted) in [(pause - LATENCY, false), (pause, true)] {
             slices.contended(DIRECTORY, now + later);
             slices.create_begins(DIRECTORY, now + later);
