@@ -4,7 +4,7 @@
 //! - [`disk`]: runs of pages as they lie in the object, verified whenever they are read, kept over a restart
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
-//! - `nowait`: reads that never wait for a disk
+//! - `nowait`: reads that never wait for a disk; `open_run`: a file that is open for them
 //! - [`slots`]: which part of a cache directory a mount has
 //! - [`two_lists`]: what caches evict first; one scan does not drive out what is used often
 
@@ -13,6 +13,7 @@ pub(crate) mod disk_file;
 pub mod disks;
 pub mod memory;
 mod nowait;
+mod open_run;
 pub mod slots;
 pub mod two_lists;
 

@@ -375,6 +375,10 @@ impl SegmentStore {
         if at.length == 0 {
             return Ok(Vec::new());
         }
+        if let Some(data) = self.shared.read_part_directly(&at) {
+            self.shared.prefetcher.note_read(&at);
+            return Ok(vec![data]);
+        }
         let wanted = at.pages();
         let first = wanted.start;
         let pages = Shared::pages(&self.shared, at.segment, at.frame, wanted, reuse).await?;

@@ -3,21 +3,24 @@
 //! The index is rebuilt from the file names at start, in the background. Readers verify; a file that fails is removed and its
 //! pages come from the bucket. Only the writer thread adds and evicts, so budgets have one owner.
 
+mod direct;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
+use self::direct::OpenRuns;
 use super::disk_file::{self, Found, RunKey, length_of};
 use super::slots;
 use super::two_lists::TwoLists;
@@ -34,6 +37,9 @@ const EVICTIONS_PER_WRITE_MAX: usize = 8;
 
 /// How often the writer looks whether the previous process has let go of an inherited slot.
 const SLOT_POLL: Duration = Duration::from_millis(10);
+
+/// How often the writer closes the files that somebody has removed to free space.
+const CLOSE_REMOVED_EVERY: Duration = Duration::from_secs(5);
 
 /// The disk tier of one store.
 #[derive(Debug)]
@@ -69,6 +75,7 @@ struct Index {
     runs: HashMap<SegmentId, BTreeMap<(FrameNumber, u32), u32>>,
     /// File lengths.
     files: TwoLists<RunKey, u64>,
+    open: OpenRuns,
     /// What the gauge, which tiers on several disks share, counts of them.
     shown_bytes: u64,
 }
@@ -108,6 +115,7 @@ impl DiskTier {
             index: Mutex::new(Index {
                 runs: HashMap::new(),
                 files: TwoLists::new(options.bytes_max, |length| *length),
+                open: OpenRuns::new(),
                 shown_bytes: 0,
             }),
             pending_bytes: AtomicU64::new(0),
@@ -155,6 +163,7 @@ impl DiskTier {
                     }
                 }
                 Found::Gone => self.inner.drop_run(&key),
+                Found::NoDescriptor => tracing::debug!(?key, "cannot open a cache file for now"),
                 Found::Corrupt(detail) => {
                     tracing::warn!(?key, detail, "removed a corrupt cache file");
                     self.inner.metrics.corrupt_cache_files.inc();
@@ -184,39 +193,6 @@ impl DiskTier {
             pages.start = end;
         }
         Some(parts)
-    }
-
-    /// All of `pages`, verified, if the kernel has them cached. It never waits for the disk. Damage
-    /// gives `None` too, and is left for [`Self::read`] to find and repair.
-    pub(super) fn read_cached(
-        &self,
-        segment: SegmentId,
-        frame: FrameNumber,
-        pages: Range<u32>,
-    ) -> Option<Vec<Page>> {
-        let inner = &self.inner;
-        let mut found = Vec::with_capacity(pages.len());
-        for (key, part) in self.parts(segment, frame, pages)? {
-            match disk_file::read_cached(&inner.directory, &key, inner.volume, part) {
-                Ok(Found::Pages(pages)) => found.extend(pages),
-                Ok(Found::Gone | Found::Corrupt(_)) => return None,
-                Err(error) => {
-                    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
-                    if matches!(error.kind(), Unsupported | InvalidInput | PermissionDenied) {
-                        tracing::debug!(%error, "the cache disk does not support non-blocking reads");
-                        inner.can_read_cached.store(false, Ordering::Relaxed);
-                    }
-                    return None;
-                }
-            }
-            inner.index.lock().files.get(&key);
-        }
-        Some(found)
-    }
-
-    /// Whether [`Self::read_cached`] is worth trying.
-    pub(super) fn can_read_cached(&self) -> bool {
-        self.inner.can_read_cached.load(Ordering::Relaxed)
     }
 
     /// Has the kernel read `pages` of an unencoded frame into its page cache. Blocks on the disk.
@@ -385,7 +361,17 @@ impl Inner {
             tracing::warn!(directory = %self.directory.display(), %error, "the disk cache starts empty");
         }
         self.evict();
-        while let Ok(job) = queue.recv() {
+        let mut checked = Instant::now();
+        loop {
+            if checked.elapsed() >= CLOSE_REMOVED_EVERY {
+                self.close_removed();
+                checked = Instant::now();
+            }
+            let job = match queue.recv_timeout(CLOSE_REMOVED_EVERY) {
+                Ok(job) => job,
+                Err(RecvTimeoutError::Timeout) => continue,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
             if self.stopping.load(Ordering::Relaxed) {
                 return;
             }
@@ -480,6 +466,10 @@ impl Inner {
         let mut index = self.index.lock();
         index.remove(key);
         index.show(&self.metrics);
+        let open = index.open.remove(key);
+        // The last close of a removed file may wait for the disk.
+        drop(index);
+        drop(open);
     }
 
     fn remove_file(&self, key: &RunKey) {

@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use nix::libc::{EMFILE, ENFILE};
 
-use super::nowait;
 use crate::FrameNumber;
 use crate::segment::layout::{PAGE_HEADER_BYTES, PAGE_STRIDE};
 use crate::segment::page::{Page, PageIdentity, page_bytes_at, take_page};
@@ -147,6 +147,8 @@ pub(super) enum Found {
     Pages(Vec<Page>),
     /// The file is gone: evicted meanwhile, or removed by a person.
     Gone,
+    /// The process or the system has too many open files.
+    NoDescriptor,
     /// The file is not what it should be.
     Corrupt(String),
 }
@@ -165,21 +167,9 @@ pub(super) fn read(directory: &Path, key: &RunKey, volume: VolumeId, pages: Rang
     match found {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Found::Gone,
+        Err(error) if matches!(error.raw_os_error(), Some(EMFILE | ENFILE)) => Found::NoDescriptor,
         Err(error) => Found::Corrupt(error.to_string()),
     }
-}
-
-/// As [`read`], but only from the kernel's caches. A file that is partly cached looks truncated.
-pub(super) fn read_cached(
-    directory: &Path,
-    key: &RunKey,
-    volume: VolumeId,
-    pages: Range<u32>,
-) -> io::Result<Found> {
-    let file = nowait::open(&key.path(directory))?;
-    verify(key, volume, pages, |at, length| {
-        nowait::read(&file, at, length)
-    })
 }
 
 /// Starts to bring `pages` of an unencoded frame into the page cache.
@@ -196,6 +186,64 @@ pub(super) fn load(directory: &Path, key: &RunKey, pages: Range<u32>) -> io::Res
     Ok(())
 }
 
+/// What the front of a file says about its pages.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layout {
+    /// The name in their headers.
+    pub(super) origin: PageIdentity,
+    first: u32,
+    stride: usize,
+}
+
+impl Layout {
+    /// The first page's header comes along, because it says how long the pages are.
+    pub(super) const FRONT_BYTES: usize = HEADER_BYTES + PAGE_HEADER_BYTES;
+
+    /// Checks the `front` of the file of `key`. The error says what is wrong with it.
+    pub(super) fn parse(key: &RunKey, volume: VolumeId, front: &[u8]) -> Result<Self, String> {
+        let Some((header, page_header)) = front.split_at_checked(HEADER_BYTES) else {
+            return Err("its header is truncated".to_owned());
+        };
+        let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
+        let mut sum = crc32fast::Hasher::new();
+        sum.update(&header[..28]);
+        sum.update(&key.segment.0.to_le_bytes());
+        sum.update(&key.frame.0.to_le_bytes());
+        sum.update(&key.first.to_le_bytes());
+        if header[0..8] != MAGIC || sum.finalize() != word(28) || word(20) != volume.0 {
+            return Err("its header is invalid".to_owned());
+        }
+        let origin = PageIdentity {
+            volume,
+            segment: SegmentId(u64::from(word(12)) << 32 | u64::from(word(8))),
+            frame: FrameNumber(word(16)),
+        };
+        let page_bytes = page_bytes_at(page_header).ok_or("no page follows its header")?;
+        Ok(Self {
+            origin,
+            first: key.first,
+            stride: PAGE_HEADER_BYTES + page_bytes,
+        })
+    }
+
+    /// Where the header of a page is in the file.
+    pub(super) fn offset_of(&self, page: u32) -> u64 {
+        HEADER_BYTES as u64 + u64::from(page - self.first) * self.stride as u64
+    }
+
+    /// Reads `pages` with `read_at`, which returns up to so many bytes at an offset.
+    pub(super) fn read(
+        &self,
+        pages: &Range<u32>,
+        read_at: impl FnOnce(u64, usize) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Bytes> {
+        let mut raw = read_at(self.offset_of(pages.start), pages.len() * self.stride)?;
+        // A small file's bytes must not keep a whole page of memory.
+        raw.shrink_to_fit();
+        Ok(raw.into())
+    }
+}
+
 /// Checks a file's header and `pages`. `read_at` returns up to so many bytes at an offset.
 fn verify(
     key: &RunKey,
@@ -203,37 +251,14 @@ fn verify(
     pages: Range<u32>,
     read_at: impl Fn(u64, usize) -> io::Result<Vec<u8>>,
 ) -> io::Result<Found> {
-    // The first page's header comes along: it says how long the pages are.
-    let front = read_at(0, HEADER_BYTES + PAGE_HEADER_BYTES)?;
-    let Some((header, page_header)) = front.split_at_checked(HEADER_BYTES) else {
-        return Ok(Found::Corrupt("its header is truncated".to_owned()));
+    let layout = match Layout::parse(key, volume, &read_at(0, Layout::FRONT_BYTES)?) {
+        Ok(layout) => layout,
+        Err(detail) => return Ok(Found::Corrupt(detail)),
     };
-    let word = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("4 bytes"));
-    let mut sum = crc32fast::Hasher::new();
-    sum.update(&header[..28]);
-    sum.update(&key.segment.0.to_le_bytes());
-    sum.update(&key.frame.0.to_le_bytes());
-    sum.update(&key.first.to_le_bytes());
-    if header[0..8] != MAGIC || sum.finalize() != word(28) || word(20) != volume.0 {
-        return Ok(Found::Corrupt("its header is invalid".to_owned()));
-    }
-    let origin = PageIdentity {
-        volume,
-        segment: SegmentId(u64::from(word(12)) << 32 | u64::from(word(8))),
-        frame: FrameNumber(word(16)),
-    };
-    let Some(page_bytes) = page_bytes_at(page_header) else {
-        return Ok(Found::Corrupt("no page follows its header".to_owned()));
-    };
-    let stride = PAGE_HEADER_BYTES + page_bytes;
-    let at = HEADER_BYTES as u64 + u64::from(pages.start - key.first) * stride as u64;
-    let mut raw = read_at(at, pages.len() * stride)?;
-    // A small file's bytes must not keep a whole page of memory.
-    raw.shrink_to_fit();
-    let mut raw = Bytes::from(raw);
+    let mut raw = layout.read(&pages, read_at)?;
     let mut found = Vec::with_capacity(pages.len());
     for page in pages {
-        match take_page(&mut raw, &origin, page) {
+        match take_page(&mut raw, &layout.origin, page) {
             Ok(page) => found.push(page),
             Err(fault) => return Ok(Found::Corrupt(format!("page {page}: {fault}"))),
         }

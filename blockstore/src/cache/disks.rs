@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 
+use super::PageKey;
 use super::disk::DiskTier;
 use super::disk_file::RunKey;
 use crate::metrics::Metrics;
@@ -66,6 +67,21 @@ impl Disks {
         pages: Range<u32>,
     ) -> Option<Vec<Page>> {
         self.of(segment).read_cached(segment, frame, pages)
+    }
+
+    /// As [`DiskTier::read_part`].
+    pub(crate) fn read_part(&self, at: PageKey, bytes: Range<usize>) -> Option<Bytes> {
+        self.of(at.segment).read_part(at, bytes)
+    }
+
+    /// As [`DiskTier::is_cached`].
+    pub(crate) fn is_cached(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+    ) -> bool {
+        self.of(segment).is_cached(segment, frame, pages)
     }
 
     /// As [`DiskTier::can_read_cached`].

@@ -236,6 +236,16 @@ pub fn peek(bytes: &[u8]) -> Option<(PageIdentity, Codec, u32)> {
 
 /// Takes page `page` of `identity` off the front of `bytes`. Any bytes are allowed; on a fault they are left as they were.
 pub fn take_page(bytes: &mut Bytes, identity: &PageIdentity, page: u32) -> Result<Page, PageFault> {
+    take_page_with(bytes, identity, page, crc32fast::Hasher::update)
+}
+
+/// Like [`take_page`]. `digest` must feed all of the page's data to the hasher.
+pub(crate) fn take_page_with(
+    bytes: &mut Bytes,
+    identity: &PageIdentity,
+    page: u32,
+    digest: impl FnOnce(&mut crc32fast::Hasher, &[u8]),
+) -> Result<Page, PageFault> {
     let Some(header) = bytes.get(..PAGE_HEADER_BYTES) else {
         return Err(PageFault::Truncated {
             got: bytes.len(),
@@ -263,7 +273,7 @@ pub fn take_page(bytes: &mut Bytes, identity: &PageIdentity, page: u32) -> Resul
         });
     };
     let mut sum = crc32fast::Hasher::new();
-    sum.update(data);
+    digest(&mut sum, data);
     sum.update(&header[..28]);
     let actual = sum.finalize();
     if actual != expected && !Bug::UncheckedPages.is_planted() {

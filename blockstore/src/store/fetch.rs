@@ -251,6 +251,30 @@ impl Shared {
         Some(found.into_iter().map(|page| page.data).collect())
     }
 
+    /// Like [`Self::read_directly`], for a small read, without loading its whole page. A page that
+    /// is read again soon is left to the memory tier.
+    pub(super) fn read_part_directly(&self, at: &FrameRange) -> Option<Bytes> {
+        let (segment, frame, page) = (at.segment, at.frame, at.pages().start);
+        let key = PageKey {
+            segment,
+            frame,
+            page,
+        };
+        let start = at.offset as usize % PAGE_BYTES;
+        let bytes = start..start + at.length as usize;
+        if bytes.end > PAGE_BYTES
+            || bytes.len() > PAGE_BYTES / 2
+            || self.read_lately.lock().contains(&key)
+            || self.memory.as_ref().is_some_and(|it| it.contains(&key))
+        {
+            return None;
+        }
+        let data = self.disk_for_direct_reads(segment)?.read_part(key, bytes)?;
+        self.bucket.metrics().disk_hits.inc();
+        self.read_lately.lock().put(key, ());
+        Some(data)
+    }
+
     /// Finds or begins a fetch for each of the pages, which rise.
     fn enlist(
         this: &Arc<Self>,

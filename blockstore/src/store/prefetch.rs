@@ -374,6 +374,9 @@ impl Shared {
             && let Some(disk) = self.disk_for_direct_reads(at.segment)
         {
             // Reads take it straight from the kernel's page cache, which needs none of our memory.
+            if disk.is_cached(at.segment, at.frame, at.pages()) {
+                return Requested::ALL_CACHED;
+            }
             let Ok(turn) = Arc::clone(&self.prefetcher.disk_loads).try_acquire_owned() else {
                 // Small extents are not worth another attempt.
                 return Requested {

@@ -155,6 +155,119 @@ async fn a_damaged_file_is_removed_and_fetched_again() {
     assert_eq!(read().await.unwrap(), data);
 }
 
+/// A store that has cached `data` in one file and has read all of it from there. `None` if the
+/// file system has no reads that never wait, such as a tmpfs.
+async fn verified_once(
+    rig: &Rig,
+    directory: &FsPath,
+    data: &Bytes,
+) -> Option<(Arc<SegmentStore>, FrameNumber)> {
+    let (built, numbers) = segment(1, std::slice::from_ref(data));
+    rig.store(bare()).put(built).await.unwrap();
+    let store = rig.store(options(directory, 1 << 30));
+    for _ in 0..2 {
+        let read = store.read(range(1, numbers[0], 0, data.len())).await;
+        assert!(read.unwrap() == data);
+        store.flush_cache().await;
+    }
+    store.shared.disk_for_direct_reads(SegmentId(1))?;
+    Some((store, numbers[0]))
+}
+
+/// Beside the build output, because the temporary directory is often a tmpfs.
+fn directory_on_disk() -> tempfile::TempDir {
+    tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn small_reads_verify_their_own_part_of_a_page_that_was_verified_before() {
+    let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
+    let data = noise(20 * PAGE_BYTES + 5000, 1);
+    let Some((store, frame)) = verified_once(&rig, directory.path(), &data).await else {
+        return eprintln!("skipped: the file system has no non-blocking reads");
+    };
+    let gets = rig.failing.gets().0;
+    let check = async |page: usize, start: usize, length: usize| {
+        let at = page * PAGE_BYTES + start;
+        let read = store.read(range(1, frame, at, length)).await.unwrap();
+        assert!(read == data[at..at + length], "{length} bytes at {at}");
+        rig.failing.gets().0 - gets
+    };
+    let parts = [(0, 1), (0, 4096), (4095, 2), (12_345, 30_000), (65_535, 1)];
+    for (page, (start, length)) in parts.into_iter().enumerate() {
+        assert_eq!(check(page, start, length).await, 0);
+    }
+    assert_eq!(check(5, 65_000, 1000).await, 0, "across two pages");
+    assert_eq!(check(20, 4096, 904).await, 0, "in the short last page");
+
+    let [file] = &files(directory.path())[..] else {
+        panic!("one run, one file")
+    };
+    let mut damaged = std::fs::read(file).unwrap();
+    for page in [10, 11] {
+        let piece = &data[page * PAGE_BYTES + 10_000..][..32];
+        let at = damaged.windows(32).position(|it| it == piece).unwrap();
+        damaged[at] ^= 1;
+    }
+    std::fs::write(file, damaged).unwrap();
+    assert_eq!(check(10, 0, 4096).await, 0, "beside the damage");
+    assert_eq!(check(11, 8192, 4096).await, 1, "in the damage");
+    assert_eq!(store.metrics().corrupt_cache_files.get(), 1);
+}
+
+#[tokio::test]
+async fn an_open_file_that_is_truncated_is_fetched_again_and_ends_the_guessing() {
+    let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
+    let data = noise(20 * PAGE_BYTES, 1);
+    let Some((store, frame)) = verified_once(&rig, directory.path(), &data).await else {
+        return eprintln!("skipped: the file system has no non-blocking reads");
+    };
+    let disk = store.shared.disk.as_ref().unwrap();
+    let is_cached = |pages| disk.is_cached(SegmentId(1), frame, pages);
+    assert!(is_cached(0..20));
+    let file = files(directory.path()).remove(0);
+    let whole = std::fs::read(&file).unwrap();
+    let at = 10 * PAGE_BYTES;
+    std::fs::write(&file, &whole[..at + 2048]).unwrap();
+    assert!(is_cached(0..10) && !is_cached(0..20));
+    assert!(disk.read_cached(SegmentId(1), frame, 10..11).is_none());
+    assert!(!is_cached(0..10));
+    let read = store.read(range(1, frame, at, 4096)).await.unwrap();
+    assert!(read == data[at..at + 4096]);
+    assert_eq!(store.metrics().corrupt_cache_files.get(), 1);
+}
+
+#[tokio::test]
+async fn a_file_is_closed_when_it_is_evicted_or_removed_by_hand() {
+    for is_by_hand in [false, true] {
+        let (directory, rig) = (directory_on_disk(), Rig::new(1, Rates::default()));
+        let data = noise(20 * PAGE_BYTES, 1);
+        let Some((store, _)) = verified_once(&rig, directory.path(), &data).await else {
+            return eprintln!("skipped: the file system has no non-blocking reads");
+        };
+        let file = files(directory.path()).remove(0);
+        let is_open = || {
+            let name = file.file_name().unwrap().to_str().unwrap();
+            let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            let mut targets = descriptors.flat_map(|it| std::fs::read_link(it.path()));
+            targets
+                .any(|it| it.starts_with(directory.path()) && it.to_str().unwrap().contains(name))
+        };
+        assert!(is_open());
+        match is_by_hand {
+            true => std::fs::remove_file(&file).unwrap(),
+            false => store.shared.forget(SegmentId(1)),
+        }
+        let closed = async {
+            while is_open() {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+        };
+        let deadline = std::time::Duration::from_secs(60);
+        tokio::time::timeout(deadline, closed).await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn a_file_under_anothers_name_is_refused() {
     let directory = tempfile::tempdir().unwrap();
