@@ -12,11 +12,12 @@ NAMES = {
     "other": "other",
     "juicefs": "JuiceFS",
     "null": "null FUSE",
+    "verifying": "verifying FUSE",
     "bucket": "bucket",
     "local": "local",
 }
 FILE_SYSTEMS = ("heliofs", "other", "juicefs")
-LIMITS = ("null", "bucket", "local")
+LIMITS = ("null", "verifying", "bucket", "local")
 SAVED = "†"
 ABSENT = "-"
 
@@ -78,9 +79,8 @@ def speed_up(results: Results, system: str, label: str) -> str:
 
 def limit(results: Results, row: Row) -> str:
     """The speed-up of the slowest part that the workload cannot avoid."""
-    systems = [
-        it for it in LIMITS if results.of(it, row.label) and (it != "local" or row.syncs_disk)
-    ]
+    applies = {"local": row.syncs_disk, "verifying": row.reads_cache}
+    systems = [it for it in LIMITS if results.of(it, row.label) and applies.get(it, True)]
     if not systems or not results.of("juicefs", row.label):
         return ABSENT
     slowest = max(systems, key=lambda system: results.median(system, row.label) or 0)

@@ -16,14 +16,16 @@ class Row:
     download_mib: int = 0
     # Every operation must reach a disk, so the local file system is a limit too.
     syncs_disk: bool = False
+    # The data comes from the disk cache, so the verifying server is a limit too.
+    reads_cache: bool = False
 
 
 ROWS = (
     Row("large", "write 1 GiB, fsync", 1.3, limits_cpu=True, upload_mib=1024),
     Row("large", "write 128 MiB in 4 KiB calls", upload_mib=128),
     Row("large", "read 1 GiB, cold", 1.5, download_mib=1024),
-    Row("large", "read 1 GiB, disk cache", 2),
-    Row("large", "20,000 random 4 KiB, disk cache", 2),
+    Row("large", "read 1 GiB, disk cache", 2, reads_cache=True),
+    Row("large", "20,000 random 4 KiB, disk cache", 2, reads_cache=True),
     Row("large", "mmap 64 shuffled 8 MiB tensors, cold", 2, download_mib=512),
     Row("large", "256 random 1 MiB, 8 threads, cold", download_mib=256),
     # This row has no upload, because it syncs only its last file.

@@ -19,11 +19,11 @@ ROUNDS=1              Trials of each group on each system. The tables show media
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
-SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, and the limits null, bucket, local.
+SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, bucket, local.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
-HELIOFS_LOAD=PROGRAM  Use this heliofs-load for the system null instead of building one.
+HELIOFS_LOAD=PROGRAM  Use this heliofs-load for null and verifying instead of building one.
 OUT=FILE              Write every sample to this JSON file.
 SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The tables mark these figures.
 SCALE_MIB=256         The smaller file size of the group scale.
@@ -40,6 +40,7 @@ SYSTEMS = {
     "heliofs": GROUPS,
     "other": GROUPS,
     "null": COMPARED,
+    "verifying": ("large",),
     "bucket": ("large", "dataset"),
     "local": ("tree", "names", "far"),
 }
@@ -51,6 +52,7 @@ PROGRAM_VARIABLES = {
     "other": "OTHER",
     "juicefs": "JUICEFS",
     "null": "HELIOFS_LOAD",
+    "verifying": "HELIOFS_LOAD",
 }
 
 REPOSITORY = Path(__file__).resolve().parents[2]

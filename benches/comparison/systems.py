@@ -10,7 +10,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TypeVar
 
-from .content import MIB, verify, verify_piece
+from .content import MIB, verify, verify_piece, write
 from .processes import Servers, cpu_seconds, run
 from .settings import NODES_MAX, Conditions
 
@@ -180,8 +180,10 @@ class Null(System):
         super().start()
         # The time that grep takes depends on the content.
         self.keeps_data = self.group in ("tree", "far")
-        flags = ["--keep-data"] if self.keeps_data else []
-        self.server = self.servers.start("null", self.program, "null", *flags)
+        self.server = self.servers.start("null", self.program, "null", *self.flags())
+
+    def flags(self) -> list[str]:
+        return ["--keep-data"] if self.keeps_data else []
 
     def serve(self, point: Path, options: tuple[str, ...]) -> int:
         assert self.server.stdin
@@ -198,6 +200,18 @@ class Null(System):
         return point
 
 
+class Verifying(Null):
+    """The null server, but it reads from a cached local file and computes a checksum."""
+
+    # As large as the largest file that the workloads read.
+    CACHE_BYTES = 1024 * MIB
+
+    def flags(self) -> list[str]:
+        cache = Path("cache").absolute()
+        write(cache, self.CACHE_BYTES)
+        return ["--verify", str(cache)]
+
+
 class Local(System):
     """A directory of the local file system. All mounts are the same, so no cache is ever cold."""
 
@@ -212,6 +226,7 @@ BY_NAME: dict[str, type[System]] = {
     "other": Heliofs,
     "juicefs": JuiceFS,
     "null": Null,
+    "verifying": Verifying,
     "bucket": System,
     "local": Local,
 }

@@ -7,8 +7,12 @@
 
 mod tree;
 
+use std::cell::RefCell;
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,11 +40,18 @@ pub(crate) struct Options {
     /// Keep written data in memory. By default, writes are discarded and reads return filler.
     #[arg(long)]
     keep_data: bool,
+    /// Read the filler from this file, at the offset of each request, and compute its checksum, as
+    /// a disk cache does that verifies its data.
+    #[arg(long, conflicts_with = "keep_data")]
+    verify: Option<PathBuf>,
 }
 
 /// Mounts one shared tree at each path on standard input, until the input ends.
 pub(crate) fn serve(options: &Options) -> anyhow::Result<()> {
+    let open =
+        |path: &PathBuf| File::open(path).with_context(|| format!("opening {}", path.display()));
     let null = Null {
+        cache: options.verify.as_ref().map(open).transpose()?.map(Arc::new),
         tree: Arc::new(RwLock::new(Tree::new())),
         filler: (!options.keep_data).then(|| vec![0x5a; REQUEST_BYTES_MAX as usize].into()),
     };
@@ -62,6 +73,24 @@ struct Null {
     tree: Arc<RwLock<Tree>>,
     /// What every read returns, unless data is kept.
     filler: Option<Arc<[u8]>>,
+    /// See [`Options::verify`].
+    cache: Option<Arc<File>>,
+}
+
+fn read_verified(cache: &File, offset: u64, length: usize, reply: ReplyData) {
+    thread_local! {
+        static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; REQUEST_BYTES_MAX as usize]);
+    }
+    BUFFER.with_borrow_mut(|buffer| {
+        let data = &mut buffer[..length];
+        match cache.read_exact_at(data, offset) {
+            Ok(()) => {
+                std::hint::black_box(crc32fast::hash(data));
+                reply.data(data);
+            }
+            Err(error) => reply.error(error.into()),
+        }
+    });
 }
 
 impl Filesystem for Null {
@@ -160,9 +189,10 @@ impl Filesystem for Null {
         let node = tree.node(ino);
         let start = offset.min(node.size) as usize;
         let end = (offset + u64::from(size)).min(node.size) as usize;
-        match &self.filler {
-            Some(filler) => reply.data(&filler[..end - start]),
-            None => reply.data(&node.data[start..end]),
+        match (&self.cache, &self.filler) {
+            (Some(cache), _) => read_verified(cache, start as u64, end - start, reply),
+            (None, Some(filler)) => reply.data(&filler[..end - start]),
+            (None, None) => reply.data(&node.data[start..end]),
         }
     }
 
