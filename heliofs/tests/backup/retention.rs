@@ -73,6 +73,33 @@ fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_failed_checkpoint_is_no_problem_once_it_is_no_longer_due() {
+    let cluster = one_node();
+    cluster.format_file(VOLUME, &[]);
+    backup(&cluster, "create", &[]).success();
+    mark(&cluster, "first");
+    // Directories take the names of the next checkpoints. The log can still be stored.
+    let place = Path::new(&bucket(&cluster))
+        .join(VOLUME)
+        .join(".heliofs-backup");
+    for seq in 0..200 {
+        let part = place.join(format!(".part-0-{seq:012}-000000"));
+        if !part.exists() {
+            fs::create_dir(part).unwrap();
+        }
+    }
+    let mount = cluster.mount(VOLUME);
+    store(&mount.join("file"), b"a change");
+    backup(&cluster, "create", &["--retention", "1s"]).success();
+    wait_for_status(&cluster, "a failed checkpoint", |it| {
+        it["state"] == "failing" && it.to_string().contains("part-")
+    });
+    backup(&cluster, "create", &["--retention", "1h"]).success();
+    wait_for_status(&cluster, "the backup", |it| it["state"] == "running");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_volume_works_and_frees_space_while_its_nodes_cannot_reach_the_bucket() {
     let mut cluster = one_node();
     let bucket = bucket(&cluster);

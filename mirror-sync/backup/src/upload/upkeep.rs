@@ -42,7 +42,10 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
         // Without settings the backup was turned off, and this task is about to be stopped.
         if let Some(settings) = settings {
             let retention = Duration::from_secs(settings.retention_seconds);
-            if Instant::now() >= retry_at && checkpoint::is_due(writer, nanos(retention)) {
+            if !checkpoint::is_due(writer, nanos(retention)) {
+                // A failed one is not repeated then, and would stay in the status until the next.
+                writer.progress.succeeded(Activity::Checkpoint);
+            } else if Instant::now() >= retry_at {
                 let taken = async {
                     checkpoint::take(writer).await?;
                     catalog::publish(writer).await.map(drop)
