@@ -4,16 +4,20 @@
 //! - [`disk`]: runs of pages as they lie in the object, verified whenever they are read, kept over a restart
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
+//! - `drop_behind`: takes files out of the page cache that it would otherwise hold twice
 //! - `nowait`: reads that never wait for a disk; `open_run`: a file that is open for them
+//! - `preload`: read-ahead in a file
 //! - [`slots`]: which part of a cache directory a mount has
 //! - [`two_lists`]: what caches evict first; one scan does not drive out what is used often
 
 pub mod disk;
 pub(crate) mod disk_file;
 pub mod disks;
+mod drop_behind;
 pub mod memory;
 mod nowait;
 mod open_run;
+mod preload;
 pub mod slots;
 pub mod two_lists;
 
@@ -30,4 +34,12 @@ pub struct PageKey {
     pub frame: FrameNumber,
     /// The page of the frame.
     pub page: u32,
+}
+
+/// Whether a new file of the disk tier stays in the kernel's page cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PageCache {
+    Keep,
+    /// The kernel caches the same data for its reader.
+    Drop,
 }

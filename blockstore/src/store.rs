@@ -2,6 +2,8 @@
 //!
 //! - [`options`]: how it behaves; values only
 //! - `fetch`: pages of data, decoded
+//! - `direct`: reads of the disk tier without a task
+//! - `heads`, `encoded`: how a frame is encoded, and its decoding
 //! - `stored`: pages as they are stored, from disk tier or bucket, verified
 //! - `frames`: whole frames, many with one request
 //! - `keep`: what goes into the caches
@@ -13,9 +15,12 @@
 //! - `second`: another region's bucket, for what the own one lacks
 //! - `flights`: what is being fetched, so that nobody fetches it twice
 
+mod direct;
+mod encoded;
 mod fetch;
 mod flights;
 mod frames;
+mod heads;
 mod keep;
 mod local;
 pub mod nearby;

@@ -535,6 +535,9 @@ impl Filesystem for Adapter {
         let scope = Scope::of(kind).inode(ino);
         self.answer_in(scope, asked, reply::pieces(reply), move |fs| async move {
             let file = fs.file(handle.0)?;
+            file.read_ahead
+                .lock()
+                .set_feeds_kernel(kind == Kind::PageRead);
             fs.kernel_side().read(&file, offset, u64::from(size)).await
         });
     }

@@ -22,8 +22,9 @@ use parking_lot::Mutex;
 
 use self::direct::OpenRuns;
 use super::disk_file::{self, Found, RunKey, length_of};
-use super::slots;
+use super::drop_behind::DropBehind;
 use super::two_lists::TwoLists;
+use super::{PageCache, slots};
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
@@ -64,6 +65,7 @@ struct Inner {
     failing: AtomicBool,
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
+    drop_behind: DropBehind,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
     slot: slots::Slot,
@@ -85,6 +87,7 @@ enum Job {
         key: RunKey,
         origin: PageIdentity,
         raw: Vec<Bytes>,
+        page_cache: PageCache,
     },
     Forget(SegmentId),
     Flush(tokio::sync::oneshot::Sender<()>),
@@ -123,6 +126,7 @@ impl DiskTier {
             full: AtomicBool::new(false),
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
+            drop_behind: DropBehind::start().map_err(invalid)?,
             metrics,
             slot,
         });
@@ -195,10 +199,16 @@ impl DiskTier {
         Some(parts)
     }
 
-    /// Has the kernel read `pages` of an unencoded frame into its page cache. Blocks on the disk.
-    pub(super) fn load_pages(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) {
+    /// Has the kernel read `pages` of `page_bytes` each into its page cache. Blocks on the disk.
+    pub(super) fn load_pages(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+        page_bytes: usize,
+    ) {
         for (key, part) in self.parts(segment, frame, pages).unwrap_or_default() {
-            if let Err(error) = disk_file::load(&self.inner.directory, &key, part) {
+            if let Err(error) = disk_file::load(&self.inner.directory, &key, part, page_bytes) {
                 tracing::debug!(?key, %error, "cannot read ahead in a cache file");
             }
         }
@@ -243,11 +253,17 @@ impl DiskTier {
             first,
             count,
         };
-        self.insert_chunks(key, origin, vec![raw]);
+        self.insert_chunks(key, origin, vec![raw], PageCache::Keep);
     }
 
     /// As [`Self::insert`], for pages that are given in pieces.
-    pub(super) fn insert_chunks(&self, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+    pub(super) fn insert_chunks(
+        &self,
+        key: RunKey,
+        origin: PageIdentity,
+        raw: Vec<Bytes>,
+        page_cache: PageCache,
+    ) {
         let bytes = length_of(&raw);
         if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > PENDING_BYTES_MAX
         {
@@ -255,7 +271,12 @@ impl DiskTier {
             self.inner.metrics.disk_writes_skipped.inc();
             return;
         }
-        self.send(Job::Write { key, origin, raw });
+        self.send(Job::Write {
+            key,
+            origin,
+            raw,
+            page_cache,
+        });
     }
 
     /// Removes what is cached of a deleted segment.
@@ -376,8 +397,13 @@ impl Inner {
                 return;
             }
             match job {
-                Job::Write { key, origin, raw } => {
-                    self.write(&key, &origin, &raw);
+                Job::Write {
+                    key,
+                    origin,
+                    raw,
+                    page_cache,
+                } => {
+                    self.write(&key, &origin, &raw, page_cache);
                     self.pending_bytes
                         .fetch_sub(length_of(&raw), Ordering::Relaxed);
                 }
@@ -408,7 +434,7 @@ impl Inner {
         }
     }
 
-    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &[Bytes]) {
+    fn write(&self, key: &RunKey, origin: &PageIdentity, raw: &[Bytes], page_cache: PageCache) {
         let covered = |run: RunKey| run.pages().end >= key.pages().end;
         if self
             .index
@@ -433,6 +459,9 @@ impl Inner {
         self.failing.store(written.is_err(), Ordering::Relaxed);
         match written {
             Ok(length) => {
+                if page_cache == PageCache::Drop {
+                    self.drop_behind.add(key.path(&self.directory));
+                }
                 let replaced = self.index.lock().add(*key, length);
                 if let Some(replaced) = replaced {
                     self.drop_run(&replaced);

@@ -22,9 +22,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::libc::{EMFILE, ENFILE};
 
+use super::preload;
 use crate::FrameNumber;
 use crate::segment::layout::{PAGE_HEADER_BYTES, PAGE_STRIDE};
 use crate::segment::page::{Page, PageIdentity, page_bytes_at, take_page};
@@ -172,18 +172,18 @@ pub(super) fn read(directory: &Path, key: &RunKey, volume: VolumeId, pages: Rang
     }
 }
 
-/// Starts to bring `pages` of an unencoded frame into the page cache.
-pub(super) fn load(directory: &Path, key: &RunKey, pages: Range<u32>) -> io::Result<()> {
-    // Linux truncates each advice to the disk's read-ahead size, which is 128 KiB by default.
-    const STEP: usize = 128 << 10;
+/// Brings the header and `pages` of `page_bytes` each into the page cache, or at least starts to.
+pub(super) fn load(
+    directory: &Path,
+    key: &RunKey,
+    pages: Range<u32>,
+    page_bytes: usize,
+) -> io::Result<()> {
     let file = File::open(key.path(directory))?;
-    let offset_of = |page: u32| (page - key.first) as usize * PAGE_STRIDE;
-    let bytes = offset_of(pages.start)..offset_of(pages.end) + HEADER_BYTES;
-    for at in bytes.step_by(STEP).chain([0]) {
-        let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
-        posix_fadvise(&file, at as _, STEP as _, advice)?;
-    }
-    Ok(())
+    let offset_of =
+        |page: u32| HEADER_BYTES + (page - key.first) as usize * (PAGE_HEADER_BYTES + page_bytes);
+    preload::range(&file, offset_of(pages.start)..offset_of(pages.end))?;
+    preload::range(&file, 0..Layout::FRONT_BYTES)
 }
 
 /// What the front of a file says about its pages.
@@ -224,6 +224,11 @@ impl Layout {
             first: key.first,
             stride: PAGE_HEADER_BYTES + page_bytes,
         })
+    }
+
+    /// Whether its pages may be those of an unencoded frame.
+    pub(super) fn has_plain_stride(&self) -> bool {
+        self.stride == PAGE_STRIDE
     }
 
     /// Where the header of a page is in the file.

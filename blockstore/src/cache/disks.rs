@@ -6,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 
-use super::PageKey;
 use super::disk::DiskTier;
 use super::disk_file::RunKey;
+use super::{PageCache, PageKey};
 use crate::metrics::Metrics;
 use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
@@ -90,8 +90,15 @@ impl Disks {
     }
 
     /// As [`DiskTier::load_pages`].
-    pub(crate) fn load_pages(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) {
-        self.of(segment).load_pages(segment, frame, pages);
+    pub(crate) fn load_pages(
+        &self,
+        segment: SegmentId,
+        frame: FrameNumber,
+        pages: Range<u32>,
+        page_bytes: usize,
+    ) {
+        self.of(segment)
+            .load_pages(segment, frame, pages, page_bytes);
     }
 
     /// Whether the index has all of these pages.
@@ -120,8 +127,15 @@ impl Disks {
     }
 
     /// As [`DiskTier::insert_chunks`].
-    pub(crate) fn insert_chunks(&self, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
-        self.of(key.segment).insert_chunks(key, origin, raw);
+    pub(crate) fn insert_chunks(
+        &self,
+        key: RunKey,
+        origin: PageIdentity,
+        raw: Vec<Bytes>,
+        page_cache: PageCache,
+    ) {
+        self.of(key.segment)
+            .insert_chunks(key, origin, raw, page_cache);
     }
 
     /// As [`DiskTier::may_have`].

@@ -19,7 +19,7 @@ use heliofs_proto::ids::VolumeId;
 use super::disk_file::{Layout, RunKey};
 use super::nowait;
 use crate::segment::layout::{PAGE_BYTES, PAGE_HEADER_BYTES};
-use crate::segment::page::{Page, take_page_with};
+use crate::segment::page::{Page, take_page, take_page_with};
 
 /// The smallest read that the kernel sends.
 const PIECE_BYTES: usize = 4096;
@@ -48,12 +48,17 @@ impl OpenRun {
         let front = nowait::read(&file, 0, Layout::FRONT_BYTES)?;
         let invalid = |detail| io::Error::new(io::ErrorKind::InvalidData, detail);
         let layout = Layout::parse(key, volume, &front).map_err(invalid)?;
+        let plain_pages = if layout.has_plain_stride() {
+            key.count
+        } else {
+            0
+        };
         OPEN.fetch_add(1, Ordering::Relaxed);
         Ok(Self {
             file,
             layout,
             first: key.first,
-            checksums: key.pages().map(|_| OnceLock::new()).collect(),
+            checksums: (0..plain_pages).map(|_| OnceLock::new()).collect(),
         })
     }
 
@@ -69,6 +74,10 @@ impl OpenRun {
     }
 
     fn take(&self, raw: &mut Bytes, number: u32) -> Option<Page> {
+        let Some(kept) = self.checksums_of(number).filter(|it| it.get().is_none()) else {
+            // One pass over the whole page is quicker.
+            return take_page(raw, &self.layout.origin, number).ok();
+        };
         let mut checksums = Checksums::default();
         let digest = |sum: &mut Hasher, data: &[u8]| {
             for (piece, checksum) in data.chunks(PIECE_BYTES).zip(&mut checksums) {
@@ -78,18 +87,18 @@ impl OpenRun {
         };
         let page = take_page_with(raw, &self.layout.origin, number, digest).ok()?;
         if page.codec.is_plain() && page.data.len() == PAGE_BYTES {
-            self.checksums_of(number).get_or_init(|| checksums);
+            kept.get_or_init(|| checksums);
         }
         Some(page)
     }
 
-    fn checksums_of(&self, page: u32) -> &OnceLock<Checksums> {
-        &self.checksums[(page - self.first) as usize]
+    fn checksums_of(&self, page: u32) -> Option<&OnceLock<Checksums>> {
+        self.checksums.get((page - self.first) as usize)
     }
 
     /// Some `bytes` of a page, at least one, verified. `None` unless [`Self::pages`] has read it.
     pub(super) fn part(&self, page: u32, bytes: Range<usize>) -> Option<Bytes> {
-        let checksums = self.checksums_of(page).get()?;
+        let checksums = self.checksums_of(page)?.get()?;
         let (first, end) = (bytes.start / PIECE_BYTES, bytes.end.div_ceil(PIECE_BYTES));
         let (start, length) = (first * PIECE_BYTES, (end - first) * PIECE_BYTES);
         let at = self.layout.offset_of(page) + (PAGE_HEADER_BYTES + start) as u64;

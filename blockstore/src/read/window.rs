@@ -78,6 +78,8 @@ pub struct ReadAhead {
     streams: Vec<Tracked>,
     stride: Option<Stride>,
     pub(crate) shuffle: Shuffle,
+    /// See [`Self::set_feeds_kernel`].
+    pub(crate) feeds_kernel: bool,
     reads: u64,
     /// The first window of a first read at offset 0.
     head_start: u64,
@@ -93,6 +95,7 @@ impl ReadAhead {
             streams: Vec::new(),
             stride: None,
             shuffle: Shuffle::default(),
+            feeds_kernel: false,
             reads: 0,
             head_start: 0,
             unknown_from: None,
@@ -102,6 +105,13 @@ impl ReadAhead {
     /// No window shall be larger than this from now on.
     pub fn limit(&mut self, bytes_max: u64) {
         self.options.bytes_max = bytes_max;
+    }
+
+    /// Says whether the kernel caches what is read from now on, as it does for a mount without
+    /// O_DIRECT. The disk tier then leaves no second copy of the read-ahead in the page cache.
+    #[doc(hidden)]
+    pub fn set_feeds_kernel(&mut self, feeds_kernel: bool) {
+        self.feeds_kernel = feeds_kernel;
     }
 
     /// The reader asks for `[offset, offset + length)` of a file of `size` bytes. Returns the ranges

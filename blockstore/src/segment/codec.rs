@@ -102,6 +102,22 @@ impl FrameEncoder {
         }
     }
 
+    /// The stored pages that hold `blocks` of any frame that this encoder writes. `None` unless it
+    /// only encrypts, because then all blocks but the last have the same stored length.
+    pub(crate) fn predict_pages(&self, blocks: Range<u32>) -> Option<Range<u32>> {
+        let offset = |block: u32, table_entries: usize| {
+            PRELUDE_BYTES
+                + SALT_BYTES
+                + 4 * table_entries
+                + block as usize * (BLOCK_BYTES + TAG_BYTES)
+        };
+        let first = offset(blocks.start, 0) / FINE_PAGE_BYTES;
+        let end =
+            offset(blocks.end, FRAME_BYTES_MAX as usize / BLOCK_BYTES).div_ceil(FINE_PAGE_BYTES);
+        let only_encrypts = self.key.is_some() && self.compression == Compression::None;
+        only_encrypts.then_some(first as u32..end as u32)
+    }
+
     /// Encodes the frame `identity`, whose data is `pieces` end to end; `None`: it is better stored as it is. `codec` is
     /// [`Self::codec`].
     ///
@@ -142,25 +158,26 @@ impl FrameEncoder {
         let mut compressor = Compressor::new(self.compression)?;
         let (mut at, mut left) = (0, pieces.iter());
         let mut piece: &[u8] = &[];
-        let mut block = Vec::with_capacity(BLOCK_BYTES);
         while at < decoded {
             let length = BLOCK_BYTES.min(decoded - at);
-            block.clear();
-            while block.len() < length {
+            let begin = stored.len();
+            while stored.len() < begin + length {
                 if piece.is_empty() {
                     let next = left.next().expect("the pieces are as long as their sum");
                     piece = next;
                     continue;
                 }
-                let take = piece.len().min(length - block.len());
-                block.extend_from_slice(&piece[..take]);
+                let take = piece.len().min(begin + length - stored.len());
+                stored.put_slice(&piece[..take]);
                 piece = &piece[take..];
             }
             let number = (at / BLOCK_BYTES) as u32;
-            let begin = stored.len();
-            let shrunk = compressor.compress(&block);
+            let shrunk = compressor.compress(&stored[begin..]);
             let flag = if shrunk.is_some() { 0 } else { INCOMPRESSIBLE };
-            stored.put_slice(shrunk.unwrap_or(&block));
+            if let Some(shrunk) = shrunk {
+                stored.truncate(begin);
+                stored.put_slice(shrunk);
+            }
             if let Some(sealer) = &sealer {
                 let aad = aad(identity, codec, decoded as u32, number, flag);
                 let tag = sealer
@@ -348,68 +365,113 @@ impl FrameHead {
         self.begins[blocks.start as usize]..self.begins[blocks.end as usize]
     }
 
+    /// The stored pages that hold `blocks`, which must exist.
+    pub(crate) fn stored_pages(&self, blocks: Range<u32>) -> Range<u32> {
+        let (bytes, each) = (self.stored_range(blocks), self.page_bytes() as u32);
+        bytes.start / each..bytes.end.div_ceil(each)
+    }
+
+    /// The bytes of a stored page, which must exist.
+    pub(crate) fn page_length(&self, page: u32) -> usize {
+        let each = self.page_bytes();
+        each.min(self.stored_bytes() as usize - page as usize * each)
+    }
+
+    /// The name that the frame's pages carry.
+    pub(crate) fn identity(&self) -> PageIdentity {
+        self.identity
+    }
+
+    pub(crate) fn codec(&self) -> Codec {
+        self.codec
+    }
+
     /// The data of blocks, which must exist; `stored` is their [`Self::stored_range`].
     ///
     /// Shape: one result per block, in order.
     pub fn decode(&self, blocks: Range<u32>, stored: &[u8]) -> Vec<Result<Bytes, FrameFault>> {
         let base = self.begins[blocks.start as usize];
+        self.decode_with(blocks, |bytes| {
+            stored[(bytes.start - base) as usize..(bytes.end - base) as usize].to_vec()
+        })
+    }
+
+    /// Like [`Self::decode`], from the data of all [`Self::stored_pages`] of `blocks`. Each must
+    /// have its [`Self::page_length`].
+    pub(crate) fn decode_pages(
+        &self,
+        blocks: Range<u32>,
+        pages: &[Bytes],
+    ) -> Vec<Result<Bytes, FrameFault>> {
+        let first = self.stored_pages(blocks.clone()).start as usize;
+        let each = self.page_bytes();
+        self.decode_with(blocks, |bytes| {
+            let (start, end) = (bytes.start as usize, bytes.end as usize);
+            let mut joined = Vec::with_capacity(end - start);
+            for page in start / each..end.div_ceil(each) {
+                let base = page * each;
+                let part = start.max(base) - base..(end - base).min(each);
+                joined.extend_from_slice(&pages[page - first][part]);
+            }
+            joined
+        })
+    }
+
+    /// `copy` returns a range of the stored bytes. Blocks are decrypted within that copy.
+    fn decode_with(
+        &self,
+        blocks: Range<u32>,
+        copy: impl Fn(Range<u32>) -> Vec<u8>,
+    ) -> Vec<Result<Bytes, FrameFault>> {
         let mut zstd = None;
         blocks
-            .map(|block| {
-                let range = self.stored_range(block..block + 1);
-                let stored = &stored[(range.start - base) as usize..(range.end - base) as usize];
-                self.decode_block(block, stored, &mut zstd)
-            })
+            .map(|block| self.decompress(block, self.decrypt(block, &copy)?, &mut zstd))
             .collect()
     }
 
-    fn decode_block(
+    fn decrypt(
         &self,
         block: u32,
-        stored: &[u8],
+        copy: impl Fn(Range<u32>) -> Vec<u8>,
+    ) -> Result<Vec<u8>, FrameFault> {
+        let stored = self.stored_range(block..block + 1);
+        let Some(key) = &self.key else {
+            return Ok(copy(stored));
+        };
+        // With its tag, a full block would need the allocator's next size, which is a quarter more.
+        let tag_at = stored.end - TAG_BYTES as u32;
+        let (mut data, tag) = (copy(stored.start..tag_at), copy(tag_at..stored.end));
+        let raw = self.incompressible[block as usize];
+        let flag = if raw { INCOMPRESSIBLE } else { 0 };
+        let aad = aad(&self.identity, self.codec, self.decoded_bytes, block, flag);
+        key.open_in_place_separate_tag(nonce(block), aad, &tag, &mut data)
+            .map_err(|_| FrameFault::Decrypt(block))?;
+        Ok(data)
+    }
+
+    fn decompress(
+        &self,
+        block: u32,
+        packed: Vec<u8>,
         zstd: &mut Option<zstd::bulk::Decompressor<'static>>,
     ) -> Result<Bytes, FrameFault> {
-        let raw = self.incompressible[block as usize];
-        let begin = block as usize * BLOCK_BYTES;
-        let length = BLOCK_BYTES.min(self.decoded_bytes as usize - begin);
-        let mut opened;
-        let packed: &[u8] = match &self.key {
-            None => stored,
-            Some(key) => {
-                opened = stored.to_vec();
-                let flag = if raw { INCOMPRESSIBLE } else { 0 };
-                let aad = aad(&self.identity, self.codec, self.decoded_bytes, block, flag);
-                let data = key
-                    .open_in_place(nonce(block), aad, &mut opened)
-                    .map_err(|_| FrameFault::Decrypt(block))?
-                    .len();
-                if raw {
-                    opened.truncate(data);
-                    return if data == length {
-                        Ok(opened.into())
-                    } else {
-                        Err(FrameFault::Decompress(block))
-                    };
-                }
-                &opened[..data]
-            }
-        };
+        let length = BLOCK_BYTES.min(self.decoded_bytes as usize - block as usize * BLOCK_BYTES);
+        if self.incompressible[block as usize] {
+            let is_whole = packed.len() == length;
+            return is_whole
+                .then(|| packed.into())
+                .ok_or(FrameFault::Decompress(block));
+        }
         let mut data = vec![0; length];
         let got = match self.codec.compression {
-            _ if raw => {
-                if packed.len() == length {
-                    data.copy_from_slice(packed);
-                }
-                Some(packed.len())
-            }
             Compression::None => None,
-            Compression::Lz4 => lz4_flex::block::decompress_into(packed, &mut data).ok(),
+            Compression::Lz4 => lz4_flex::block::decompress_into(&packed, &mut data).ok(),
             Compression::Zstd => {
                 if zstd.is_none() {
                     *zstd = zstd::bulk::Decompressor::new().ok();
                 }
                 let zstd = zstd.as_mut().ok_or(FrameFault::Decompress(block))?;
-                zstd.decompress_to_buffer(packed, &mut data[..]).ok()
+                zstd.decompress_to_buffer(&packed, &mut data[..]).ok()
             }
         };
         match got {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::{RUN_PAGES_MAX, Shared};
-use crate::cache::PageKey;
 use crate::cache::disk_file::RunKey;
 use crate::cache::disks::Disks;
 use crate::cache::memory::MemoryTier;
+use crate::cache::{PageCache, PageKey};
 use crate::segment::build::Pieces;
 use crate::segment::layout::{FRAME_ALIGN, PAGE_BYTES, PAGE_HEADER_BYTES, frame_extent_bytes};
 use crate::segment::object::FrameEntry;
@@ -22,6 +22,10 @@ const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
 /// Larger frames that were written go to the disk tier only, if there is one. Reading them from
 /// there costs less than copying all of them in case they are read.
 const WRITTEN_IN_MEMORY_BYTES_MAX: u32 = 1 << 20;
+
+/// Smaller files stay in the page cache. Writing each one out by itself would cost the disk more
+/// than their memory is worth.
+const DROPPED_BYTES_MIN: usize = 512 << 10;
 
 impl Shared {
     /// The frames behind the one that was asked for came along; small files that were written together are read together.
@@ -229,18 +233,32 @@ impl Shared {
             first: pages.start,
             count: pages.end - pages.start,
         };
-        self.queue_for_disk(disk, key, origin, vec![raw]);
+        let is_dropped =
+            raw.len() >= DROPPED_BYTES_MIN && self.prefetcher.feeds_kernel(segment, frame);
+        let page_cache = if is_dropped {
+            PageCache::Drop
+        } else {
+            PageCache::Keep
+        };
+        self.queue_for_disk(disk, key, origin, vec![raw], page_cache);
     }
 
     /// Hands a run to the disk tier's writer, unless its queue has used up its share of the memory.
-    fn queue_for_disk(&self, disk: &Disks, key: RunKey, origin: PageIdentity, raw: Vec<Bytes>) {
+    fn queue_for_disk(
+        &self,
+        disk: &Disks,
+        key: RunKey,
+        origin: PageIdentity,
+        raw: Vec<Bytes>,
+        page_cache: PageCache,
+    ) {
         let share = |memory: &MemoryTier| (memory.bytes_max() / 4).max(DISK_QUEUE_BYTES_MIN);
         let bytes: u64 = raw.iter().map(|chunk| chunk.len() as u64).sum();
         if disk.pending_bytes() + bytes > self.memory.as_ref().map_or(u64::MAX, share) {
             self.bucket.metrics().disk_writes_skipped.inc();
             return;
         }
-        disk.insert_chunks(key, origin, raw);
+        disk.insert_chunks(key, origin, raw, page_cache);
         self.share_memory();
     }
 
@@ -293,7 +311,7 @@ impl Shared {
                     count: RUN_PAGES_MAX.min(entry.pages() - first),
                 };
                 let run = raw.split_to(key.count as usize * stride);
-                self.queue_for_disk(disk, key, entry.identity(self.volume), run);
+                self.queue_for_disk(disk, key, entry.identity(self.volume), run, PageCache::Keep);
             }
         }
         for (frame, data) in &segment.plain {

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
@@ -17,10 +18,11 @@ use super::SegmentStore;
 use super::fetch::{Reuse, Shared};
 use super::flights::{Landing, Run};
 use crate::cache::PageKey;
+use crate::cache::disks::Disks;
 use crate::read::allowance::Allowance;
 use crate::read::shuffle::PIECE_BYTES;
 use crate::segment::layout::{FINE_PAGE_BYTES, PAGE_BYTES};
-use crate::{FrameRange, ReadAhead, StoreOptions};
+use crate::{FrameNumber, FrameRange, ReadAhead, StoreOptions};
 
 /// Data that nobody has read this long after its arrival moves to the memory tier, so that readers
 /// which have stopped do not keep the budget from others.
@@ -33,7 +35,7 @@ const SHARE_OF_FREE: u64 = 2;
 /// A connection's buffers grow with the response, up to about this size.
 const CONNECTION_BYTES_MAX: u64 = 1 << 20;
 
-/// Threads that ask the kernel to load parts of cache files. They only submit the reads.
+/// Threads that have the kernel load parts of cache files, each up to 4 MiB at a time.
 const DISK_LOADS_MAX: usize = 8;
 
 /// The read-ahead of one store.
@@ -68,6 +70,7 @@ struct Held {
     read_bytes: u64,
     /// The furthest page that a read has reached.
     reached: u32,
+    delivery: Delivery,
     all_read: Arc<Notify>,
 }
 
@@ -82,10 +85,12 @@ struct Reservation {
 }
 
 /// Where prefetched pages wait for their reader.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Delivery {
     /// In their response, for up to [`HOLD_TIME`].
     Memory,
+    /// The same, for a reader whose data the kernel then caches.
+    Kernel,
     /// Only in the disk tier, because the read may be a long way off.
     Disk,
 }
@@ -160,6 +165,19 @@ impl Prefetcher {
         self.state.lock().runs.contains_key(key)
     }
 
+    /// Whether the runs of a frame are all on their way into the kernel's page cache. It goes by
+    /// frames, because the stored pages of an encoded one differ from the pages that are read.
+    pub(super) fn feeds_kernel(&self, segment: SegmentId, frame: FrameNumber) -> bool {
+        let key = |page: u32| PageKey {
+            segment,
+            frame,
+            page,
+        };
+        let state = self.state.lock();
+        let mut runs = state.runs.range(key(0)..=key(u32::MAX)).peekable();
+        runs.peek().is_some() && runs.all(|(_, held)| held.delivery == Delivery::Kernel)
+    }
+
     /// Counts a read that has finished, and releases the runs that it has used up.
     pub(super) fn note_read(&self, at: &FrameRange) {
         for held in self.state.lock().overlapping(at, at.pages()) {
@@ -187,6 +205,7 @@ impl Prefetcher {
         at: &FrameRange,
         pages: Range<u32>,
         demanded: u64,
+        delivery: Delivery,
     ) -> Option<Reservation> {
         let (first, bytes) = (key_of(at, pages.start), (pages.len() * PAGE_BYTES) as u64);
         let mut state = self.state.lock();
@@ -202,6 +221,7 @@ impl Prefetcher {
             read_bytes: 0,
             reached: pages.start,
             pages,
+            delivery,
             all_read: Arc::clone(&all_read),
         };
         state.bytes += bytes;
@@ -257,7 +277,7 @@ impl SegmentStore {
     /// Fetches ranges in the background. What exceeds the budget, or fails, is left to the read that needs it.
     pub fn prefetch(&self, ranges: Vec<FrameRange>) {
         for range in ranges {
-            self.shared.prefetch(&range);
+            self.shared.prefetch(&range, Delivery::Memory);
         }
     }
 
@@ -289,6 +309,10 @@ impl SegmentStore {
             let head_start = &mut state.lock().head_start;
             *head_start = (*head_start).max(size.saturating_mul(2)).min(bytes_max);
         }
+        let delivery = match window.feeds_kernel {
+            true => Delivery::Kernel,
+            false => Delivery::Memory,
+        };
         for range in ahead {
             let (mut known, unknown_from) = match locate(range.clone()) {
                 Ok(frames) => (frames, None),
@@ -302,7 +326,7 @@ impl SegmentStore {
                 (first.offset, first.length) = (first.offset + rest, first.length - rest);
             }
             for frame in &known {
-                let requested = self.shared.prefetch(frame);
+                let requested = self.shared.prefetch(frame, delivery);
                 if requested.bytes > 0 && !self.shared.may_be_on_disk(frame) {
                     window.shuffle.earn(requested.bytes);
                 }
@@ -335,19 +359,20 @@ impl SegmentStore {
 }
 
 impl Shared {
+    /// Whether the disk tier has `at`. Until a frame's encoding is known, it is taken for plain.
     pub(super) fn is_on_disk(&self, at: &FrameRange) -> bool {
-        let disk = self.disk.as_ref();
-        disk.is_some_and(|disk| disk.has_all(at.segment, at.frame, at.pages()))
+        let guess = |disk: &Arc<Disks>| disk.has_all(at.segment, at.frame, at.pages());
+        let known = self.disk_has(at.segment, at.frame, at.pages());
+        known.unwrap_or_else(|| self.disk.as_ref().is_some_and(guess))
     }
 
-    /// Like [`Self::is_on_disk`], but a doubt counts as yes. The disk tier counts the stored pages
-    /// of an encoded frame, which are smaller and may be compressed, so any up to there may do.
+    /// Like [`Self::is_on_disk`], but a doubt counts as yes. The stored pages of an encoded frame
+    /// are smaller and may be compressed, so any up to there may do.
     fn may_be_on_disk(&self, at: &FrameRange) -> bool {
-        let Some(disk) = self.disk.as_ref().filter(|_| !self.is_plain()) else {
-            return self.is_on_disk(at);
-        };
         let stored_end = (at.pages().end + 1) * (PAGE_BYTES / FINE_PAGE_BYTES) as u32;
-        disk.may_have(at.segment, at.frame, 0..stored_end)
+        let guess = |disk: &Arc<Disks>| disk.may_have(at.segment, at.frame, 0..stored_end);
+        let known = self.disk_has(at.segment, at.frame, at.pages());
+        known.unwrap_or_else(|| self.disk.as_ref().is_some_and(guess))
     }
 
     pub(super) fn pages_not_in_memory(&self, at: &FrameRange) -> Vec<u32> {
@@ -365,16 +390,20 @@ impl Shared {
 
     /// Begins to fetch what is neither cached nor in flight. The fetches are registered when it
     /// returns, so a read that follows shares them.
-    fn prefetch(self: &Arc<Self>, at: &FrameRange) -> Requested {
+    fn prefetch(self: &Arc<Self>, at: &FrameRange, delivery: Delivery) -> Requested {
         let missing = self.pages_not_in_memory(at);
         if missing.is_empty() {
             return Requested::ALL_CACHED;
         }
-        if self.is_on_disk(at)
-            && let Some(disk) = self.disk_for_direct_reads(at.segment)
+        // Decompression is slow enough to be done ahead, on several threads.
+        if let Some(disk) = self.disk_for_direct_reads(at.segment)
+            && let Some(head) = self.known_head(at.segment, at.frame)
+            && let Some(stored) = head.stored_pages(at.pages())
+            && !head.is_compressed()
+            && disk.has_all(at.segment, at.frame, stored.clone())
         {
             // Reads take it straight from the kernel's page cache, which needs none of our memory.
-            if disk.is_cached(at.segment, at.frame, at.pages()) {
+            if disk.is_cached(at.segment, at.frame, stored.clone()) {
                 return Requested::ALL_CACHED;
             }
             let Ok(turn) = Arc::clone(&self.prefetcher.disk_loads).try_acquire_owned() else {
@@ -386,14 +415,14 @@ impl Shared {
             };
             let (disk, at) = (Arc::clone(disk), *at);
             let load = move || {
-                disk.load_pages(at.segment, at.frame, at.pages());
+                disk.load_pages(at.segment, at.frame, stored, head.page_bytes());
                 drop(turn);
             };
             self.runtime.spawn_blocking(load);
             return Requested::ALL_CACHED;
         }
         self.prefetcher.extend(at);
-        self.request(at, missing, Delivery::Memory)
+        self.request(at, missing, delivery)
     }
 
     /// Begins to fetch those of the `missing` pages of `at` that are not in flight.
@@ -410,7 +439,10 @@ impl Shared {
         for pages in super::fetch::runs_of(missing.into_iter().filter(absent)) {
             let bytes = (pages.len() * PAGE_BYTES) as u64;
             let demanded = self.demanded_bytes();
-            let Some(reservation) = self.prefetcher.reserve(at, pages.clone(), demanded) else {
+            let Some(reservation) = self
+                .prefetcher
+                .reserve(at, pages.clone(), demanded, delivery)
+            else {
                 metrics.prefetch_skipped_bytes.inc_by(bytes);
                 requested.is_complete = false;
                 continue;
@@ -476,7 +508,7 @@ impl Shared {
         drop(self);
         if let Some(error) = &error {
             tracing::debug!(segment = segment.0, %error, "read-ahead failed; the read itself will retry");
-        } else if delivery == Delivery::Memory
+        } else if delivery != Delivery::Disk
             && tokio::time::timeout(HOLD_TIME, reservation.all_read.notified())
                 .await
                 .is_err()

@@ -39,10 +39,9 @@ impl Shared {
             if !shuffle.has_credit() {
                 return None;
             }
-            // The disk tier counts the stored pages of an encoded frame, so its index cannot tell
-            // for single ones. The fetch then finds them there.
+            // If the encoding is still unknown, the fetch finds what the disk tier has.
             let is_on_disk =
-                |page: u32| self.is_plain() && disk.may_have(at.segment, at.frame, page..page + 1);
+                |page: u32| self.disk_has(at.segment, at.frame, page..page + 1) == Some(true);
             let mut missing = self.pages_not_in_memory(at);
             missing.retain(|page| !is_on_disk(*page));
             let requested = self.request(at, missing, Delivery::Disk);

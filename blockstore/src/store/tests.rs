@@ -4,6 +4,7 @@ mod ahead;
 mod cache;
 mod chaos;
 mod codec;
+mod encoded_reads;
 mod path;
 mod second;
 

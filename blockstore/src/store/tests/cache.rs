@@ -6,7 +6,7 @@ use super::*;
 use crate::DiskCacheOptions;
 use crate::segment::layout::PAGE_BYTES;
 
-fn options(directory: &FsPath, bytes_max: u64) -> StoreOptions {
+pub(super) fn options(directory: &FsPath, bytes_max: u64) -> StoreOptions {
     StoreOptions {
         memory_cache_bytes: 0,
         cache_uploads: false,
@@ -18,7 +18,7 @@ fn options(directory: &FsPath, bytes_max: u64) -> StoreOptions {
     }
 }
 
-fn files(directory: &FsPath) -> Vec<PathBuf> {
+pub(super) fn files(directory: &FsPath) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory).unwrap() {
         let entry = entry.unwrap();
@@ -175,7 +175,7 @@ async fn verified_once(
 }
 
 /// Beside the build output, because the temporary directory is often a tmpfs.
-fn directory_on_disk() -> tempfile::TempDir {
+pub(super) fn directory_on_disk() -> tempfile::TempDir {
     tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }
 

@@ -18,7 +18,7 @@ use crate::segment::page::Compression;
 use crate::{DiskCacheOptions, Kind, Passphrase, VolumeKey};
 
 /// Words, so that it compresses; some pages of noise among them, so that not everything does.
-fn prose(length: usize, seed: u64) -> Bytes {
+pub(super) fn prose(length: usize, seed: u64) -> Bytes {
     let noise = noise(length.max(8), seed);
     (0..length)
         .map(|at| match (at / PAGE_BYTES) % 3 {
@@ -29,7 +29,7 @@ fn prose(length: usize, seed: u64) -> Bytes {
 }
 
 /// One key for all tests: opening it is slow on purpose.
-fn key() -> Arc<VolumeKey> {
+pub(super) fn key() -> Arc<VolumeKey> {
     static KEY: OnceLock<Arc<VolumeKey>> = OnceLock::new();
     let create = || {
         let (key, _) = VolumeKey::create(&Passphrase::new("sesame".to_owned()).into()).unwrap();
@@ -38,7 +38,7 @@ fn key() -> Arc<VolumeKey> {
     Arc::clone(KEY.get_or_init(create))
 }
 
-fn encoders() -> Vec<FrameEncoder> {
+pub(super) fn encoders() -> Vec<FrameEncoder> {
     let mut encoders = Vec::new();
     for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
         for key in [None, Some(key())] {
@@ -48,7 +48,7 @@ fn encoders() -> Vec<FrameEncoder> {
     encoders
 }
 
-fn over(rig: &Rig, encoder: &FrameEncoder, options: StoreOptions) -> Arc<SegmentStore> {
+pub(super) fn over(rig: &Rig, encoder: &FrameEncoder, options: StoreOptions) -> Arc<SegmentStore> {
     let bucket = Bucket::over_store(Arc::clone(&rig.failing) as _, "vol", &options).unwrap();
     SegmentStore::encoding(bucket, VOLUME, encoder.clone(), options).unwrap()
 }
