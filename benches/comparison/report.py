@@ -140,9 +140,10 @@ def growth(results: Results) -> str:
 def provenance(results: Results) -> str:
     it = results.conditions
     bucket = f"{it.get_ms:g} {it.put_ms:g} {it.mb_per_second:g}"
+    volume = f"TRASH_DAYS={it.trash_days} ENCRYPT={it.encrypt:d}"
     lines = [
         f"- Machine: {machine()}.",
-        f'- Settings: `TRASH_DAYS={it.trash_days} BUCKET="{bucket}" NODES={it.nodes}`.',
+        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes}`.',
     ]
     for system in present(results, NAMES):
         for is_saved in (False, True):

@@ -45,4 +45,5 @@ ROWS = (
     Row("names", "rm -r of a directory with a quota", 5),
     Row("far", "far: grep -r of 200 files, cold"),
     Row("far", "far: grep -r of 200 files, warm", 20),
+    Row("waiting", "1,000 creates that wait for their commit"),
 )

@@ -13,10 +13,11 @@ USAGE = """\
 Usage: [SETTING=VALUE]... benches/compare [GROUP]...
        make bench [SETTING=VALUE]... [ONLY="GROUP..."]
 
-Groups: large, dataset, tree, names and far run by default. memory and scale run if you name them.
+Groups: large, dataset, tree, names and far run by default. Others: memory, scale and waiting.
 
 ROUNDS=1              Trials of each group on each system. The tables show medians.
 TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
+ENCRYPT=0             1 encrypts the volumes with AES-256-GCM.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
 SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, bucket, local.
@@ -32,7 +33,7 @@ HELIOFS_SCRATCH=DIR   The directory for logs and caches, which should be on a di
 """
 
 COMPARED = ("large", "dataset", "tree", "names", "far")
-GROUPS = (*COMPARED, "memory", "scale")
+GROUPS = (*COMPARED, "memory", "scale", "waiting")
 
 # The groups that each system can run, in the order in which the systems take turns.
 SYSTEMS = {
@@ -69,6 +70,7 @@ class Conditions:
     scale_mib: int
     scale_files: int
     nodes: int
+    encrypt: bool
 
 
 @dataclass(frozen=True)
@@ -115,6 +117,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             number("SCALE_MIB", 256, 1),
             number("SCALE_FILES", 4000, 1),
             number("NODES", 3, 1),
+            choose("value of ENCRYPT", [given.get("ENCRYPT", "0")], ("0", "1")) == ["1"],
         ),
         programs={
             system: program(variable, given[variable])

@@ -24,6 +24,8 @@ RELAY_PORT = 24005
 
 FAR_ROUND_TRIP_MS = 20
 
+PASSPHRASE = "a passphrase for this benchmark"
+
 ENVIRONMENT = {
     "HELIOFS_TOKEN": "a-secret-for-this-benchmark",
     "ACCESS_KEY": "ak",
@@ -36,6 +38,8 @@ class System:
     """A bucket and the means to measure. Each subclass adds a file system."""
 
     keeps_data = True
+    # The mount options that make each namespace operation wait for its commit.
+    waiting_options: tuple[str, ...] = ()
 
     def __init__(self, program: str, group: str, conditions: Conditions) -> None:
         self.program, self.group, self.conditions = program, group, conditions
@@ -108,7 +112,13 @@ class Distributed(System):
         if self.group == "far":
             self.start_module("relay", RELAY_PORT, META_PORT, FAR_ROUND_TRIP_MS)
         bucket = ["--storage", "s3", "--bucket", f"http://127.0.0.1:{BUCKET_PORT}/bench"]
-        self.create_volume([*bucket, "--trash-days", str(self.conditions.trash_days)])
+        trash = ["--trash-days", str(self.conditions.trash_days)]
+        encryption = self.prepare_encryption() if self.conditions.encrypt else []
+        self.create_volume([*bucket, *trash, *encryption])
+
+    def prepare_encryption(self) -> list[str]:
+        """Provides a secret to all later commands, and returns the flags of `format`."""
+        raise NotImplementedError
 
     def create_volume(self, flags: list[str]) -> None:
         raise NotImplementedError
@@ -126,6 +136,12 @@ class Distributed(System):
 
 
 class Heliofs(Distributed):
+    waiting_options = ("--dir-sync",)
+
+    def prepare_encryption(self) -> list[str]:
+        os.environ["HELIOFS_PASSPHRASE"] = PASSPHRASE
+        return ["--encrypt"]
+
     def create_volume(self, flags: list[str]) -> None:
         if self.group == "far":
             self.url = f"helio://127.0.0.1:{RELAY_PORT}"
@@ -156,6 +172,12 @@ class Heliofs(Distributed):
 
 
 class JuiceFS(Distributed):
+    def prepare_encryption(self) -> list[str]:
+        os.environ["JFS_RSA_PASSPHRASE"] = PASSPHRASE
+        protection = ("-aes256", "-passout", "env:JFS_RSA_PASSPHRASE")
+        run("openssl", "genrsa", *protection, "-out", "key.pem", 2048)
+        return ["--encrypt-rsa-key", "key.pem"]
+
     def create_volume(self, flags: list[str]) -> None:
         self.url = f"redis://127.0.0.1:{RELAY_PORT if self.group == 'far' else META_PORT}/1"
         place = ("--bind", "127.0.0.1", "--port", META_PORT, "--dir", Path.cwd())

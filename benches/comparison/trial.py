@@ -9,7 +9,7 @@ from pathlib import Path
 from . import systems
 from .errors import Failure
 from .settings import Conditions
-from .workloads import dataset, far, large, memory, names, scale, transfer, tree
+from .workloads import dataset, far, large, memory, names, scale, transfer, tree, waiting
 
 SAMPLES_FILE = "samples.json"
 
@@ -21,6 +21,7 @@ WORKLOADS: dict[str, Callable[[systems.System], None]] = {
     "far": far.run,
     "memory": memory.run,
     "scale": scale.run,
+    "waiting": waiting.run,
 }
 
 

@@ -44,6 +44,9 @@ def run(system: System) -> None:
 
 
 def drop_pages(path: Path) -> None:
+    # A virtual machine may return free memory to its host within seconds, and is then slow to use
+    # it again. The time until the next read must not depend on what a system has left to write.
+    os.sync()
     with open(path, "rb") as file:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
