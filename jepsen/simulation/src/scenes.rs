@@ -137,6 +137,8 @@ pub(crate) enum Scene {
     CrossedRemovals,
     /// A mount creates files while the lease on the fence marker ends. Its link may be slow.
     FenceLapses,
+    /// A mount closes a file with unflushed data just after the lease on the fence marker has ended.
+    FencedClose,
     /// Two or three mounts create files in one directory, look for each other's, and rename or remove a few. The leader may change.
     SharedCreates,
 }
@@ -198,6 +200,7 @@ impl Scene {
             Self::InodesLimitedLate => terms::inodes_limited_late(&cluster, &a, &b).await,
             Self::CrossedRemovals => terms::crossed_removals(&cluster, &a, &b).await,
             Self::FenceLapses => terms::fence_lapses(&cluster, &a, &b).await,
+            Self::FencedClose => terms::fenced_close(&cluster, &a, &b).await,
             Self::SharedCreates => slices::shared_creates(&cluster, &a, &b).await,
         };
         if let Err(error) = played {

@@ -90,6 +90,7 @@ fn each_rule_that_is_broken_on_purpose_is_noticed() {
         ("no-reservation", Some("filled-by-other"), "closes"),
         ("no-reservation", Some("inodes-limited-late"), ""),
         ("unfenced", Some("fence-lapses"), "fence"),
+        ("unfenced", Some("fenced-close"), "fence"),
         ("shared-fate", Some("rejected-name"), "closes"),
         ("hollow-sync", Some("crash-after-sync"), "closes"),
         ("uncounted", Some("rejected-data"), "losses"),
@@ -330,6 +331,7 @@ fn deferred_removals_reach_a_trash_that_is_switched_on() {
 #[test]
 fn a_lapsed_fence_lease_ends_the_deferring_and_loses_nothing() {
     holds("fence-lapses", 200);
+    holds("fenced-close", 50);
 }
 
 #[test]

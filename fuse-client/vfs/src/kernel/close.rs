@@ -39,6 +39,10 @@ impl Kernel {
         {
             return false;
         }
+        // Once the fence lease has ended, another region may take over without this data.
+        if !self.cx.session.load().may_defer() {
+            return false;
+        }
         let mut state = inode.lock();
         // The file may have been flushed and written again since.
         if state.pieces.is_empty() || data.reservation_of(inode).is_none() {

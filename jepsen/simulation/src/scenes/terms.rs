@@ -223,3 +223,37 @@ pub(super) async fn fence_lapses(cluster: &Cluster, a: &Mount, b: &Mount) -> FsR
     tokio::try_join!(creates, outage)?;
     check(a, b, place, &names).await
 }
+
+pub(super) async fn fenced_close(cluster: &Cluster, a: &Mount, b: &Mount) -> FsResult<()> {
+    let until = Instant::now() + Duration::from_secs(3);
+    cluster.memory.0.write().fence_until = Some(until);
+    let place = a.directory("own").await?;
+    let file = a.create(place, "late").await?;
+    a.sync_directory(place).await?;
+    tokio::time::sleep_until((until - Duration::from_millis(100)).into()).await;
+    let data = vec![7; rand::random_range(1..20_000)];
+    file.write_at(0, data.clone()).await?;
+    pause(100..300).await;
+    let closes = async {
+        let closed = file.close().await;
+        if closed.is_ok() && cluster.memory.0.read().fence_until == Some(until) {
+            broken("fence", "a close is acknowledged without the marker");
+        }
+        closed
+    };
+    let renewal = async {
+        pause(2_000..4_000).await;
+        cluster.memory.0.write().fence_until = Some(until + Duration::from_secs(3600));
+    };
+    match tokio::join!(closes, renewal).0 {
+        Ok(()) => {}
+        // A failed close promises nothing to other mounts, but the data is kept for a retry.
+        Err(Errno::ROFS) => pause(20_000..20_001).await,
+        Err(errno) => return Err(errno),
+    }
+    let found = b.open(place, "late", false).await?.read_all().await?;
+    refusals::check(a, found == data, || {
+        format!("the file has {} of {} bytes", found.len(), data.len())
+    });
+    Ok(())
+}
