@@ -60,6 +60,52 @@ fn what_ten_mounts_read_at_once_is_fetched_once_and_kept_over_a_restart() {
     assert_eq!(proxy.metric("heliofs_proxy_fetches_total"), 0);
 }
 
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_volume_with_a_weight_stays_cached_while_another_one_fills_the_proxy() {
+    const MIB: u64 = 1 << 20;
+    let (edge, folder) = (Edge::start(Duration::ZERO), scratch());
+    let model = edge.write(&["model"], 12).remove(0);
+    edge.cluster.format_file("logs", &[]);
+    let (writer, log) = (edge.cluster.mount("logs"), noise(64 << 20, 2));
+    fs::write(writer.join("log"), &log).unwrap();
+    writer.unmount();
+    let (logs, weight) = (
+        edge.cluster.volume_url("logs"),
+        format!("{}=3", edge::VOLUME),
+    );
+    let flags = [&*logs, "--disk-quota", "32M", "--cache-weight", &weight];
+    let proxy = edge.proxy_with(&folder.path().join("cache"), &flags);
+    // Each new mount has empty caches. It may bypass a proxy that is slow.
+    let read = |volume: &str, name: &str| {
+        let mount = Mount::of(&edge.cluster, volume, &["--proxy-group", &proxy.address]);
+        fs::read(mount.join(name)).unwrap()
+    };
+    let fetched = || {
+        let metrics = proxy.ask("/metrics", &[]).1;
+        let of_logs = metrics.lines().filter(|it| it.contains("\"logs\""));
+        let of_logs = of_logs.collect::<Vec<_>>().join("\n");
+        support::find_metric(&of_logs, "heliofs_blockstore_get_bytes_total")
+    };
+    wait_for("the model in the cache", Duration::from_secs(60), || {
+        assert!(read(edge::VOLUME, "model") == model);
+        (proxy.metric("heliofs_proxy_disk_bytes") >= 12 * MIB).then_some(())
+    });
+    wait_for("a flood of logs", Duration::from_secs(120), || {
+        assert!(read("logs", "log") == log);
+        (fetched() >= 100 * MIB).then_some(())
+    });
+    let before = edge.link.passed();
+    let hits = proxy.metric("heliofs_proxy_hit_bytes_total");
+    assert!(read(edge::VOLUME, "model") == model);
+    let hits = proxy.metric("heliofs_proxy_hit_bytes_total") - hits;
+    let crossed = edge.link.passed() - before;
+    assert!(
+        hits > 6 * MIB && crossed < 6 * MIB,
+        "{hits} bytes hit, {crossed} crossed"
+    );
+}
+
 /// Reads a file that the kernel has forgotten.
 fn read_anew(path: &Path) -> Vec<u8> {
     let mut file = File::open(path).unwrap();

@@ -119,9 +119,11 @@ impl Proxy {
                 .arg(folder)
                 .arg("--token-file")
                 .arg(&cluster.token_file)
-                // How full this machine's disk is must not matter.
-                .args(["--disk-quota", "1G"])
                 .args(flags);
+            // How full this machine's disk is must not matter.
+            if !flags.contains(&"--disk-quota") {
+                command.args(["--disk-quota", "1G"]);
+            }
         });
         let health = format!("http://{address}/healthz");
         wait_for("the proxy", Duration::from_secs(60), || {

@@ -352,11 +352,13 @@ fn a_removed_tree_is_not_delegated_and_rejects_what_comes_late() {
         place.configure(|it| it.trash_days = trash_days);
         let inner = place.directory(place.team, "inner");
         place.volume.run(create(inner, "file")).unwrap();
+        let outside = place.directory(ROOT, "outside");
         let remove = v1::RemoveTree {
             parent: ROOT,
             name: "team".into(),
         };
         place.volume.run(Op::RemoveTree(remove)).unwrap();
+        assert!(place.hold(0, outside, true), "only that tree is affected");
         assert!(!place.hold(0, inner, true));
         assert!(place.held_mkdir(inner, "new", true).holds.is_empty());
         let creates = place.creates(inner, 1, SCOPE_UNLIMITED);
