@@ -9,7 +9,17 @@ from pathlib import Path
 from . import systems
 from .errors import Failure
 from .settings import Conditions
-from .workloads import dataset, far, large, memory, names, scale, transfer, tree, waiting
+from .workloads import (
+    dataset,
+    far,
+    large,
+    memory,
+    names,
+    scale,
+    transfer,
+    tree,
+    waiting,
+)
 
 SAMPLES_FILE = "samples.json"
 
