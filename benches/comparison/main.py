@@ -7,6 +7,7 @@ import signal
 import sys
 import tarfile
 import tempfile
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,6 +20,10 @@ from .settings import BUILDS, USAGE, Settings, parse
 FREE_SPACE_RATIO = 0.1
 # Approximately what the caches of all mounts take in the group large.
 CACHE_BYTES = 4 << 30
+
+# These groups free gigabytes of memory. A virtual machine may return that to its host, and is then
+# slow to use it again. A trial that starts before then has an advantage over the others.
+SETTLED_GROUPS = ("large", "dataset", "memory", "scale")
 
 
 def main() -> int:
@@ -62,6 +67,8 @@ def compare(settings: Settings) -> None:
                 failed.append(f"{group} on {system}")
             if settings.out:
                 results.write(settings.out)
+            if group in SETTLED_GROUPS and number < len(plan):
+                time.sleep(settings.conditions.settle_seconds)
     finally:
         if results.trials:
             print(report.render(results))

@@ -143,7 +143,7 @@ def provenance(results: Results) -> str:
     volume = f"TRASH_DAYS={it.trash_days} ENCRYPT={it.encrypt:d}"
     lines = [
         f"- Machine: {machine()}.",
-        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes}`.',
+        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes} SETTLE={it.settle_seconds}`.',
     ]
     for system in present(results, NAMES):
         for is_saved in (False, True):

@@ -20,6 +20,7 @@ TRASH_DAYS=1          The trash of the volumes. 0 turns it off.
 ENCRYPT=0             1 encrypts the volumes with AES-256-GCM.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
+SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
 SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, bucket, local.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
@@ -71,6 +72,7 @@ class Conditions:
     scale_files: int
     nodes: int
     encrypt: bool
+    settle_seconds: int
 
 
 @dataclass(frozen=True)
@@ -118,6 +120,7 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             number("SCALE_FILES", 4000, 1),
             number("NODES", 3, 1),
             choose("value of ENCRYPT", [given.get("ENCRYPT", "0")], ("0", "1")) == ["1"],
+            number("SETTLE", 0, 0),
         ),
         programs={
             system: program(variable, given[variable])
