@@ -22,7 +22,7 @@ use clap::Parser;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::cli::Cli;
-use crate::service::{background, fstab};
+use crate::service::{allocator, background, fstab};
 use crate::show::failure::{Failure, Report};
 use crate::target::known_nodes;
 
@@ -37,6 +37,9 @@ fn raise_open_files() {
 
 fn main() -> ExitCode {
     raise_open_files();
+    if let Err(error) = allocator::configure_first_arena() {
+        eprintln!("heliofs: cannot configure the allocator: {error}");
+    }
     let arguments = match fstab::translate(std::env::args_os()) {
         Ok(Some(arguments)) => arguments,
         Ok(None) => return ExitCode::SUCCESS,
