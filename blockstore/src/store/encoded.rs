@@ -9,10 +9,14 @@ use heliofs_proto::ids::SegmentId;
 use super::fetch::Shared;
 use super::stored::{Missed, Stored};
 use crate::segment::codec::{FrameFault, FrameHead};
+use crate::segment::page::Compression;
 use crate::{FrameNumber, FrameRange, StoreError};
 
 /// Blocks decoded on the runtime's own threads; more take long enough for a thread of their own.
 pub(super) const DECODE_INLINE_MAX: usize = 4;
+
+/// Blocks that are decrypted before other tasks get the thread, which takes about half a millisecond.
+const DECRYPTED_PER_TURN: u32 = 16;
 
 impl Shared {
     /// The pages `wanted` of an encoded frame, in order. `stored` has what was fetched already.
@@ -42,18 +46,7 @@ impl Shared {
                 Bytes::from(vec![0; length])
             };
             let data: Vec<Bytes> = pages.zip(stored.await).map(data_of).collect();
-            let decode = {
-                let (head, blocks) = (Arc::clone(&head), blocks.clone());
-                move || head.decode_pages(blocks, &data)
-            };
-            let decoded = match blocks.len() > DECODE_INLINE_MAX {
-                true => {
-                    let _turn = self.decoders.acquire().await;
-                    self.runtime.spawn_blocking(decode).await
-                }
-                false => Ok(decode()),
-            };
-            let Ok(decoded) = decoded else {
+            let Some(decoded) = self.decode(&head, blocks.clone(), data).await else {
                 return vec![Err(self.broken_off(segment)); wanted.len()];
             };
             for (block, data) in blocks.zip(decoded) {
@@ -70,6 +63,36 @@ impl Shared {
             found.push(Err(self.missing(segment, frame, page)));
         }
         found
+    }
+
+    /// Decodes `blocks` from all of their stored pages. `None` means that the runtime is ending.
+    async fn decode(
+        &self,
+        head: &Arc<FrameHead>,
+        blocks: Range<u32>,
+        data: Vec<Bytes>,
+    ) -> Option<Vec<Result<Bytes, FrameFault>>> {
+        if blocks.len() <= DECODE_INLINE_MAX {
+            return Some(head.decode_pages(blocks, &data));
+        }
+        let _turn = self.decoders.acquire().await;
+        if head.codec().compression != Compression::None {
+            let head = Arc::clone(head);
+            let decode = move || head.decode_pages(blocks, &data);
+            return self.runtime.spawn_blocking(decode).await.ok();
+        }
+        // Decryption is quick, and each further thread would keep free memory of its own.
+        let first = head.stored_pages(blocks.clone()).start;
+        let mut decoded = Vec::with_capacity(blocks.len());
+        for start in blocks.clone().step_by(DECRYPTED_PER_TURN as usize) {
+            if start > blocks.start {
+                tokio::task::yield_now().await;
+            }
+            let part = start..blocks.end.min(start + DECRYPTED_PER_TURN);
+            let skipped = head.stored_pages(part.clone()).start - first;
+            decoded.extend(head.decode_pages(part, &data[skipped as usize..]));
+        }
+        Some(decoded)
     }
 
     pub(super) fn undecodable(
