@@ -4,12 +4,13 @@
 //! - [`disk`]: runs of pages as they lie in the object, verified whenever they are read, kept over a restart
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
-//! - `drop_behind`: takes files out of the page cache that it would otherwise hold twice
+//! - `direct_write`, `drop_behind`: keep files out of the page cache that it would otherwise hold twice
 //! - `nowait`: reads that never wait for a disk; `open_run`: a file that is open for them
 //! - `preload`: read-ahead in a file
 //! - [`slots`]: which part of a cache directory a mount has
 //! - [`two_lists`]: what caches evict first; one scan does not drive out what is used often
 
+pub(crate) mod direct_write;
 pub mod disk;
 pub(crate) mod disk_file;
 pub mod disks;

@@ -21,7 +21,7 @@ use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
 
 use self::direct::OpenRuns;
-use super::disk_file::{self, Found, RunKey, length_of};
+use super::disk_file::{self, Found, Io, RunKey, length_of};
 use super::drop_behind::DropBehind;
 use super::two_lists::TwoLists;
 use super::{PageCache, slots};
@@ -32,6 +32,14 @@ use crate::{FrameNumber, StoreError};
 
 /// Bytes that wait for the writer; what exceeds them is not cached. A slow disk must not cost memory or delay readers.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
+
+/// A longer queue means that the disk is behind, so the page cache has to absorb the writes.
+const DIRECT_PENDING_BYTES_MAX: u64 = 12 << 20;
+
+/// After a direct write that took longer, the page cache absorbs the writes for a while. Downloads
+/// fill the queue in little more time.
+const DIRECT_WRITE_TIME_MAX: Duration = Duration::from_millis(25);
+const BUFFERED_FOR: Duration = Duration::from_secs(2);
 
 /// Files evicted at most per file written when the disk is short of space: the cache gives way, but not at a reader's cost.
 const EVICTIONS_PER_WRITE_MAX: usize = 8;
@@ -66,6 +74,8 @@ struct Inner {
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
     drop_behind: DropBehind,
+    /// When the last direct write that was slow has ended.
+    slow_write: Mutex<Option<Instant>>,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
     slot: slots::Slot,
@@ -127,6 +137,7 @@ impl DiskTier {
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
             drop_behind: DropBehind::start().map_err(invalid)?,
+            slow_write: Mutex::default(),
             metrics,
             slot,
         });
@@ -455,11 +466,19 @@ impl Inner {
             }
         }
         self.show_full(false);
-        let written = disk_file::write(&self.directory, key, origin, raw);
+        let how = match page_cache {
+            PageCache::Drop if self.disk_keeps_up() => Io::Direct,
+            _ => Io::Buffered,
+        };
+        let begun = Instant::now();
+        let written = disk_file::write(&self.directory, key, origin, raw, how);
+        if how == Io::Direct && begun.elapsed() > DIRECT_WRITE_TIME_MAX {
+            *self.slow_write.lock() = Some(Instant::now());
+        }
         self.failing.store(written.is_err(), Ordering::Relaxed);
         match written {
-            Ok(length) => {
-                if page_cache == PageCache::Drop {
+            Ok((length, how)) => {
+                if page_cache == PageCache::Drop && how == Io::Buffered {
                     self.drop_behind.add(key.path(&self.directory));
                 }
                 let replaced = self.index.lock().add(*key, length);
@@ -474,6 +493,14 @@ impl Inner {
             }
         }
         self.evict();
+    }
+
+    /// Whether a direct write, which waits for the disk, would not hold up the queue.
+    fn disk_keeps_up(&self) -> bool {
+        let slow_write = *self.slow_write.lock();
+        slow_write.is_none_or(|at| at.elapsed() > BUFFERED_FOR)
+            && self.pending_bytes.load(Ordering::Relaxed) <= DIRECT_PENDING_BYTES_MAX
+            && self.drop_behind.is_idle()
     }
 
     fn evict(&self) {

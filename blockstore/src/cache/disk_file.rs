@@ -24,14 +24,14 @@ use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
 use nix::libc::{EMFILE, ENFILE};
 
-use super::preload;
+use super::{direct_write, preload};
 use crate::FrameNumber;
 use crate::segment::layout::{PAGE_HEADER_BYTES, PAGE_STRIDE};
 use crate::segment::page::{Page, PageIdentity, page_bytes_at, take_page};
 
 /// The file's first bytes.
 const MAGIC: [u8; 8] = *b"HELIOPG1";
-const HEADER_BYTES: usize = 32;
+pub(super) const HEADER_BYTES: usize = 32;
 
 /// Names a file of the tier: pages `[first, first + count)` of a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -76,13 +76,22 @@ impl RunKey {
     }
 }
 
-/// Writes `raw`, the pages of `key`, whose headers carry `origin`; returns the file's length.
+/// How a file is written.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Io {
+    Buffered,
+    Direct,
+}
+
+/// Writes `raw`, the pages of `key`, whose headers carry `origin`. Returns the file's length and how
+/// it was written, since direct I/O is not always possible.
 pub(super) fn write(
     directory: &Path,
     key: &RunKey,
     origin: &PageIdentity,
     raw: &[Bytes],
-) -> io::Result<u64> {
+    mut how: Io,
+) -> io::Result<(u64, Io)> {
     let path = key.path(directory);
     let beside = path.with_extension("tmp");
     let mut header = [0; HEADER_BYTES];
@@ -107,8 +116,15 @@ pub(super) fn write(
             _ => Err(error),
         })
         .and_then(|mut file| {
-            let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
-            write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
+            let is_written = match (how, raw) {
+                (Io::Direct, [data]) => direct_write::write(&file, &header, data)?,
+                _ => false,
+            };
+            if !is_written {
+                how = Io::Buffered;
+                let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
+                write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
+            }
             std::fs::rename(&beside, &path)
         });
     if let Err(error) = written {
@@ -120,7 +136,7 @@ pub(super) fn write(
         }
         return Err(error);
     }
-    Ok(HEADER_BYTES as u64 + length_of(raw))
+    Ok((HEADER_BYTES as u64 + length_of(raw), how))
 }
 
 pub(super) fn length_of(chunks: &[Bytes]) -> u64 {

@@ -747,7 +747,7 @@ impl Bucket {
             Ok(found) => {
                 let promised = found.range.end - found.range.start;
                 self.link.lock().answered(sent.at.elapsed());
-                let bytes = found.bytes().await;
+                let bytes = super::body::collect(found).await;
                 sent.bytes = bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
                 // A body cut short by the connection is not always an error of the client's.
                 match bytes {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use heliofs_proto::ids::SegmentId;
 
 use super::fetch::{RUN_PAGES_MAX, Shared};
+use crate::cache::direct_write::UNCACHED_BYTES_MIN;
 use crate::cache::disk_file::RunKey;
 use crate::cache::disks::Disks;
 use crate::cache::memory::MemoryTier;
@@ -22,10 +23,6 @@ const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
 /// Larger frames that were written go to the disk tier only, if there is one. Reading them from
 /// there costs less than copying all of them in case they are read.
 const WRITTEN_IN_MEMORY_BYTES_MAX: u32 = 1 << 20;
-
-/// Smaller files stay in the page cache. Writing each one out by itself would cost the disk more
-/// than their memory is worth.
-const DROPPED_BYTES_MIN: usize = 512 << 10;
 
 impl Shared {
     /// The frames behind the one that was asked for came along; small files that were written together are read together.
@@ -234,7 +231,7 @@ impl Shared {
             count: pages.end - pages.start,
         };
         let is_dropped =
-            raw.len() >= DROPPED_BYTES_MIN && self.prefetcher.feeds_kernel(segment, frame);
+            raw.len() >= UNCACHED_BYTES_MIN && self.prefetcher.feeds_kernel(segment, frame);
         let page_cache = if is_dropped {
             PageCache::Drop
         } else {
