@@ -516,6 +516,39 @@ impl Watcher for Heard {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_shows_attributes_as_soon_as_their_delegation_is_returned() {
+    let nodes = Nodes::start().await;
+    let options = SessionOptions {
+        volume: VOLUME.into(),
+        watcher: Some(Arc::new(Heard::default())),
+        takes_leases: true,
+        takes_directories: true,
+        ..Default::default()
+    };
+    let writer = Session::attach(nodes.cluster(), options).await.unwrap();
+    let reader = nodes.session(None).await;
+    let directory = v1::Create {
+        kind: v1::FileKind::Directory.into(),
+        hold: true,
+        ..file("d")
+    };
+    let created = writer.mutate(caller(), Op::Create(directory)).await;
+    assert_eq!(created.unwrap().error(), FsError::None);
+    let list = async || {
+        let (mut page, _) = reader.read_dir(Ino::ROOT, 0, 10, true).await.unwrap();
+        page.entries.remove(0)
+    };
+    let entry = list().await;
+    assert!(writer.holds_directory(Ino(entry.ino)) && entry.attr.is_none());
+
+    writer.return_directory(Ino(entry.ino));
+    // The leader has the return once it has responded to a later request.
+    writer.get_attr(Ino::ROOT).await.unwrap();
+    assert!(list().await.attr.is_some());
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_sessions_change_is_heard_of_and_the_lease_lives() {
     let nodes = Nodes::start().await;
     let heard = Arc::new(Heard::default());

@@ -104,12 +104,21 @@ impl Soft {
     /// Recalls a hold that the records name as of `at`. `None`: it is over, and they show all that was answered under it. Otherwise wait,
     /// then look again.
     pub fn recall(&mut self, hold: Grant, at: Position) -> Option<Returned> {
-        if !self.knows(hold.session) {
-            return (at < self.seen).then(at_once);
+        if self.has_ended(hold, at) {
+            return None;
         }
-        match self.recalls.meet(hold) {
-            Some(over_since) => (at.seq < over_since).then(at_once),
-            None => Some(self.ask(hold)),
+        match self.knows(hold.session) && self.recalls.meet(hold).is_none() {
+            true => Some(self.ask(hold)),
+            false => Some(at_once()),
+        }
+    }
+
+    /// Whether a hold that the records name as of `at` is over, and they show all that was
+    /// acknowledged under it. It recalls nothing.
+    pub(crate) fn has_ended(&mut self, hold: Grant, at: Position) -> bool {
+        match self.knows(hold.session) {
+            true => self.recalls.meet(hold).is_some_and(|since| at.seq >= since),
+            false => at >= self.seen,
         }
     }
 

@@ -314,7 +314,10 @@ impl<V: View> Look<'_, V> {
         let (volume, session) = (&self.wanted.volume, self.wanted.session);
         for entry in &mut page.entries {
             let Some(attr) = entry.attr else { continue };
-            let is_others = |hold: Grant| hold.session != session;
+            // Until the end of a hold is logged, it would reject a new holder's deferred operations.
+            let is_others = |hold: Grant| {
+                hold.session != session && (holds || !volume.soft().has_ended(hold, self.at))
+            };
             if self.is_shared
                 && (attr.held && self.holds(attr.ino)?[0].is_some_and(is_others)
                     || volume.soft().has_earlier_lease(attr.ino))

@@ -84,8 +84,8 @@ pub(super) async fn read(session: &Session) -> Result<Vec<Removal>> {
         }
         let (mut removals, mut notes) = (Vec::new(), Vec::new());
         for mut entry in entries(session, hour.ino).await? {
-            // A listing omits the attributes of a directory until the end of its delegation is
-            // logged, and only they tell whether it was removed with its contents.
+            // A listing omits the attributes of a directory until its delegation is returned,
+            // and only they tell whether it was removed with its contents.
             if entry.kind() == FileKind::Directory && entry.attr.is_none() {
                 entry.attr = match session.get_attr(Ino(entry.ino)).await {
                     Ok((attr, _)) => Some(attr),

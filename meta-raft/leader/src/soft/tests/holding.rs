@@ -60,6 +60,16 @@ async fn a_new_leader_waits_for_a_holder_that_has_not_come_back() {
 }
 
 #[test]
+fn a_listing_can_tell_that_a_hold_has_ended_without_recalling_it() {
+    let (mut soft, ..) = two(Instant::now());
+    assert!(!soft.has_ended(HOLD, position(5)));
+    assert!(!soft.recalls.is_waited_for(HOLD.session));
+    soft.return_lease(1, LEASE);
+    assert!(!soft.has_ended(HOLD, position(4)));
+    assert!(soft.has_ended(HOLD, position(5)));
+}
+
+#[test]
 fn what_is_returned_is_free_before_it_is_logged_but_not_in_an_older_view() {
     let (mut soft, ..) = two(Instant::now());
     soft.return_lease(1, LEASE);
