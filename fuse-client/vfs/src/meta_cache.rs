@@ -120,8 +120,14 @@ impl MetaCache {
     /// A cache of at most `inodes_max` inodes and `dentries_max` names.
     pub fn new(inodes_max: usize, dentries_max: usize) -> Self {
         let each = NonZeroUsize::new((inodes_max / SHARDS).max(64)).expect("at least 64");
+        // A table that is allocated for the bound at once would take a page fault for each inode.
+        let growing = || {
+            let mut nodes = LruCache::unbounded();
+            nodes.resize(each);
+            nodes
+        };
         let shard = || Shard {
-            nodes: LruCache::new(each),
+            nodes: growing(),
             pinned: HashMap::new(),
             floor: Position::START,
         };
