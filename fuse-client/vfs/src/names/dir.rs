@@ -195,10 +195,9 @@ impl Names {
         from: u64,
         (plus, may_reuse): (bool, bool),
     ) -> FsResult<()> {
-        let earned = match from == 0 && may_reuse {
-            true => self.enter_directory(handle.ino).await,
-            false => 0,
-        };
+        if from == 0 && may_reuse {
+            self.enter_directory(handle.ino).await;
+        }
         self.outbox.settled(&[handle.ino]).await?;
         let cache = &self.cx.coherence.cache;
         let generation = cache.generation();
@@ -222,7 +221,7 @@ impl Names {
             cache.listed_bare(handle.ino, &page.entries);
         }
         if may_reuse {
-            self.list_ahead(&page, earned);
+            self.list_ahead(handle.ino, &page);
         }
         handle.changes.lock().names.retain(|_, when| *when > at);
         listing.page_entries = (listing.page_entries * 4).min(PAGE_MAX);
