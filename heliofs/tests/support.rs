@@ -3,7 +3,7 @@
 //!
 //! - [`process`]: a process and its log; [`spawner`]: who starts it; [`cluster`]: metadata nodes; [`mount`]: a mounted volume
 //! - [`s3`]: SeaweedFS; [`odd_s3`]: a server with the habits of others; [`outage`]: a bucket that takes nothing; [`disk`]: ext4 on a loop device; [`net`]: replies that get lost; [`lan`]: links that are cut
-//! - [`health`]: metrics and readiness of a process
+//! - [`health`]: metrics and readiness of a process; [`secured`]: a cluster with TLS and encryption
 //! - [`mirror`]: a second region; [`relay`]: the link between
 //! - [`edge`]: a region with proxies, far from its bucket; [`capture`]: what can be read on the way
 //! - [`load`]: writers that know what was acknowledged, and check it later; [`clocked`]: one that knows when
@@ -36,6 +36,7 @@ pub mod prerequisites;
 pub mod process;
 pub mod relay;
 pub mod s3;
+pub mod secured;
 pub mod spawner;
 pub mod token;
 pub mod user;

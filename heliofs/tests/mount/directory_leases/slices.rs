@@ -6,9 +6,10 @@ use std::thread::scope;
 use std::time::Instant;
 
 use super::*;
-use crate::support::health::{Monitor, tls_flags};
+use crate::support::health::Monitor;
 use crate::support::scratch;
-use crate::support::token::{keep, token};
+use crate::support::secured::Secured;
+use crate::support::token::token;
 use crate::support::user::{User, open_to_all};
 
 const VOLUME: &str = "turns";
@@ -103,28 +104,21 @@ fn assert_nothing_lost(members: &[Member], expected: &[String]) {
 #[ignore = "needs root and FUSE"]
 fn mounts_take_turns_with_tls_encryption_a_trash_a_quota_and_a_directory_token() {
     let secrets = scratch();
-    let tls = tls_flags(secrets.path(), "127.0.0.1");
-    let tls = [&*tls[0], &tls[1], &tls[2], &tls[3], "--tls-required"];
-    let cluster = Cluster::with_dirs(1, |_, _| None, &tls);
-    let passphrase = secrets.path().join("passphrase");
-    keep(&passphrase, "a long passphrase");
-    let unlock = ["--passphrase-file", passphrase.to_str().unwrap()];
-    let format = [&unlock[..], &["--encrypt", "--trash-days", "1"]].concat();
-    cluster.format_file(VOLUME, &format);
-    let secured = [&tls[..2], &unlock].concat();
-    let tenant = token(&cluster, "tenant", &[VOLUME, "--directory", "/home"]);
+    let secured = Secured::new(secrets.path(), VOLUME);
+    let cluster = &secured.cluster;
+    let tenant = token(cluster, "tenant", &[VOLUME, "--directory", "/home"]);
     let members = [
         Member::new("home/d", |flags| {
-            Mount::of(&cluster, VOLUME, &[flags, &secured].concat())
+            Mount::of(cluster, VOLUME, &secured.flags(flags))
         }),
         Member::new("d", |flags| {
-            Mount::with_token(&cluster, VOLUME, &tenant, &[flags, &secured].concat())
+            Mount::with_token(cluster, VOLUME, &tenant, &secured.flags(flags))
         }),
     ];
     let directory = &members[0].directory;
     fs::create_dir(directory).unwrap();
     fs::set_permissions(directory, Permissions::from_mode(0o1777)).unwrap();
-    super::settings::set_quota(&cluster, VOLUME, &["/home/d"], &["--inodes", "1000000"]);
+    super::settings::set_quota(cluster, VOLUME, &["/home/d"], &["--inodes", "1000000"]);
     open_to_all(&[&members[0].mount, &members[1].mount]);
 
     let has_data = |name: &str| name.ends_with("00");

@@ -11,8 +11,8 @@ use nix::sys::signal::Signal;
 
 use super::{SOON, VOLUME, cluster, errno, is_locked, read_at, try_upgrade, upgrade};
 use crate::support::cluster::{HELIOFS, run};
-use crate::support::health::tls_flags;
 use crate::support::mirror::{catch_up, mirror_of};
+use crate::support::secured::Secured;
 use crate::support::token::{keep, token};
 use crate::support::{Cluster, Mount, need_root_and_fuse, noise, scratch, wait_for};
 
@@ -20,27 +20,20 @@ use crate::support::{Cluster, Mount, need_root_and_fuse, noise, scratch, wait_fo
 #[ignore = "needs root and FUSE"]
 fn a_secured_mount_needs_none_of_its_secrets_again() {
     let secrets = scratch();
-    let tls = tls_flags(secrets.path(), "127.0.0.1");
-    let tls = [&*tls[0], &tls[1], &tls[2], &tls[3], "--tls-required"];
-    let cluster = Cluster::with_dirs(1, |_, _| None, &tls);
-    let passphrase = secrets.path().join("passphrase");
-    keep(&passphrase, "a long passphrase");
-    let unlock = ["--passphrase-file", passphrase.to_str().unwrap()];
-    let format = [&unlock[..], &["--encrypt", "--trash-days", "1"]].concat();
-    cluster.format_file(VOLUME, &format);
-    let flags = [&tls[..2], &unlock, &["--cache-size", "0"]].concat();
+    let secured = Secured::new(secrets.path(), VOLUME);
+    let cluster = &secured.cluster;
+    let flags = secured.flags(&["--cache-size", "0"]);
     let tokens = [("writer", None), ("reader", Some("--read-only"))].map(|(name, limit)| {
         let limits = [VOLUME, "--directory", "/team"].into_iter().chain(limit);
-        token(&cluster, name, &limits.collect::<Vec<_>>())
+        token(cluster, name, &limits.collect::<Vec<_>>())
     });
     let url = cluster.volume_url(VOLUME);
     let quota = ["quota", "set", &url, "--path", "/team", "--capacity", "2M"];
     cluster.run(&quota).success();
-    let [writer, reader] =
-        [0, 1].map(|it| Mount::with_token(&cluster, VOLUME, &tokens[it], &flags));
-    let limited = token(&cluster, "whole", &[VOLUME]);
-    let whole = Mount::with_token(&cluster, VOLUME, &limited, &flags);
-    for secret in tokens.iter().chain([&passphrase]) {
+    let [writer, reader] = [0, 1].map(|it| Mount::with_token(cluster, VOLUME, &tokens[it], &flags));
+    let limited = token(cluster, "whole", &[VOLUME]);
+    let whole = Mount::with_token(cluster, VOLUME, &limited, &flags);
+    for secret in tokens.iter().chain([&secured.passphrase]) {
         fs::remove_file(secret).unwrap();
     }
     let data = noise(300_000, 1);
