@@ -73,6 +73,50 @@ fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_period_that_is_raised_while_the_bucket_is_awaited_takes_effect_before_anything_expires() {
+    let cluster = one_node();
+    cluster.format_file(VOLUME, &["--deletion-grace", "0s"]);
+    let mount = cluster.mount(VOLUME);
+    store(&mount.join("old"), &noise(300_000, 1));
+    let separate = cluster.directory.join("backups");
+    let address = separate.to_str().unwrap();
+    backup(&cluster, "create", &["--bucket", address]).success();
+    mark(&cluster, "before");
+    let checkpoints = || {
+        let is_checkpoint = |it: &PathBuf| it.to_string_lossy().contains(".checkpoint-");
+        let all = files(&separate).into_iter();
+        all.filter(is_checkpoint).collect::<Vec<_>>()
+    };
+    let earlier = checkpoints();
+    assert!(!earlier.is_empty());
+    let wait_for_age = |seconds: f64| {
+        let is_old = |it: &serde_json::Value| it["age_seconds"].as_f64() > Some(seconds);
+        wait_for_status(&cluster, "an outage", is_old);
+    };
+
+    // The short period makes a checkpoint due, which is retried until the outage ends.
+    let outage = Outage::begin(&separate);
+    fs::remove_file(mount.join("old")).unwrap();
+    store(&mount.join("new"), &noise(300_000, 2));
+    wait_for_age(1.0);
+    backup(&cluster, "create", &["--retention", "1s"]).success();
+    // On a stalled machine the checkpoint gives up first, and is no longer due afterwards.
+    let given_up = std::time::Instant::now() + std::time::Duration::from_secs(20);
+    wait_for_age(4.0);
+    backup(&cluster, "create", &["--retention", "1h"]).success();
+    outage.end();
+    wait_for_status(&cluster, "the checkpoint", |_| {
+        let is_new = |it: &PathBuf| !earlier.contains(it);
+        checkpoints().iter().any(is_new) || std::time::Instant::now() > given_up
+    });
+    mark(&cluster, "after");
+    backup(&cluster, "verify", &[]).success();
+    let old = fs::read(mount_at(&cluster, "before").join("old")).unwrap();
+    assert!(old == noise(300_000, 1));
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn a_failed_checkpoint_is_no_problem_once_it_is_no_longer_due() {
     let cluster = one_node();
     cluster.format_file(VOLUME, &[]);

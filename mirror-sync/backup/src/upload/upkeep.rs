@@ -89,7 +89,7 @@ async fn tidy(writer: &Writer<'_>, retention: Duration) -> Result {
         .term
         .may_delete(writer.job, &writer.archive, &index)
         .await?;
-    advance(writer, &index, expiry(writer, retention)).await?;
+    advance(writer, &index).await?;
     writer
         .delete(&index.expired(writer.horizon().position))
         .await?;
@@ -151,12 +151,15 @@ async fn list(writer: &Writer<'_>) -> Result<Index> {
     Ok(contents.index)
 }
 
-/// Releases what was freed before `time`, as far as a later moment can be restored.
-async fn advance(writer: &Writer<'_>, index: &Index, time: i64) -> Result {
+/// Releases what was freed before the retention period, as far as a later moment can be restored.
+async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
+    // An operator may have raised the period while the earlier steps waited for the bucket.
     let retention = writer.retention()?;
-    let Some(recorded) = retention.horizon.as_ref().map(Point::from) else {
+    let recorded = retention.horizon.as_ref().map(Point::from);
+    let Some((settings, recorded)) = retention.backup.as_ref().zip(recorded) else {
         return Ok(());
     };
+    let time = expiry(writer, Duration::from_secs(settings.retention_seconds));
     let to = index
         .horizon_at(time)
         .unwrap_or_default()
