@@ -635,3 +635,38 @@ fn a_lease_is_not_returned_without_its_data_while_the_volume_is_read_only() {
     file.sync_all().unwrap();
     assert_eq!(fs::read(one.join("kept")).unwrap(), content);
 }
+
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn writeback_acknowledges_no_sync_after_the_fence_lease_and_keeps_the_data() {
+    let s3 = S3::start();
+    let to_fence = s3_relay(&s3);
+    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let fence = format!("http://{}/fence", to_fence.address());
+    format_fenced(&source, "fenced", &s3, &fence, "5s");
+    let cache = support::scratch();
+    let flags = ["--writeback", "--upload-delay", "60s", "--flush-age", "60s"];
+    let mount = support::Mount::with_cache(&source, "fenced", Some(cache.path()), &flags);
+    let content = support::noise(200_000, 1);
+    fs::write(mount.join("open"), &content).unwrap();
+    // A directory of its own, because the failure of the other file would be reported too.
+    fs::create_dir(mount.join("d")).unwrap();
+    fs::write(mount.join("d/closed"), &content).unwrap();
+    to_fence.cut();
+    read_only_because(&source);
+
+    let error = |file: &File| file.sync_all().err().and_then(|it| it.raw_os_error());
+    let [open, directory] = ["open", "d"].map(|name| File::open(mount.join(name)).unwrap());
+    assert_eq!(error(&open), Some(EROFS));
+    assert_eq!(error(&directory), Some(EROFS));
+
+    to_fence.heal();
+    wait_for("a durable file", Duration::from_secs(60), || {
+        open.sync_all().and(directory.sync_all()).ok()
+    });
+    drop((open, directory));
+    let other = source.mount("fenced");
+    for name in ["open", "d/closed"] {
+        assert!(fs::read(other.join(name)).unwrap() == content, "{name}");
+    }
+}

@@ -15,7 +15,6 @@ use crate::buffer::extents::{Part, Source};
 use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
-use crate::data::write::stage::Stage;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
@@ -249,7 +248,7 @@ impl Kernel {
         let is_staged = data.staging.as_ref().is_some_and(|it| it.is_active())
             && self.cx.holds_write_lease(inode.ino)
             && data.reserve(inode).await
-            && data.stage(inode, Stage::Private).await?;
+            && data.stage_for_sync(inode).await?;
         let _state = inode.lock();
         // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
         if is_staged && data.reservation_of(inode).is_some() {

@@ -9,7 +9,6 @@ use heliofs_proto::ids::Ino;
 
 use super::Names;
 use crate::cancel;
-use crate::data::write::stage::Stage;
 use crate::deferred::losses::{Lost, Observer};
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
@@ -178,7 +177,7 @@ impl Names {
         // Their `close` has reported that there is no space.
         files.retain(|inode| !inode.is_abandoned(&inode.lock()));
         let unstaged = futures::stream::iter(files).map(|inode| async move {
-            (self.data.stage(&inode, Stage::Private).await != Ok(true)).then_some(inode)
+            (self.data.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
         });
         let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
         self.commit_files(unstaged.into_iter().flatten().collect())

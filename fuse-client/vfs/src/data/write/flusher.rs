@@ -284,7 +284,7 @@ impl Data {
         });
         // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
         let unstaged = futures::stream::iter(closed).map(|inode| async move {
-            (self.stage(&inode, Stage::Private).await != Ok(true)).then_some(inode)
+            (self.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
         });
         let unstaged: Vec<_> = unstaged.buffer_unordered(PARALLEL).collect().await;
         let closed: Vec<_> = unstaged.into_iter().flatten().collect();
