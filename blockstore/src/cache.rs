@@ -5,6 +5,7 @@
 //! - [`disks`]: several of them as one
 //! - `disk_file`: one file of the disk tier
 //! - `direct_write`, `drop_behind`: keep files out of the page cache that it would otherwise hold twice
+//! - `pace`: which of those two a file takes
 //! - `nowait`: reads that never wait for a disk; `open_run`: a file that is open for them
 //! - `preload`: read-ahead in a file
 //! - [`slots`]: which part of a cache directory a mount has
@@ -18,6 +19,7 @@ mod drop_behind;
 pub mod memory;
 mod nowait;
 mod open_run;
+mod pace;
 mod preload;
 pub mod slots;
 pub mod two_lists;

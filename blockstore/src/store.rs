@@ -5,6 +5,7 @@
 //! - `direct`: reads of the disk tier without a task
 //! - `heads`, `encoded`: how a frame is encoded, and its decoding
 //! - `stored`: pages as they are stored, from disk tier or bucket, verified
+//! - `damage_log`: how often a damaged frame is logged
 //! - `frames`: whole frames, many with one request
 //! - `keep`: what goes into the caches
 //! - `local`: segments that lie on local disk
@@ -15,6 +16,7 @@
 //! - `second`: another region's bucket, for what the own one lacks
 //! - `flights`: what is being fetched, so that nobody fetches it twice
 
+mod damage_log;
 mod direct;
 mod encoded;
 mod fetch;

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use self::direct::OpenRuns;
 use super::disk_file::{self, Found, Io, RunKey, length_of};
 use super::drop_behind::DropBehind;
+use super::pace::{Backlog, Pace};
 use super::two_lists::TwoLists;
 use super::{PageCache, slots};
 use crate::metrics::Metrics;
@@ -32,14 +33,6 @@ use crate::{FrameNumber, StoreError};
 
 /// Bytes that wait for the writer; what exceeds them is not cached. A slow disk must not cost memory or delay readers.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
-
-/// A longer queue means that the disk is behind, so the page cache has to absorb the writes.
-const DIRECT_PENDING_BYTES_MAX: u64 = 12 << 20;
-
-/// After a direct write that took longer, the page cache absorbs the writes for a while. Downloads
-/// fill the queue in little more time.
-const DIRECT_WRITE_TIME_MAX: Duration = Duration::from_millis(25);
-const BUFFERED_FOR: Duration = Duration::from_secs(2);
 
 /// Files evicted at most per file written when the disk is short of space: the cache gives way, but not at a reader's cost.
 const EVICTIONS_PER_WRITE_MAX: usize = 8;
@@ -74,8 +67,7 @@ struct Inner {
     /// The kernel and the file system support [`DiskTier::read_cached`], as far as is known.
     can_read_cached: AtomicBool,
     drop_behind: DropBehind,
-    /// When the last direct write that was slow has ended.
-    slow_write: Mutex<Option<Instant>>,
+    pace: Mutex<Pace>,
     metrics: Arc<Metrics>,
     /// Held as long as the slot is in use.
     slot: slots::Slot,
@@ -137,7 +129,7 @@ impl DiskTier {
             failing: AtomicBool::new(false),
             can_read_cached: AtomicBool::new(true),
             drop_behind: DropBehind::start().map_err(invalid)?,
-            slow_write: Mutex::default(),
+            pace: Mutex::default(),
             metrics,
             slot,
         });
@@ -376,6 +368,14 @@ impl Index {
     }
 }
 
+fn is_out_of_space<T>(written: &io::Result<T>) -> bool {
+    let kind = written.as_ref().err().map(io::Error::kind);
+    matches!(
+        kind,
+        Some(io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+    )
+}
+
 impl Inner {
     fn run(&self, queue: &Receiver<Job>) {
         loop {
@@ -392,7 +392,7 @@ impl Inner {
         if let Err(error) = self.scan() {
             tracing::warn!(directory = %self.directory.display(), %error, "the disk cache starts empty");
         }
-        self.evict();
+        self.evict_down_to(self.options.bytes_max);
         let mut checked = Instant::now();
         loop {
             if checked.elapsed() >= CLOSE_REMOVED_EVERY {
@@ -465,16 +465,16 @@ impl Inner {
                 return;
             }
         }
-        self.show_full(false);
-        let how = match page_cache {
-            PageCache::Drop if self.disk_keeps_up() => Io::Direct,
-            _ => Io::Buffered,
-        };
-        let begun = Instant::now();
-        let written = disk_file::write(&self.directory, key, origin, raw, how);
-        if how == Io::Direct && begun.elapsed() > DIRECT_WRITE_TIME_MAX {
-            *self.slow_write.lock() = Some(Instant::now());
+        let write = || self.write_file(key, origin, raw, page_cache);
+        let mut written = write();
+        // The free-space ratio may be 0, and it knows nothing of quotas and inodes. Twice the length
+        // leaves room for the file system's own blocks.
+        if is_out_of_space(&written) && self.evict_bytes(2 * length_of(raw)) {
+            written = write();
         }
+        let is_full = is_out_of_space(&written);
+        let is_news = !(is_full && self.full.load(Ordering::Relaxed));
+        self.show_full(is_full);
         self.failing.store(written.is_err(), Ordering::Relaxed);
         match written {
             Ok((length, how)) => {
@@ -488,23 +488,45 @@ impl Inner {
                 }
             }
             Err(error) => {
-                tracing::warn!(?key, %error, "cannot write to the disk cache");
+                if is_news {
+                    tracing::warn!(?key, %error, "cannot write to the disk cache");
+                }
                 self.metrics.disk_writes_skipped.inc();
             }
         }
-        self.evict();
+        self.evict_down_to(self.options.bytes_max);
     }
 
-    /// Whether a direct write, which waits for the disk, would not hold up the queue.
-    fn disk_keeps_up(&self) -> bool {
-        let slow_write = *self.slow_write.lock();
-        slow_write.is_none_or(|at| at.elapsed() > BUFFERED_FOR)
-            && self.pending_bytes.load(Ordering::Relaxed) <= DIRECT_PENDING_BYTES_MAX
-            && self.drop_behind.is_idle()
+    fn write_file(
+        &self,
+        key: &RunKey,
+        origin: &PageIdentity,
+        raw: &[Bytes],
+        page_cache: PageCache,
+    ) -> io::Result<(u64, Io)> {
+        let backlog = Backlog {
+            queued_bytes: self.pending_bytes.load(Ordering::Relaxed),
+            has_dirty_files: !self.drop_behind.is_idle(),
+        };
+        let begun = Instant::now();
+        let how = match page_cache {
+            PageCache::Drop => self.pace.lock().choose(backlog, begun),
+            PageCache::Keep => Io::Buffered,
+        };
+        let written = disk_file::write(&self.directory, key, origin, raw, how);
+        self.pace.lock().record(how, begun..Instant::now());
+        written
     }
 
-    fn evict(&self) {
-        while self.index.lock().files.bytes() > self.options.bytes_max && self.evict_one() {}
+    /// Evicts at least so many bytes, or all. Returns whether there were any.
+    fn evict_bytes(&self, bytes: u64) -> bool {
+        let before = self.index.lock().files.bytes();
+        self.evict_down_to(before.saturating_sub(bytes));
+        before > 0
+    }
+
+    fn evict_down_to(&self, bytes_max: u64) {
+        while self.index.lock().files.bytes() > bytes_max && self.evict_one() {}
         self.index.lock().show(&self.metrics);
     }
 

@@ -12,10 +12,11 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
+use super::damage_log::DamageLog;
 use super::direct::ReadLately;
 use super::flights::{Flight, Flights, Landing, Run};
 use super::heads::{Head, Heads};
-use super::nearby::Nearby;
+use super::nearby::{Nearby, Origin};
 use super::prefetch::Prefetcher;
 use super::responses::Responses;
 use super::scans::Scans;
@@ -80,6 +81,9 @@ pub(super) struct Shared {
     /// One for each CPU. A run takes twice its memory while it is decoded, and its budget only once.
     pub(super) decoders: Semaphore,
     pub(super) read_lately: ReadLately,
+    /// Frames with a page that failed verification, and where it came from.
+    pub(super) bad_copies_logged: DamageLog<(SegmentId, FrameNumber, Origin)>,
+    corrupt_logged: DamageLog<(SegmentId, FrameNumber)>,
     pub(super) encoder: FrameEncoder,
     /// Frames may be encoded: the volume has a codec, had one, or has shown one.
     pub(super) mixed: AtomicBool,
@@ -117,6 +121,8 @@ impl Shared {
             heads: Heads::new(),
             decoders: Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from)),
             read_lately: ReadLately::new(),
+            bad_copies_logged: DamageLog::new(),
+            corrupt_logged: DamageLog::new(),
             mixed: AtomicBool::new(mixed || !encoder.is_plain()),
             encoder,
             bucket,
@@ -365,13 +371,15 @@ impl Shared {
 
     /// The error for a page that is wrong for good; logged, since a person must look.
     pub(super) fn corrupt(&self, at: &FrameRange, page: u32, detail: String) -> StoreError {
-        tracing::error!(
-            segment = at.segment.0,
-            frame = at.frame.0,
-            page,
-            detail,
-            "corrupt data"
-        );
+        if self.corrupt_logged.is_due((at.segment, at.frame)) {
+            tracing::error!(
+                segment = at.segment.0,
+                frame = at.frame.0,
+                page,
+                detail,
+                "corrupt data"
+            );
+        }
         StoreError::Corrupt {
             volume: self.volume,
             segment: at.segment,

@@ -74,7 +74,7 @@ pub enum Dirty {
 }
 
 /// Where bytes came from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Origin {
     Near(u64),
     Own,

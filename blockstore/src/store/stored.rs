@@ -307,10 +307,12 @@ impl Shared {
                         faults[at] = None;
                     }
                     Err(fault) if good[at].is_none() && !beyond(number) => {
-                        tracing::warn!(
-                            segment = segment.0, frame = frame.0, page = number,
-                            ?from, %fault, "a fetched page failed verification"
-                        );
+                        if self.bad_copies_logged.is_due((segment, frame, from)) {
+                            tracing::warn!(
+                                segment = segment.0, frame = frame.0, page = number,
+                                ?from, %fault, "a fetched page failed verification"
+                            );
+                        }
                         metrics.corrupt_pages.inc();
                         faults[at] = Some(fault);
                     }

@@ -102,6 +102,42 @@ fn a_corrupt_cache_file_is_replaced_from_the_bucket() {
 }
 
 #[test]
+#[ignore = "needs root, FUSE and loop devices"]
+fn a_cache_that_has_filled_its_disk_evicts_without_a_free_space_ratio() {
+    let (cluster, disk) = (
+        Cluster::with_dirs(1, |_, _| None, &[]),
+        support::Disk::new(32),
+    );
+    cluster.format_file("cached", &[]);
+    let writer = Mount::of(&cluster, "cached", &["--close-sync"]);
+    let (old, new) = (support::noise(8 << 20, 1), content(2));
+    fs::write(writer.join("old"), &old).unwrap();
+    fs::write(writer.join("new"), &new).unwrap();
+    let cache = disk.path().join("cache");
+    // The tests' mounts have a ratio of 0.
+    let mount = Mount::with_cache(&cluster, "cached", Some(&cache), &[]);
+    let files = || {
+        let mut files = cached(&cache);
+        files.retain(|file| file.extension().is_none_or(|it| it != "tmp"));
+        files
+    };
+    assert!(fs::read(mount.join("old")).unwrap() == old);
+    let before = support::wait_for("the old file's pages", Duration::from_secs(60), || {
+        let files = files();
+        let bytes = files.iter().flat_map(fs::metadata).map(|it| it.len());
+        (bytes.sum::<u64>() > old.len() as u64).then_some(files)
+    });
+
+    disk.fill();
+    assert!(fs::read(mount.join("new")).unwrap() == new);
+    support::wait_for("new pages for old ones", Duration::from_secs(60), || {
+        let after = files();
+        let has_evicted = before.iter().any(|file| !after.contains(file));
+        (has_evicted && after.iter().any(|file| !before.contains(file))).then_some(())
+    });
+}
+
+#[test]
 #[ignore = "needs root and FUSE"]
 fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
     let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
@@ -138,7 +174,10 @@ fn a_damaged_object_is_an_error_that_is_logged_and_never_other_bytes() {
         }
     }
     let log = mount.process.log();
-    assert!(log.contains("corrupt data"), "{log}");
+    // One line for each damaged frame, however many pages and attempts have failed.
+    for message in ["corrupt data segment", "a fetched page failed verification"] {
+        assert_eq!(log.matches(message).count(), 2, "{message}:\n{log}");
+    }
     // One more time alone, since paths are asked for one at a time: the line names volume, segment, page and path.
     support::wait_for("the path", std::time::Duration::from_secs(30), || {
         assert!(fs::read(mount.join("flipped")).is_err());
