@@ -135,6 +135,12 @@ async fn serve(options: Options, json: bool) -> Outcome {
         )
         .hint("leave the option out"));
     }
+    if serving.max_readahead != heliofs_sdk::Config::default().max_readahead {
+        return Err(
+            Failure::usage("-o max-readahead: a gateway has a fixed read-ahead")
+                .hint("leave the option out"),
+        );
+    }
     serving.buckets = options.buckets.or_saved(&options.url)?;
     serving.read_only |= options.read_only;
     let regions = regions::locate(&access, &options.url, None).await?;

@@ -174,3 +174,12 @@ fn unknown_swift_features_are_rejected() {
     }
     assert!(ask("GET", "bucket/file", &[]).1.ends_with("precious"));
 }
+
+#[test]
+fn mount_options_that_a_gateway_would_ignore_are_rejected() {
+    for option in ["segment-size=8M", "max-readahead=1G"] {
+        let mut gateway = Command::new(crate::support::cluster::HELIOFS);
+        gateway.args(["gateway", "helio://127.0.0.1:1/vol", "-o", option]);
+        run(&mut gateway).failure(2, "leave the option out");
+    }
+}
