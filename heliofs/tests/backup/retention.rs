@@ -10,6 +10,17 @@ fn wait_for_objects(bucket: &str, count: usize) {
     });
 }
 
+/// Stores `old`, starts a backup in a separate bucket, and sets the mark `before`.
+fn back_up_old_file(cluster: &Cluster) -> (crate::support::Mount, PathBuf) {
+    let mount = cluster.mount(VOLUME);
+    store(&mount.join("old"), &noise(300_000, 1));
+    let separate = cluster.directory.join("backups");
+    let address = separate.to_str().unwrap();
+    backup(cluster, "create", &["--bucket", address]).success();
+    mark(cluster, "before");
+    (mount, separate)
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
@@ -18,12 +29,7 @@ fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
     let (bucket, url) = (bucket(&cluster), cluster.volume_url(VOLUME));
     assert_eq!(status(&cluster)["state"], "off");
     backup(&cluster, "mark", &[]).failure(1, "has no backup");
-    let mount = cluster.mount(VOLUME);
-    store(&mount.join("old"), &noise(300_000, 1));
-    let separate = cluster.directory.join("backups");
-    let address = separate.to_str().unwrap();
-    backup(&cluster, "create", &["--bucket", address]).success();
-    mark(&cluster, "before");
+    let (mount, separate) = back_up_old_file(&cluster);
 
     // The period passes during the outage, but nothing newer can be restored instead.
     let outage = Outage::begin(&separate);
@@ -76,12 +82,7 @@ fn deleted_data_is_retained_through_an_outage_and_released_after_the_period() {
 fn a_period_that_is_raised_while_the_bucket_is_awaited_takes_effect_before_anything_expires() {
     let cluster = one_node();
     cluster.format_file(VOLUME, &["--deletion-grace", "0s"]);
-    let mount = cluster.mount(VOLUME);
-    store(&mount.join("old"), &noise(300_000, 1));
-    let separate = cluster.directory.join("backups");
-    let address = separate.to_str().unwrap();
-    backup(&cluster, "create", &["--bucket", address]).success();
-    mark(&cluster, "before");
+    let (mount, separate) = back_up_old_file(&cluster);
     let checkpoints = || {
         let is_checkpoint = |it: &PathBuf| it.to_string_lossy().contains(".checkpoint-");
         let all = files(&separate).into_iter();

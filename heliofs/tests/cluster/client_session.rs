@@ -515,9 +515,7 @@ impl Watcher for Heard {
     fn recalled(&self, _: meta_client::Recalled) {}
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_listing_shows_attributes_as_soon_as_their_delegation_is_returned() {
-    let nodes = Nodes::start().await;
+async fn delegation_taker(nodes: &Nodes) -> Session {
     let options = SessionOptions {
         volume: VOLUME.into(),
         watcher: Some(Arc::new(Heard::default())),
@@ -525,15 +523,56 @@ async fn a_listing_shows_attributes_as_soon_as_their_delegation_is_returned() {
         takes_directories: true,
         ..Default::default()
     };
-    let writer = Session::attach(nodes.cluster(), options).await.unwrap();
-    let reader = nodes.session(None).await;
+    Session::attach(nodes.cluster(), options).await.unwrap()
+}
+
+async fn mkdir(session: &Session, parent: Ino, name: &str) -> Ino {
     let directory = v1::Create {
+        parent: parent.0,
         kind: v1::FileKind::Directory.into(),
-        hold: true,
-        ..file("d")
+        ..file(name)
     };
-    let created = writer.mutate(caller(), Op::Create(directory)).await;
-    assert_eq!(created.unwrap().error(), FsError::None);
+    let created = session.mutate(caller(), Op::Create(directory)).await;
+    Ino(created.unwrap().attr.unwrap().ino)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_holder_of_a_directory_gets_an_entrys_attributes_only_once_its_return_is_logged() {
+    let nodes = Nodes::start().await;
+    let (writer, holder) = (
+        delegation_taker(&nodes).await,
+        delegation_taker(&nodes).await,
+    );
+    let plain = nodes.session(None).await;
+    let parent = mkdir(&plain, Ino::ROOT, "parent").await;
+    mkdir(&plain, parent, "first").await;
+    let returned = mkdir(&writer, parent, "returned").await;
+    assert!(writer.holds_directory(returned));
+    // It is granted once the others have left the directory alone.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let first = loop {
+        assert!(Instant::now() < deadline, "no delegation");
+        match holder.hold_page(parent, 0).await.unwrap() {
+            Some((page, _)) => break page,
+            None => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    };
+
+    writer.return_directory(returned);
+    writer.get_attr(Ino::ROOT).await.unwrap();
+    // Unlike the first page, a later one does not make the leader log the returns.
+    let later = holder.hold_page(parent, first.entries[0].cookie).await;
+    let entry = later.unwrap().unwrap().0.entries.remove(0);
+    assert_eq!(entry.ino, returned.0);
+    assert!(entry.attr.is_none_or(|attr| !attr.held), "{entry:?}");
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_shows_attributes_as_soon_as_their_delegation_is_returned() {
+    let nodes = Nodes::start().await;
+    let (writer, reader) = (delegation_taker(&nodes).await, nodes.session(None).await);
+    mkdir(&writer, Ino::ROOT, "d").await;
     let list = async || {
         let (mut page, _) = reader.read_dir(Ino::ROOT, 0, 10, true).await.unwrap();
         page.entries.remove(0)

@@ -20,7 +20,7 @@ const FILES: usize = 20;
 /// In each direction. Without a recall, the writer would be done long before the reader hears.
 const DELAY: Duration = Duration::from_millis(20);
 
-/// A reader that reaches the cluster through a slow link.
+/// A reader that reaches the current leader through a slow link.
 struct Far {
     mount: Mount,
     link: Relay,
@@ -28,8 +28,12 @@ struct Far {
 
 impl Far {
     fn of(cluster: &Cluster, volume: &str, token_file: &Path) -> Self {
-        let link = Relay::start(&cluster.nodes[0].address(), DELAY);
-        let url = format!("helio://{}/{volume}", link.address());
+        let leader = cluster.nodes[cluster.leader()].address();
+        let link = Relay::start(&leader, DELAY);
+        let followers = cluster.nodes.iter().map(|node| node.address());
+        let mut nodes = vec![link.address()];
+        nodes.extend(followers.filter(|address| *address != leader));
+        let url = format!("helio://{}/{volume}", nodes.join(","));
         let mount = Mount::at(&url, token_file, None, &[]);
         Self { mount, link }
     }
@@ -124,7 +128,21 @@ fn a_partitioned_reader_blocks_no_writer_and_keeps_the_files_that_it_has_open() 
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_mirror_grants_leases_and_recalls_them_when_it_replays_a_change() {
-    let regions = Regions::start(1);
+    leased_mirror_shows_a_change(1, |_| {});
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_reader_with_leases_of_a_mirrors_frozen_leader_sees_what_the_next_one_replays() {
+    leased_mirror_shows_a_change(3, |mirror| {
+        // The reader's connection stays open, so nothing tells it to drop its leases.
+        let leader = mirror.leader();
+        mirror.nodes[leader].process.as_ref().unwrap().freeze();
+    });
+}
+
+fn leased_mirror_shows_a_change(nodes: usize, before_the_change: impl Fn(&Cluster)) {
+    let regions = Regions::start(nodes);
     let (source, mirror) = (&regions.source, &regions.mirror);
     let writer = Mount::of(source, VOLUME, &["--close-sync"]);
     let far = Far::of(mirror, VOLUME, &mirror.token_file);
@@ -133,6 +151,7 @@ fn a_mirror_grants_leases_and_recalls_them_when_it_replays_a_change() {
     catch_up(source, mirror, VOLUME);
     far.lease(&there);
 
+    before_the_change(mirror);
     fs::write(near.join("0"), "rewritten").unwrap();
     fs::write(near.join("new"), "made").unwrap();
     catch_up(source, mirror, VOLUME);
