@@ -8,10 +8,11 @@ import sys
 import tarfile
 import tempfile
 import time
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from . import programs, report, sandbox, trial
+from . import programs, report, resident, sandbox, trial
 from .errors import Failure
 from .results import Results, Trial
 from .settings import BUILDS, USAGE, Settings, parse
@@ -54,7 +55,11 @@ def compare(settings: Settings) -> None:
     paths = {name: programs.provide(name, settings) for name in sorted({it for _, it in plan})}
     versions = {name: programs.version(path) for name, path in paths.items() if path}
     failed = []
+    cleanup = ExitStack()
     try:
+        if settings.conditions.resident:
+            print("==> making the free memory resident", file=sys.stderr)
+            resident.keep(cleanup)
         for number, (group, system) in enumerate(plan, 1):
             print(f"==> {number} of {len(plan)}: {group} on {system}", file=sys.stderr)
             if system in (*BUILDS, "juicefs"):
@@ -70,6 +75,7 @@ def compare(settings: Settings) -> None:
             if group in SETTLED_GROUPS and number < len(plan):
                 time.sleep(settings.conditions.settle_seconds)
     finally:
+        cleanup.close()
         if results.trials:
             print(report.render(results))
     if failed:

@@ -20,7 +20,7 @@ def provide(system: str, settings: Settings) -> Path | None:
         return settings.programs[system]
     if system == "heliofs":
         return build("heliofs", "heliofs", settings.target)
-    if system in ("null", "verifying"):
+    if system in ("null", "verifying", "streaming"):
         return build("heliofs-benches", "heliofs-load", settings.target)
     return None
 

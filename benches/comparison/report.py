@@ -13,11 +13,11 @@ NAMES = {
     "juicefs": "JuiceFS",
     "null": "null FUSE",
     "verifying": "verifying FUSE",
-    "bucket": "bucket",
+    "streaming": "streaming FUSE",
     "local": "local",
 }
 FILE_SYSTEMS = ("heliofs", "other", "juicefs")
-LIMITS = ("null", "verifying", "bucket", "local")
+USAGE_DIGITS = {"workload_cpu_seconds": 2, "cpu_seconds": 2, "fetched_mib": 0, "requests": 0}
 SAVED = "†"
 ABSENT = "-"
 
@@ -41,7 +41,7 @@ def comparison(results: Results) -> str:
     has_other = "other" in systems
     header = ["Workload", *(f"{NAMES[system]}, s" for system in systems), "Speed-up"]
     header += ["Speed-up of other"] * has_other
-    header += ["Target", "Limit", "Mount CPU, s", "MiB fetched", "Requests"]
+    header += ["Target", "Limit", "Workload CPU, s", "Mount CPU, s", "MiB fetched", "Requests"]
     lines = []
     for row in rows:
         line = [row.label, *(value(results, system, row.label) for system in systems)]
@@ -49,14 +49,14 @@ def comparison(results: Results) -> str:
         line.append(f"**{ours}**" if misses_target(results, row) else ours)
         line += [speed_up(results, "other", row.label)] * has_other
         line += [f"{row.target:g}" + ", no more CPU" * row.limits_cpu, limit(results, row)]
-        for name, digits in (("cpu_seconds", 2), ("fetched_mib", 0), ("requests", 0)):
+        for name, digits in USAGE_DIGITS.items():
             line.append(" / ".join(value(results, it, row.label, name, digits) for it in systems))
         lines.append(line)
     order = " / ".join(NAMES[system] for system in systems)
     return (
         f"{table(header, lines)}\n\n"
         "The speed-up is JuiceFS's time divided by that of heliofs, and is bold if it misses the "
-        f"target. The last three columns show {order}."
+        f"target. The last four columns show {order}."
     )
 
 
@@ -78,31 +78,17 @@ def speed_up(results: Results, system: str, label: str) -> str:
 
 
 def limit(results: Results, row: Row) -> str:
-    """The speed-up of the slowest part that the workload cannot avoid."""
-    applies = {"local": row.syncs_disk, "verifying": row.reads_cache}
-    systems = [it for it in LIMITS if results.of(it, row.label) and applies.get(it, True)]
-    if not systems or not results.of("juicefs", row.label):
-        return ABSENT
-    slowest = max(systems, key=lambda system: results.median(system, row.label) or 0)
-    return f"{speed_up(results, slowest, row.label)} ({NAMES[slowest]})"
+    ratio = speed_up(results, row.reference, row.label)
+    return ratio if ratio == ABSENT else f"{ratio} ({NAMES[row.reference]})"
 
 
 def limits(results: Results) -> str:
-    systems = present(results, LIMITS)
-    lines = []
-    for row in ROWS:
-        if any(results.of(system, row.label) for system in systems):
-            line = [row.label, *(value(results, system, row.label) for system in systems)]
-            lines.append(line + [throughput(results, row)] * ("bucket" in systems))
-    header = ["Limits", *(f"{NAMES[system]}, s" for system in systems)]
-    return table(header + ["bucket, MiB/s"] * ("bucket" in systems), lines)
-
-
-def throughput(results: Results, row: Row) -> str:
-    if (seconds := results.median("bucket", row.label)) is None:
-        return ABSENT
-    rate = (row.upload_mib + row.download_mib) / seconds
-    return f"{rate:,.0f}{mark(results, row.label, 'bucket')}"
+    lines = [
+        [row.label, NAMES[row.reference], value(results, row.reference, row.label)]
+        for row in ROWS
+        if results.of(row.reference, row.label)
+    ]
+    return table(["Limits", "System", "Seconds"], lines)
 
 
 def memory(results: Results) -> str:
@@ -141,9 +127,10 @@ def provenance(results: Results) -> str:
     it = results.conditions
     bucket = f"{it.get_ms:g} {it.put_ms:g} {it.mb_per_second:g}"
     volume = f"TRASH_DAYS={it.trash_days} ENCRYPT={it.encrypt:d}"
+    memory = f"SETTLE={it.settle_seconds} RESIDENT={it.resident:d}"
     lines = [
         f"- Machine: {machine()}.",
-        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes} SETTLE={it.settle_seconds}`.',
+        f'- Settings: `{volume} BUCKET="{bucket}" NODES={it.nodes} {memory}`.',
     ]
     for system in present(results, NAMES):
         for is_saved in (False, True):

@@ -14,10 +14,19 @@ class Row:
     # The data that must move to or from the bucket.
     upload_mib: int = 0
     download_mib: int = 0
-    # Every operation must reach a disk, so the local file system is a limit too.
+    # Every operation must reach a disk.
     syncs_disk: bool = False
-    # The data comes from the disk cache, so the verifying server is a limit too.
+    # The data comes from the disk cache.
     reads_cache: bool = False
+
+    @property
+    def reference(self) -> str:
+        """The system that does only the work that this row cannot avoid."""
+        if self.upload_mib or self.download_mib:
+            return "streaming"
+        if self.reads_cache:
+            return "verifying"
+        return "local" if self.syncs_disk else "null"
 
 
 ROWS = (

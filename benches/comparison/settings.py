@@ -21,11 +21,12 @@ ENCRYPT=0             1 encrypts the volumes with AES-256-GCM.
 BUCKET="25 50 90"     Milliseconds per GET, milliseconds per PUT, and MB/s per connection.
 NODES=3               Metadata nodes of heliofs. JuiceFS has one server, and so does the group far.
 SETTLE=0              Seconds to wait after a trial that has used gigabytes of memory.
-SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, bucket, local.
+RESIDENT=0            1 keeps a virtual machine from returning its free memory to the host.
+SYSTEMS="NAME..."     Run only these: heliofs, other, juicefs, null, verifying, streaming, local.
 HELIOFS=PROGRAM       Measure this program instead of building one.
 OTHER=PROGRAM         Measure a second build of heliofs as well.
 JUICEFS=PROGRAM       Use this JuiceFS instead of the one that `scripts/setup bench` installs.
-HELIOFS_LOAD=PROGRAM  Use this heliofs-load for null and verifying instead of building one.
+HELIOFS_LOAD=PROGRAM  Use this heliofs-load for the reference servers instead of building one.
 OUT=FILE              Write every sample to this JSON file.
 SAVED=FILE            Take JuiceFS and the limits from an earlier OUT. The tables mark these figures.
 SCALE_MIB=256         The smaller file size of the group scale.
@@ -43,8 +44,8 @@ SYSTEMS = {
     "other": GROUPS,
     "null": COMPARED,
     "verifying": ("large",),
-    "bucket": ("large", "dataset"),
-    "local": ("tree", "names", "far"),
+    "streaming": ("large", "dataset"),
+    "local": ("names",),
 }
 BUILDS = ("heliofs", "other")
 NODES_MAX = 5
@@ -55,6 +56,7 @@ PROGRAM_VARIABLES = {
     "juicefs": "JUICEFS",
     "null": "HELIOFS_LOAD",
     "verifying": "HELIOFS_LOAD",
+    "streaming": "HELIOFS_LOAD",
 }
 
 REPOSITORY = Path(__file__).resolve().parents[2]
@@ -73,6 +75,7 @@ class Conditions:
     nodes: int
     encrypt: bool
     settle_seconds: int
+    resident: bool
 
 
 @dataclass(frozen=True)
@@ -105,6 +108,9 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             raise Failure(f"{name} must be a whole number of at least {least}, not {text!r}")
         return int(text)
 
+    def switch(name: str) -> bool:
+        return choose(f"value of {name}", [given.get(name, "0")], ("0", "1")) == ["1"]
+
     def path(name: str) -> Path | None:
         return Path(given[name]).absolute() if name in given else None
 
@@ -119,8 +125,9 @@ def parse(arguments: Sequence[str], environment: Mapping[str, str]) -> Settings:
             number("SCALE_MIB", 256, 1),
             number("SCALE_FILES", 4000, 1),
             number("NODES", 3, 1),
-            choose("value of ENCRYPT", [given.get("ENCRYPT", "0")], ("0", "1")) == ["1"],
+            switch("ENCRYPT"),
             number("SETTLE", 0, 0),
+            switch("RESIDENT"),
         ),
         programs={
             system: program(variable, given[variable])

@@ -3,6 +3,7 @@
 import http.client
 import json
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -10,8 +11,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import TypeVar
 
-from .content import MIB, verify, verify_piece, write
+from .content import MIB, expect, verify, verify_piece, write
 from .processes import Servers, cpu_seconds, run
+from .rows import ROWS
 from .settings import NODES_MAX, Conditions
 
 T = TypeVar("T")
@@ -79,6 +81,8 @@ class System:
         counters = bucket_counters()
         return {
             "cpu_seconds": cpu_seconds(set(self.mounts.values())),
+            # This process, and the programs that it has waited for.
+            "workload_cpu_seconds": sum(os.times()[:4]),
             "fetched_mib": counters.get("bytes_out", 0) / MIB,
             "requests": counters.get("GET", 0) + counters.get("PUT", 0),
         }
@@ -234,6 +238,40 @@ class Verifying(Null):
         return ["--verify", str(cache)]
 
 
+class Streaming(Null):
+    """The null server, while a plain HTTP client moves each row's data to or from the bucket.
+
+    Neither waits for the other, and nothing is verified or cached. They only share the cores.
+    """
+
+    def start(self) -> None:
+        super().start()
+        self.rows = {row.label: row for row in ROWS if row.group == self.group}
+        command = [sys.executable, "-m", f"{__package__}.transfer", str(BUCKET_PORT)]
+        self.client = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        largest = max(row.download_mib for row in self.rows.values())
+        self.during(f"PUT stored {largest}", lambda: None)
+
+    def during(self, transfer: str, work: Callable[[], T]) -> T:
+        """Returns when both the transfer and the work are done."""
+        assert self.client.stdin and self.client.stdout
+        self.client.stdin.write(f"{transfer}\n".encode())
+        self.client.stdin.flush()
+        result = work()
+        expect(f"the response to {transfer}", self.client.stdout.readline(), b"\n")
+        return result
+
+    def measure(self, label: str, work: Callable[[], T]) -> T:
+        row = self.rows[label]
+        if row.upload_mib:
+            transfer = f"PUT new{len(self.samples)} {row.upload_mib}"
+        elif row.download_mib:
+            transfer = f"GET stored {row.download_mib}"
+        else:
+            return work()
+        return super().measure(label, lambda: self.during(transfer, work))
+
+
 class Local(System):
     """A directory of the local file system. All mounts are the same, so no cache is ever cold."""
 
@@ -249,16 +287,12 @@ BY_NAME: dict[str, type[System]] = {
     "juicefs": JuiceFS,
     "null": Null,
     "verifying": Verifying,
-    "bucket": System,
+    "streaming": Streaming,
     "local": Local,
 }
 
 
-def connect_to_bucket() -> http.client.HTTPConnection:
-    return http.client.HTTPConnection("127.0.0.1", BUCKET_PORT)
-
-
 def bucket_counters() -> dict[str, int]:
-    with closing(connect_to_bucket()) as connection:
+    with closing(http.client.HTTPConnection("127.0.0.1", BUCKET_PORT)) as connection:
         connection.request("GET", "/counters")
         return dict(json.load(connection.getresponse()))

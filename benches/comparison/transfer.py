@@ -1,12 +1,18 @@
-"""Moves the data of each row to or from the bucket with plain HTTP, which shows the bucket's limit."""
+"""Moves data to or from the bucket with plain HTTP, and neither verifies nor keeps it.
+
+Usage: transfer PORT
+
+Each line of standard input is `METHOD PREFIX MIB`, and gets an empty line when it is done. This is
+a process of its own, so that it does not share the workload's interpreter lock.
+"""
 
 import functools
+import http.client
+import sys
 from contextlib import closing
 
-from ..content import MIB, NOISE, expect
-from ..rows import ROWS
-from ..systems import System, connect_to_bucket
-from .steps import parallel
+from .content import MIB, NOISE, expect
+from .workloads.steps import parallel
 
 # Both file systems store objects of this size, and their default buffers hold about this many.
 OBJECT_MIB = 4
@@ -14,23 +20,11 @@ CONNECTIONS = 64
 BODY = NOISE[: OBJECT_MIB * MIB]
 
 
-def run(system: System) -> None:
-    rows = [row for row in ROWS if row.group == system.group]
-    transfer("PUT", "stored", max(row.download_mib for row in rows))
-    for number, row in enumerate(rows):
-        if row.upload_mib:
-            upload = functools.partial(transfer, "PUT", f"new{number}", row.upload_mib)
-            system.measure(row.label, upload)
-        if row.download_mib:
-            download = functools.partial(transfer, "GET", "stored", row.download_mib)
-            system.measure(row.label, download)
-
-
-def transfer(method: str, prefix: str, mib: int) -> None:
+def transfer(port: int, method: str, prefix: str, mib: int) -> None:
     def work(first: int) -> None:
         # A buffer that fits the CPU's cache keeps this client cheaper than any real one.
         buffer = bytearray(256 << 10)
-        with closing(connect_to_bucket()) as connection:
+        with closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
             for number in range(first, mib // OBJECT_MIB, CONNECTIONS):
                 path = f"/bench/{prefix}/{number}"
                 connection.request(method, path, BODY if method == "PUT" else None)
@@ -42,3 +36,10 @@ def transfer(method: str, prefix: str, mib: int) -> None:
                 )
 
     parallel(CONNECTIONS, work, range(CONNECTIONS))
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        method, prefix, mib = line.split()
+        transfer(int(sys.argv[1]), method, prefix, int(mib))
+        print(flush=True)

@@ -16,7 +16,6 @@ from .workloads import (
     memory,
     names,
     scale,
-    transfer,
     tree,
     waiting,
 )
@@ -43,8 +42,7 @@ def command(group: str, name: str, program: Path | None, conditions: Conditions)
 def run(group: str, name: str, program: str, conditions: str) -> None:
     system = systems.BY_NAME[name](program, group, Conditions(**json.loads(conditions)))
     system.start()
-    workload = transfer.run if name == "bucket" else WORKLOADS[group]
-    workload(system)
+    WORKLOADS[group](system)
     system.servers.check()
     # The samples count only now that everything has been verified.
     Path(SAMPLES_FILE).write_text(json.dumps(system.samples))
