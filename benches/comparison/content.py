@@ -5,6 +5,7 @@ runs, and it cannot be compressed. The slice depends on the file and the offset,
 the wrong place fails the verification.
 """
 
+import mmap
 import os
 import zlib
 from pathlib import Path
@@ -45,7 +46,9 @@ def write(path: Path, size: int, step: int = MIB, sync: bool = True) -> None:
 
 def read(path: Path, size: int) -> None:
     """Reads a whole file and checks only its size, which is cheap enough to be timed."""
-    buffer = bytearray(min(size, MIB))
+    # The buffer of a large bytearray may start 16 bytes into a page. Some AMD processors copy to
+    # such an address five times slower. Small ones come from the heap, and cost no system call.
+    buffer = mmap.mmap(-1, MIB, flags=mmap.MAP_PRIVATE) if size >= MIB else bytearray(size)
     with open(path, "rb", buffering=0) as file:
         expect(f"the size of {path}", sum(iter(lambda: file.readinto(buffer), 0)), size)
 

@@ -13,6 +13,7 @@ import fcntl
 import mmap
 import os
 import re
+import time
 from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
@@ -26,6 +27,9 @@ ENTRY_BYTES = 8
 FRAME_MASK = (1 << 55) - 1
 # For other processes and for this one's tables, while all other memory is in use.
 SPARE_BYTES = 1 << 30
+# Compaction counts as finished when it has scanned nothing for this long.
+QUIET_SECONDS = 0.05
+QUIET_POLLS_MAX = 200
 
 
 def keep(cleanup: ExitStack) -> None:
@@ -67,3 +71,15 @@ def pin(addresses: Iterable[int], cleanup: ExitStack) -> None:
         page = (ctypes.c_size_t * 2)(address, mmap.PAGESIZE)
         if libc.vmsplice(writer, page, ctypes.c_size_t(1), 0) < 0:
             raise Failure(f"cannot pin memory: {os.strerror(ctypes.get_errno())}")
+
+
+def wait_for_compaction() -> None:
+    """A request for a huge page starts a search that takes a core, and that the pins prolong."""
+    before = None
+    for _ in range(QUIET_POLLS_MAX):
+        scanned = re.findall(r"compact_\w+_scanned (\d+)", Path("/proc/vmstat").read_text())
+        if scanned == before:
+            return
+        before = scanned
+        time.sleep(QUIET_SECONDS)
+    print("    warning: the kernel is still compacting memory", flush=True)

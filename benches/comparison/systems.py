@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from .content import MIB, expect, verify, verify_piece, write
 from .processes import Servers, cpu_seconds, run
+from .resident import wait_for_compaction
 from .rows import ROWS
 from .settings import NODES_MAX, Conditions
 
@@ -90,6 +91,8 @@ class System:
     def measure(self, label: str, work: Callable[[], T]) -> T:
         # The kernel must not write back an earlier workload's pages during this one.
         os.sync()
+        if self.conditions.resident:
+            wait_for_compaction()
         before, start = self.usage(), time.monotonic()
         result = work()
         seconds = time.monotonic() - start
