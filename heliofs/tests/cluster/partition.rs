@@ -153,6 +153,8 @@ fn a_leader_that_is_cut_off_promises_nothing_and_comes_back_by_snapshot() {
     let process = cluster.nodes[old].process.as_mut().unwrap();
     assert!(process.ended().is_none(), "{}", process.log_tail());
     process.wait_for_line("installed a snapshot");
+    // The commands above tried for longer than a node takes to count the others as silent.
+    assert!(!process.log().contains("ENOSPC"), "{}", process.log());
     assert!(seen_by(&cluster, old)["fatal"].is_null());
     // It takes part again: with it alone beside one other there is a majority.
     let gone = rest[0];

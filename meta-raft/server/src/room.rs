@@ -64,9 +64,25 @@ pub fn is_full(error: &str) -> bool {
     error.contains("No space left on device") || error.contains("Disk quota exceeded")
 }
 
-/// Whether the disks that have room are too few to go on if the others fill up.
-pub(crate) fn too_few(voters: usize, short: usize) -> bool {
-    voters.saturating_sub(short) <= voters / 2
+/// What the leader knows about a voter.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Voter {
+    /// Its disk was nearly full when it last responded.
+    pub is_short: bool,
+    /// It has not responded for a long time.
+    pub is_silent: bool,
+}
+
+/// Whether commits depend on a nearly full disk.
+///
+/// A silent voter cannot stand in for one that is short of space. Silence that leaves no quorum
+/// says nothing about disks, though: operations wait for the quorum, and must then succeed.
+pub(crate) fn must_shut(voters: &[Voter]) -> bool {
+    let majority = |is: fn(&&Voter) -> bool| voters.iter().filter(is).count() > voters.len() / 2;
+    match majority(|voter| !voter.is_silent) {
+        true => !majority(|voter| !voter.is_silent && !voter.is_short),
+        false => !majority(|voter| !voter.is_short),
+    }
 }
 
 /// Whether a command makes the metadata larger. What was answered ahead is not refused: it would be lost.
@@ -105,13 +121,29 @@ mod tests {
         assert!(grows(&put(false)) && !grows(&put(true)));
     }
 
+    /// One letter for each voter: `.` is healthy, `f` full, `s` silent, and `b` both.
+    fn shuts(voters: &str) -> bool {
+        let voter = |letter| Voter {
+            is_short: matches!(letter, 'f' | 'b'),
+            is_silent: matches!(letter, 's' | 'b'),
+        };
+        must_shut(&voters.chars().map(voter).collect::<Vec<_>>())
+    }
+
     #[test]
     fn a_majority_must_have_room() {
-        assert!(!too_few(1, 0));
-        assert!(too_few(1, 1));
-        assert!(!too_few(3, 1));
-        assert!(too_few(3, 2));
-        assert!(!too_few(5, 2));
-        assert!(too_few(5, 3));
+        for voters in [".", "..f", "..s", "..b", "...ff", "...fs"] {
+            assert!(!shuts(voters), "{voters}");
+        }
+        for voters in ["f", ".ff", ".fs", ".bb", "..fff", "..fss"] {
+            assert!(shuts(voters), "{voters}");
+        }
+    }
+
+    #[test]
+    fn a_lost_quorum_is_not_taken_for_full_disks() {
+        for voters in [".s", ".ss", "fss", ".sb", "..sss", ".fsss"] {
+            assert!(!shuts(voters), "{voters}");
+        }
     }
 }

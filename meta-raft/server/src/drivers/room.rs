@@ -9,6 +9,7 @@ use heliofs_proto::ids::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use crate::raft::admin::RaftAdmin;
+use crate::room::{Voter, must_shut};
 use crate::sessions::Context;
 
 /// A fast disk fills its reserve in no less.
@@ -16,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How often a leader asks the others.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// Who has not answered for so long counts as one without room: it does not help to go on.
+/// A node that has not responded for this long cannot stand in for one with a full disk.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Between two tries to hand over the lead.
 const TRANSFER_EVERY: Duration = Duration::from_secs(30);
@@ -51,22 +52,29 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
         }
         let voters = admin.voters();
         // Its own disk may tip the balance: then not by what another one was a while ago.
-        if ctx.room.is_short() || due(asked, ASK_EVERY) {
+        if ctx.room.is_short() || ctx.room.is_shut() || due(asked, ASK_EVERY) {
             asked = Some(Instant::now());
             ask(&admin, &voters, &mut others).await;
         }
         let me = ctx.node.0;
-        let is_short = |voter: &u64| match others.get(voter) {
-            _ if *voter == me => ctx.room.is_short(),
-            Some((short, heard)) => *short || heard.elapsed() > SILENCE_MAX,
-            None => false,
+        let known = |voter: &u64| match others.get(voter) {
+            _ if *voter == me => Voter {
+                is_short: ctx.room.is_short(),
+                is_silent: false,
+            },
+            Some((is_short, heard)) => Voter {
+                is_short: *is_short,
+                is_silent: heard.elapsed() > SILENCE_MAX,
+            },
+            None => Voter::default(),
         };
-        let short = voters.keys().filter(|voter| is_short(voter)).count();
-        let shut = crate::room::too_few(voters.len(), short);
+        let all: Vec<Voter> = voters.keys().map(known).collect();
+        let shut = must_shut(&all);
         if ctx.room.set_shut(shut) {
             match shut {
                 true => tracing::error!(
-                    short,
+                    short = all.iter().filter(|voter| voter.is_short).count(),
+                    silent = all.iter().filter(|voter| voter.is_silent).count(),
                     nodes = voters.len(),
                     "the metadata disks are nearly full: new files and data are rejected with \
                      ENOSPC until space is freed"
@@ -81,8 +89,8 @@ pub async fn run(ctx: Context, admin: RaftAdmin, data_dir: PathBuf, cancel: Canc
         for volume in ctx.hub.volumes() {
             volume.soft().refuse_directories(shut);
         }
-        let roomy = others.iter().find(|(voter, _)| !is_short(voter));
-        if let Some((to, _)) = roomy
+        let is_roomy = |voter: Voter| !voter.is_short && !voter.is_silent;
+        if let Some(to) = others.keys().find(|voter| is_roomy(known(voter)))
             && ctx.room.is_short()
             && due(transferred, TRANSFER_EVERY)
         {

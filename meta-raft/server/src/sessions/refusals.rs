@@ -41,7 +41,9 @@ pub(super) async fn no_room(
     if !ctx.room.is_shut() || !room::grows(command) || was_applied(ctx, volume, command).await? {
         return Ok(None);
     }
-    Ok(Some(refusal(ctx, volume, FsError::NoSpace)))
+    // That may have waited for a quorum, until an operator had freed space.
+    let is_shut = ctx.room.is_shut();
+    Ok(is_shut.then(|| refusal(ctx, volume, FsError::NoSpace)))
 }
 
 fn refusal(ctx: &Context, volume: VolumeId, error: FsError) -> v1::Reply {
