@@ -670,3 +670,67 @@ fn writeback_acknowledges_no_sync_after_the_fence_lease_and_keeps_the_data() {
         assert!(fs::read(other.join(name)).unwrap() == content, "{name}");
     }
 }
+
+/// Whether `program` is in `fsync` while a thread of the mount waits for a disk.
+fn is_staging_for(mount: &support::Mount, program: u32) -> bool {
+    let call = fs::read_to_string(format!("/proc/{program}/syscall")).unwrap_or_default();
+    let threads = fs::read_dir(format!("/proc/{}/task", mount.worker())).unwrap();
+    call.starts_with(&format!("{} ", nix::libc::SYS_fsync))
+        && threads.flatten().any(|thread| {
+            let status = fs::read_to_string(thread.path().join("status"));
+            status.is_ok_and(|status| status.contains("State:\tD"))
+        })
+}
+
+#[test]
+#[ignore = "needs root, FUSE and SeaweedFS"]
+fn a_sync_that_is_staged_while_the_mount_loses_contact_is_not_acknowledged() {
+    let s3 = S3::start();
+    let to_fence = s3_relay(&s3);
+    let mut source = Cluster::with_dirs(1, |_, _| None, &[]);
+    let fence = format!("http://{}/fence", to_fence.address());
+    format_fenced(&source, "fenced", &s3, &fence, "5s");
+    let disk = support::Disk::new(512);
+    let cache = disk.path().join("cache");
+    let flags = ["--writeback", "--upload-delay", "60s", "--flush-age", "60s"];
+    let mount = support::Mount::with_cache(&source, "fenced", Some(&cache), &flags);
+    let (content, input) = (support::noise(200_000, 1), source.directory.join("input"));
+    fs::write(&input, &content).unwrap();
+
+    // Another program writes, because a fork of this one would flush its open files.
+    let write = || {
+        std::process::Command::new("dd")
+            .args(["bs=1M", "conv=fsync,notrunc"])
+            .arg(format!("if={}", input.display()))
+            .arg(format!("of={}", mount.join("file").display()))
+            .env("LC_ALL", "C")
+            .stderr(std::process::Stdio::piped())
+            .spawn()
+            .unwrap()
+    };
+    disk.hang();
+    let mut writer = write();
+    wait_for("staging", Duration::from_secs(60), || {
+        // On a busy machine the session's lease may lapse, which sends the data to the bucket.
+        if writer.try_wait().unwrap().is_some() {
+            writer = write();
+        }
+        is_staging_for(&mount, writer.id()).then_some(())
+    });
+    to_fence.cut();
+    source.kill_node(0);
+    // Only time ends the session's lease of one second.
+    std::thread::sleep(Duration::from_secs(2));
+    disk.thaw();
+    source.start_node(0);
+    let said = String::from_utf8(writer.wait_with_output().unwrap().stderr).unwrap();
+    let is_rejection = |line: &str| line.contains("fsync") && line.contains("Read-only");
+    assert!(said.lines().any(is_rejection), "{said}");
+
+    to_fence.heal();
+    wait_for("a durable file", Duration::from_secs(60), || {
+        File::open(mount.join("file")).unwrap().sync_all().ok()
+    });
+    let other = source.mount("fenced");
+    assert!(fs::read(other.join("file")).unwrap() == content);
+}

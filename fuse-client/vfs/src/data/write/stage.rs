@@ -120,10 +120,9 @@ impl Data {
     /// Like [`Self::stage`], for a call that tells a program that its data is durable. Once the
     /// fence lease has ended, another region may take over without it, so staging is not enough.
     pub(crate) async fn stage_for_sync(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<bool> {
-        let is_staged = self.cx.session().may_defer() && self.stage(inode, Stage::Private).await?;
-        let session = self.cx.session();
-        // The fence lease may have ended meanwhile. A failover meanwhile says nothing about that.
-        Ok(is_staged && (session.may_defer() || !session.lease_valid()))
+        let may_defer = || self.cx.session().may_defer();
+        // The fence lease may end while the data is staged.
+        Ok(may_defer() && self.stage(inode, Stage::Private).await? && may_defer())
     }
 
     /// Stages what was written to `inode` before the call. True once all of it would survive the end of this mount; false when
