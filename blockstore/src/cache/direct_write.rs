@@ -54,7 +54,7 @@ impl Download {
 }
 
 /// Maps most of `target` with one call, which costs half as much as a fault for each page.
-#[allow(unsafe_code, reason = "madvise takes an address")]
+#[allow(unsafe_code, reason = "mincore and madvise take an address")]
 fn prefault(target: &mut [MaybeUninit<u8>]) {
     let skipped = target.as_ptr().addr().wrapping_neg() % MAPPED_BYTES;
     let aligned = target.get_mut(skipped..);
@@ -62,6 +62,13 @@ fn prefault(target: &mut [MaybeUninit<u8>]) {
         return;
     };
     let (length, start) = (aligned.len(), NonNull::from(aligned).cast());
+    let mut is_mapped = 0;
+    // SAFETY: the page is part of `target`, and the call writes one byte for it.
+    let asked = unsafe { nix::libc::mincore(start.as_ptr(), 1, &raw mut is_mapped) };
+    // The allocator often returns memory that is still mapped, which the advice would walk in vain.
+    if asked == 0 && is_mapped & 1 == 1 {
+        return;
+    }
     // SAFETY: the range is part of `target`, and this advice does not change any content.
     if let Err(error) = unsafe { madvise(start, length, MmapAdvise::MADV_POPULATE_WRITE) } {
         // It needs Linux 5.14.

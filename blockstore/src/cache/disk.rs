@@ -231,6 +231,15 @@ impl DiskTier {
         self.inner.pending_bytes.load(Ordering::Relaxed)
     }
 
+    /// How long the queue may grow for a run, even beyond its usual limits. Only read-ahead gets
+    /// more, because its budget includes the queue.
+    pub(super) fn earned_queue_bytes(&self, page_cache: PageCache) -> u64 {
+        match page_cache {
+            PageCache::Drop => self.inner.pace.lock().queue_bytes(Instant::now()),
+            PageCache::Keep => 0,
+        }
+    }
+
     /// Whether any page of these may be here; cheap, so that a miss costs no thread.
     pub fn may_have(&self, segment: SegmentId, frame: FrameNumber, pages: Range<u32>) -> bool {
         let index = self.inner.index.lock();
@@ -268,8 +277,8 @@ impl DiskTier {
         page_cache: PageCache,
     ) {
         let bytes = length_of(&raw);
-        if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > PENDING_BYTES_MAX
-        {
+        let bytes_max = PENDING_BYTES_MAX.max(self.earned_queue_bytes(page_cache));
+        if self.inner.pending_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max {
             self.inner.pending_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.inner.metrics.disk_writes_skipped.inc();
             return;
@@ -514,7 +523,8 @@ impl Inner {
             PageCache::Keep => Io::Buffered,
         };
         let written = disk_file::write(&self.directory, key, origin, raw, how);
-        self.pace.lock().record(how, begun..Instant::now());
+        let took = begun..Instant::now();
+        self.pace.lock().record(how, took, length_of(raw));
         written
     }
 

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{SegmentId, VolumeId};
+use nix::fcntl::{FallocateFlags, fallocate};
 use nix::libc::{EMFILE, ENFILE};
 
 use super::{direct_write, preload};
@@ -122,6 +123,7 @@ pub(super) fn write(
             };
             if !is_written {
                 how = Io::Buffered;
+                allocate(&file, HEADER_BYTES as u64 + length_of(raw));
                 let chunks = std::iter::once(&header[..]).chain(raw.iter().map(|chunk| &chunk[..]));
                 write_all(&mut file, &mut chunks.map(IoSlice::new).collect::<Vec<_>>())?;
             }
@@ -141,6 +143,16 @@ pub(super) fn write(
 
 pub(super) fn length_of(chunks: &[Bytes]) -> u64 {
     chunks.iter().map(|chunk| chunk.len() as u64).sum()
+}
+
+/// Allocates a large file at once, which costs ext4 less CPU time than a delayed allocation.
+fn allocate(file: &File, length: u64) {
+    if length >= direct_write::UNCACHED_BYTES_MIN as u64
+        && let Err(error) = fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, length as _)
+    {
+        // If the disk is full or broken, the write reports it.
+        tracing::trace!(%error, "cannot allocate a cache file");
+    }
 }
 
 /// Writes with as few calls as possible, which lets the file system use large folios.

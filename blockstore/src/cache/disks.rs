@@ -126,6 +126,12 @@ impl Disks {
         self.0.iter().map(DiskTier::pending_bytes).sum()
     }
 
+    /// As [`DiskTier::earned_queue_bytes`], for all disks together.
+    pub(crate) fn earned_queue_bytes(&self, page_cache: PageCache) -> u64 {
+        let earned = |disk: &DiskTier| disk.earned_queue_bytes(page_cache);
+        self.0.iter().map(earned).sum()
+    }
+
     /// As [`DiskTier::insert_chunks`].
     pub(crate) fn insert_chunks(
         &self,

@@ -1,8 +1,9 @@
-//! Chooses direct I/O for cache files only while the disk keeps up with the downloads.
+//! Tracks how well the disk keeps up with the downloads, to choose direct I/O and the queue's length.
 //!
 //! A direct write waits for the disk and holds up the writer's queue, which skips files when it is
 //! full. The page cache therefore absorbs the writes whenever the disk is behind.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,10 @@ const QUEUED_BYTES_MAX: u64 = 12 << 20;
 const WRITE_TIME_MAX: Duration = Duration::from_millis(25);
 const BUFFERED_FOR: Duration = Duration::from_secs(2);
 
+/// Read-ahead may queue what the writer finishes in this time. A fast writer then absorbs a
+/// burst of downloads, and a slow one does not take the memory that read-ahead needs.
+const QUEUED_FOR: Duration = Duration::from_millis(200);
+
 /// What the disk has yet to write.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Backlog {
@@ -28,6 +33,8 @@ pub(super) struct Backlog {
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     buffered_until: Option<Instant>,
+    /// The end and the length of each write within [`QUEUED_FOR`], oldest first.
+    written: VecDeque<(Instant, u64)>,
 }
 
 impl Pace {
@@ -38,7 +45,19 @@ impl Pace {
         if is_behind { Io::Buffered } else { Io::Direct }
     }
 
-    pub(super) fn record(&mut self, how: Io, write: Range<Instant>) {
+    /// The bytes that the writer can be expected to finish soon.
+    pub(super) fn queue_bytes(&self, now: Instant) -> u64 {
+        let recent = self
+            .written
+            .iter()
+            .filter(|(end, _)| now - *end <= QUEUED_FOR);
+        recent.map(|(_, bytes)| bytes).sum()
+    }
+
+    pub(super) fn record(&mut self, how: Io, write: Range<Instant>, bytes: u64) {
+        self.written.push_back((write.end, bytes));
+        let is_old = |(end, _): &mut (Instant, u64)| write.end - *end > QUEUED_FOR;
+        while self.written.pop_front_if(is_old).is_some() {}
         if how == Io::Direct && write.end - write.start > WRITE_TIME_MAX {
             self.buffered_until = Some(write.end + BUFFERED_FOR);
         }
@@ -67,12 +86,24 @@ mod tests {
     fn only_a_slow_direct_write_suspends_direct_io_and_only_for_a_while() {
         let (mut pace, start, idle) = (Pace::default(), Instant::now(), Backlog::default());
         let end = start + 2 * WRITE_TIME_MAX;
-        pace.record(Io::Direct, start..start + WRITE_TIME_MAX);
-        pace.record(Io::Buffered, start..end);
+        pace.record(Io::Direct, start..start + WRITE_TIME_MAX, 1);
+        pace.record(Io::Buffered, start..end, 1);
         assert_eq!(pace.choose(idle, end), Io::Direct);
 
-        pace.record(Io::Direct, start..end);
+        pace.record(Io::Direct, start..end, 1);
         assert_eq!(pace.choose(idle, end + BUFFERED_FOR), Io::Buffered);
         assert_eq!(pace.choose(idle, end + 2 * BUFFERED_FOR), Io::Direct);
+    }
+
+    #[test]
+    fn the_queue_follows_the_writers_speed_and_shrinks_when_it_hangs() {
+        let (mut pace, start) = (Pace::default(), Instant::now());
+        let at = |step: u32| start + QUEUED_FOR / 10 * step;
+        for step in 0..100 {
+            pace.record(Io::Buffered, at(step)..at(step + 1), 4);
+        }
+        assert_eq!(pace.written.len(), 11);
+        let queues = [100, 105, 111].map(|step| pace.queue_bytes(at(step)));
+        assert_eq!(queues, [44, 24, 0]);
     }
 }

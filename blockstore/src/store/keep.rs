@@ -251,7 +251,10 @@ impl Shared {
     ) {
         let share = |memory: &MemoryTier| (memory.bytes_max() / 4).max(DISK_QUEUE_BYTES_MIN);
         let bytes: u64 = raw.iter().map(|chunk| chunk.len() as u64).sum();
-        if disk.pending_bytes() + bytes > self.memory.as_ref().map_or(u64::MAX, share) {
+        let share = self.memory.as_ref().map_or(u64::MAX, share);
+        // A disk that hangs keeps its queue, so that must leave memory for read-ahead.
+        let earned = disk.earned_queue_bytes(page_cache);
+        if disk.pending_bytes() + bytes > share.max(earned.min(self.prefetcher.bytes_max / 2)) {
             self.bucket.metrics().disk_writes_skipped.inc();
             return;
         }

@@ -41,7 +41,7 @@ const DISK_LOADS_MAX: usize = 8;
 /// The read-ahead of one store.
 #[derive(Debug)]
 pub(super) struct Prefetcher {
-    bytes_max: u64,
+    pub(super) bytes_max: u64,
     /// Fewer than the bucket's connections, so that a read that somebody waits for finds one free.
     connections: Semaphore,
     disk_loads: Arc<Semaphore>,
