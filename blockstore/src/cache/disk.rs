@@ -31,7 +31,8 @@ use crate::segment::page::{Page, PageIdentity};
 use crate::store::options::DiskCacheOptions;
 use crate::{FrameNumber, StoreError};
 
-/// Bytes that wait for the writer; what exceeds them is not cached. A slow disk must not cost memory or delay readers.
+/// Bytes that may wait for the writer, unless [`DiskTier::earned_queue_bytes`] allows more. The rest
+/// is not cached, because a slow disk must not cost memory or delay readers.
 const PENDING_BYTES_MAX: u64 = 64 << 20;
 
 /// Files evicted at most per file written when the disk is short of space: the cache gives way, but not at a reader's cost.

@@ -18,6 +18,7 @@ use crate::segment::page::{Codec, Page, PageIdentity, peek, take_page, take_page
 use crate::{EncodedSegment, FrameNumber};
 
 /// The disk tier's queue may take a quarter of the memory budget, but at least a few segments.
+/// Read-ahead may exceed that while the writer is fast.
 const DISK_QUEUE_BYTES_MIN: u64 = 16 << 20;
 
 /// Larger frames that were written go to the disk tier only, if there is one. Reading them from
