@@ -24,7 +24,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
@@ -35,6 +35,7 @@ use fuser::{
     TimeOrNow, WriteFlags,
 };
 use heliofs_proto::v1::FileKind;
+use heliofs_vfs::adapter::Read;
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::attr::AttrChange;
@@ -533,13 +534,19 @@ impl Filesystem for Adapter {
         // Only direct I/O has a lock owner.
         let kind = lock_owner.map_or(Kind::PageRead, |_| Kind::Query);
         let scope = Scope::of(kind).inode(ino);
-        self.answer_in(scope, asked, reply::pieces(reply), move |fs| async move {
-            let file = fs.file(handle.0)?;
-            file.read_ahead
-                .lock()
-                .set_feeds_kernel(kind == Kind::PageRead);
-            fs.kernel_side().read(&file, offset, u64::from(size)).await
-        });
+        let read = Read {
+            ino: ino.0,
+            offset,
+            length: u64::from(size),
+            fills_pages: kind == Kind::PageRead,
+            received: Instant::now(),
+        };
+        self.answer_in(
+            scope,
+            asked,
+            reply::pieces(reply, read),
+            move |fs| async move { fs.kernel_side().read(&*fs.file(handle.0)?, read).await },
+        );
     }
 
     fn write(

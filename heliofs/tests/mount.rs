@@ -20,6 +20,7 @@ mod publishing;
 mod quota;
 mod read_leases;
 mod safe_close;
+mod shortened;
 mod snapshot;
 mod subdir;
 mod syncfs;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::{self, FileKind, LockKind};
-use heliofs_vfs::adapter::Lifetimes;
+use heliofs_vfs::adapter::{Lifetimes, Read};
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::file::Opened;
 use heliofs_vfs::fs::namespace::Looked;
@@ -199,14 +199,15 @@ pub(super) fn data(reply: fuser::ReplyData) -> impl Reply<Bytes> {
     }
 }
 
-pub(super) fn pieces(reply: fuser::ReplyData) -> impl Reply<Vec<Bytes>> {
-    move |_, pieces: FsResult<Vec<Bytes>>| match pieces {
+pub(super) fn pieces(reply: fuser::ReplyData, read: Read) -> impl Reply<Vec<Bytes>> {
+    let send = |pieces: FsResult<Vec<Bytes>>| match pieces {
         Ok(pieces) => {
             let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
             reply.data_vectored(&slices);
         }
         Err(error) => reply.error(errno(error)),
-    }
+    };
+    move |fs, pieces| fs.kernel_side().reply_to_read(read, pieces, send)
 }
 
 pub(super) fn written(reply: fuser::ReplyWrite) -> impl Reply<u32> {

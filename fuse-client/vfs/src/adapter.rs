@@ -15,6 +15,7 @@ use crate::types::{Caller, Entry};
 
 pub use crate::invalidation::Device;
 pub use crate::kernel::Lifetimes;
+pub use crate::kernel::short_reads::Read;
 
 /// Cancels operations whose caller was interrupted.
 pub mod cancel {
@@ -109,18 +110,23 @@ impl KernelSide<'_> {
     }
 
     /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
-    pub async fn read(self, file: &FileHandle, offset: u64, length: u64) -> FsResult<Vec<Bytes>> {
-        let may_have_shrunk = file.may_have_shrunk.load(Ordering::Acquire);
-        let pieces = self.0.data.read_vectored(file, offset, length).await?;
-        // The kernel fills a short read with zeros, and may show them up to the former size.
-        if may_have_shrunk && pieces.iter().map(|it| it.len() as u64).sum::<u64>() < length {
-            return Err(Errno::IO);
-        }
+    pub async fn read(self, file: &FileHandle, read: Read) -> FsResult<Vec<Bytes>> {
+        let pieces = self.0.kernel.read(file, read).await?;
         self.0
             .kernel
             .names
             .touch_atime(file.inode.ino, &file.atime_done);
         Ok(pieces)
+    }
+
+    /// Passes the result of [`Self::read`] to `reply`, or an error if the kernel would show zeros.
+    pub fn reply_to_read(
+        self,
+        read: Read,
+        pieces: FsResult<Vec<Bytes>>,
+        reply: impl FnOnce(FsResult<Vec<Bytes>>),
+    ) {
+        self.0.kernel.reply_to_read(read, pieces, reply);
     }
 
     /// Rejects an append that a crashed process may have applied, and every later call on the

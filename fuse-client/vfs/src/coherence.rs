@@ -268,7 +268,7 @@ impl Coherence {
         name: Option<(u64, &[u8])>,
         lifetime: Duration,
     ) -> Duration {
-        self.dentries.lock().keep_attr(attr);
+        self.dentries.lock().keep_attr(attr, Instant::now());
         self.record(
             (attr.ino, attr.kind() == v1::FileKind::Directory),
             name,
@@ -386,6 +386,11 @@ impl Coherence {
         self.files.told(ino).await;
     }
 
+    /// Whether an invalidation of `ino` is waiting or running.
+    pub(crate) fn is_outdated_in_kernel(&self, ino: u64) -> bool {
+        self.files.has(ino)
+    }
+
     /// A lock on `ino` was granted here: until [`Coherence::unlocked`] whoever has it is the one who changes the file.
     pub(crate) fn locked(&self, ino: u64) {
         self.locked.lock().entry(ino).or_insert(false);
@@ -489,6 +494,9 @@ impl Coherence {
         ino: u64,
         outdated: &Outdated,
     ) {
+        if outdated.pages || outdated.attr {
+            self.dentries.lock().invalidating(ino, Instant::now());
+        }
         // Answers that were checked before the cache was corrected are written now; see the module.
         drop(self.gate.write());
         if Bug::DroppedNotices.is_planted() {
@@ -526,13 +534,19 @@ impl Watcher for Coherence {
         if invalidation.time_sliced {
             self.ahead.lock().slices.offered(ino, Instant::now());
         }
+        let mut drops_pages = invalidation.content;
         let is_about_it = invalidation.content || invalidation.attr;
         if is_about_it && let Some(inode) = self.inodes.get(ino) {
             let mut state = inode.lock();
             if invalidation.content {
+                // Local writes have raised the kernel's size without a reply that has attributes.
+                self.dentries.lock().raise_size(ino, state.size());
                 state.invalidate_content(at);
             }
             if invalidation.attr {
+                // The server reports a change of content only once, until this mount reads again.
+                // Such a read may be under way, and only an invalidation of pages waits for it.
+                drops_pages |= state.content.is_none();
                 state.privileges = Privileges::Unknown;
                 // If it was refused, perhaps nobody needs it any more.
                 state.retry = state.retry.filter(|_| !state.is_refused());
@@ -546,7 +560,7 @@ impl Watcher for Coherence {
             self.name_changed(ino, Some(name), at);
             self.names_changed(ino, Some(std::slice::from_ref(name)), invalidation.exact);
         }
-        if invalidation.content {
+        if drops_pages {
             self.tell_pages(ino);
         } else if invalidation.attr || invalidation.xattr || invalidation.all_names {
             // Also makes the kernel forget cached ACLs.

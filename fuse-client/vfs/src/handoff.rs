@@ -131,6 +131,7 @@ impl HandOff<'_> {
             inodes: open.chain(closed).collect(),
             dropped: fs.data.dropped.lock().iter().copied().collect(),
             nameless: coherence.nameless.all(),
+            shortened: fs.kernel.shortened.all(),
             has_reservations: reserved.is_none_or(|scopes| !scopes.is_empty()),
             ..Snapshot::default()
         };
@@ -184,16 +185,7 @@ impl HandOff<'_> {
         }
         // Invalidations were missed meanwhile, and after a crash the pages may have lost data.
         coherence.kernel_forgets_all();
-        let mut files = fs.kernel.files.all();
-        files.retain(|file| file.may_have_shrunk.load(Ordering::Acquire));
-        for file in files {
-            let coherence = coherence.clone();
-            fs.cx.spawn_until_stop(async move {
-                // The kernel drops the pages only when the reads that it began before have ended.
-                coherence.kernel_knows(file.inode.ino).await;
-                file.may_have_shrunk.store(false, Ordering::Release);
-            });
-        }
+        fs.kernel.guard_shortened(snapshot.shortened.clone());
     }
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.

@@ -54,10 +54,12 @@ pub(crate) enum Kind {
     /// It, or the name in it whose hash takes the place of the handle, would be a
     /// [gap](crate::deferred::gaps) after a crash.
     Gap = 8,
+    /// An earlier crash may have shortened it, and the kernel may still have the former size.
+    Shortened = 9,
 }
 
 impl Kind {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Reader,
         Self::Writer,
         Self::Broken,
@@ -66,6 +68,7 @@ impl Kind {
         Self::Operation,
         Self::Locked,
         Self::Gap,
+        Self::Shortened,
     ];
 }
 
@@ -191,6 +194,10 @@ impl Marks {
 
     pub(crate) fn has(&self, ino: u64) -> bool {
         self.marked.contains_key(&ino)
+    }
+
+    pub(crate) fn inos(&self) -> impl Iterator<Item = u64> {
+        self.marked.keys().copied()
     }
 
     pub(crate) fn clear(&mut self, ino: u64) {

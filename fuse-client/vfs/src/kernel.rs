@@ -3,6 +3,7 @@
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
+//! - `short_reads`: files that have become shorter than it believes
 
 mod access;
 mod close;
@@ -12,6 +13,7 @@ pub mod lock;
 mod lock_waits;
 mod moves;
 mod reopen;
+pub(crate) mod short_reads;
 mod tmpfile;
 mod vanished;
 
@@ -70,6 +72,7 @@ pub(crate) struct Kernel {
     looking_again: LookingAgain,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
+    pub(crate) shortened: short_reads::Shortened,
     journal: Journal,
     /// The inodes that the journal lists as locked.
     locked: Mutex<Marks>,
@@ -90,6 +93,7 @@ impl Kernel {
             looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
+            shortened: short_reads::Shortened::new(&journal),
             locked: Mutex::new(Marks::of(&journal)),
             journal,
         })

@@ -88,6 +88,11 @@ impl Notices {
         let _: Result<(), _> = told.await;
     }
 
+    /// Whether the kernel has yet to forget something about `ino`.
+    pub(crate) fn has(&self, ino: u64) -> bool {
+        self.queue.lock().inodes.contains_key(&ino)
+    }
+
     /// Gives `tell` one inode after the other, until [`Notices::close`]. Several threads may do so.
     pub(crate) fn run(&self, tell: impl Fn(u64, Outdated)) {
         let mut queue = self.queue.lock();

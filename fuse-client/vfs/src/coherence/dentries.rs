@@ -83,6 +83,10 @@ struct Node {
     directory: Option<Box<Directory>>,
     /// The last attributes that the kernel was told, except for regular files.
     attr: Option<Box<v1::Attr>>,
+    /// The largest size that the kernel may have for a regular file.
+    size: u64,
+    /// When the last invalidation of its attributes began.
+    invalidated: Option<Instant>,
 }
 
 /// See the module. It has one node for each inode in the kernel's cache.
@@ -342,12 +346,37 @@ impl Dentries {
         Some(*from)
     }
 
-    pub(super) fn keep_attr(&mut self, attr: &v1::Attr) {
-        if attr.kind() != FileKind::File
-            && let Some(node) = self.0.get_mut(&attr.ino)
-        {
+    /// Records attributes that the kernel is about to get.
+    pub(super) fn keep_attr(&mut self, attr: &v1::Attr, now: Instant) {
+        if attr.kind() == FileKind::File {
+            let node = self.0.entry(attr.ino).or_default();
+            // The kernel ignores the reply to a request that is older than an invalidation.
+            let may_be_ignored = node.invalidated.is_some_and(|it| now < it + IN_USE_FOR);
+            if attr.size > node.size || !may_be_ignored {
+                node.size = attr.size;
+            }
+        } else if let Some(node) = self.0.get_mut(&attr.ino) {
             **node.attr.get_or_insert_default() = *attr;
         }
+    }
+
+    /// Records that the kernel may believe that a file has `size` bytes.
+    pub(crate) fn raise_size(&mut self, ino: u64, size: u64) {
+        if let Some(node) = self.0.get_mut(&ino) {
+            node.size = node.size.max(size);
+        }
+    }
+
+    /// A notifier thread starts to invalidate the attributes of `ino`.
+    pub(super) fn invalidating(&mut self, ino: u64, now: Instant) {
+        if let Some(node) = self.0.get_mut(&ino) {
+            node.invalidated = Some(now);
+        }
+    }
+
+    /// When the last invalidation of a file began, if the kernel may have a size beyond `end`.
+    pub(crate) fn invalidated_beyond(&self, ino: u64, end: u64) -> Option<Instant> {
+        self.0.get(&ino).filter(|it| it.size > end)?.invalidated
     }
 
     /// The last attributes that the kernel was told of an inode that is not a regular file.

@@ -29,8 +29,6 @@ pub struct FileHandle {
     pub(crate) lost_lock: AtomicBool,
     /// It was open when a crash lost what other handles had written, so `fsync` fails.
     pub(crate) is_unsyncable: bool,
-    /// A crash has lost data of the file, and the kernel may still believe in its former size.
-    pub(crate) may_have_shrunk: AtomicBool,
     /// The number by which the kernel knows it.
     pub(crate) number: u64,
     pub(crate) mark: Mark,

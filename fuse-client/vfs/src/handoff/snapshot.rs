@@ -37,6 +37,9 @@ pub struct Snapshot {
     pub(crate) has_reservations: bool,
     #[prost(message, repeated, tag = "9")]
     pub(crate) gaps: Vec<Gap>,
+    /// The files that a recent crash may have made shorter than the kernel believes.
+    #[prost(uint64, repeated, tag = "10")]
+    pub(crate) shortened: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -61,9 +64,6 @@ pub(crate) struct OpenFile {
     pub(crate) flock_owners: Vec<u64>,
     #[prost(bool, tag = "9")]
     pub(crate) was_locked_exclusively: bool,
-    /// The crash that has just happened has lost data of the file.
-    #[prost(bool, tag = "10")]
-    pub(crate) may_have_shrunk: bool,
 }
 
 /// An inode that is open, or whose data was lost.
@@ -122,7 +122,9 @@ impl Snapshot {
                 Kind::Reader | Kind::Unsyncable => false,
                 Kind::Writer => changed.contains(&ino),
                 Kind::Broken => true,
-                Kind::Data | Kind::Operation | Kind::Locked | Kind::Gap => return None,
+                Kind::Data | Kind::Operation | Kind::Locked | Kind::Gap | Kind::Shortened => {
+                    return None;
+                }
             };
             Some(OpenFile {
                 handle,
@@ -131,7 +133,6 @@ impl Snapshot {
                 // As after a lost session: a process's fcntl locks cover all of its descriptors.
                 is_broken: is_broken || locked.contains(&ino),
                 is_unsyncable: kind == Kind::Unsyncable || changed.contains(&ino),
-                may_have_shrunk: data.contains(&ino),
                 ..OpenFile::default()
             })
         };
@@ -155,6 +156,7 @@ impl Snapshot {
             files: facts.iter().filter_map(file).collect(),
             unreported: unreported.collect(),
             affected: changed.iter().copied().collect(),
+            shortened: data.union(&inos(Kind::Shortened)).copied().collect(),
             ..Self::default()
         }
     }
@@ -199,6 +201,7 @@ mod tests {
             (Kind::Writer, 10, 5),
             (Kind::Operation, 10, 0),
             (Kind::Broken, 11, 6),
+            (Kind::Shortened, 7, 0),
         ];
         let facts = facts.map(|(kind, ino, handle)| Fact { kind, ino, handle });
         let snapshot = Snapshot::of_facts(&facts);
@@ -210,5 +213,6 @@ mod tests {
         assert_eq!(those(|file| file.is_broken), [2, 4, 5, 6]);
         assert_eq!(those(|file| file.is_unsyncable), [2, 3, 5]);
         assert_eq!(snapshot.changed(), BTreeSet::from([8, 10]));
+        assert_eq!(snapshot.shortened, [7, 8]);
     }
 }

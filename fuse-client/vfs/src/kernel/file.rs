@@ -93,7 +93,6 @@ impl Kernel {
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),
             is_unsyncable: file.is_unsyncable,
-            may_have_shrunk: AtomicBool::new(file.may_have_shrunk),
             number: file.handle,
             read_failure: Mutex::default(),
         };
@@ -282,6 +281,7 @@ impl Kernel {
                 .set_attr_with(ino, change, caller, OnLoss::Forget);
             data_seq = emptied.await?.attr.data_seq;
             self.cx.coherence.ahead.lock().losses.replaced(ino);
+            self.shortened.remove(ino);
         }
         if !how.truncate {
             self.cx.coherence.ahead.lock().losses.opened(ino);

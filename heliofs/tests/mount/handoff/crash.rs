@@ -16,7 +16,7 @@ use super::{
     upgrade,
 };
 use crate::support::mount::is_mounted;
-use crate::support::{Mount, noise, wait_for};
+use crate::support::{Mount, Process, noise, wait_for};
 
 const EIO: Option<i32> = Some(libc::EIO);
 
@@ -257,6 +257,84 @@ fn a_read_of_data_that_a_crash_loses_does_not_return_zeros() {
     wait_for("the rest of the file", SOON, || {
         (read_at(&reader, 99_000, 1000).ok()? == data[99_000..100_000]).then_some(())
     });
+}
+
+/// Leaves unsynced data, and then appends from a mapping whose page it has to wait for.
+const SLOW_WRITER: &str = r#"
+import mmap, os, sys, time
+path, source, go = sys.argv[1:]
+source = os.open(source, os.O_RDONLY)
+os.posix_fadvise(source, 0, 0, os.POSIX_FADV_DONTNEED)
+pages = mmap.mmap(source, 4096, prot=mmap.PROT_READ)
+file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+os.write(file, b"a" * 100)
+os.fsync(file)
+os.write(file, b"b" * 5000)
+print("written", flush=True)
+while not os.path.exists(go):
+    time.sleep(0.01)
+os.write(file, pages)
+"#;
+
+/// The kernel ignores every size that it is told while a write is under way.
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_file_that_is_opened_after_a_crash_has_no_zeros_in_place_of_lost_data() {
+    let cluster = cluster();
+    let (mount, other) = (
+        Mount::of(&cluster, VOLUME, &UNFLUSHED),
+        cluster.mount(VOLUME),
+    );
+    fs::write(other.join("source"), noise(4096, 1)).unwrap();
+    let (path, go) = (mount.join("file"), cluster.directory.join("go"));
+    let [script, log] = ["writer.py", "writer.log"].map(|name| cluster.directory.join(name));
+    fs::write(&script, SLOW_WRITER).unwrap();
+    let mut writer = Process::start("writer", &log, "python3".as_ref(), |command| {
+        command.args([&script, &path, &other.join("source"), &go]);
+    });
+    writer.wait_for_line("written");
+    other.process.freeze();
+    fs::write(&go, "").unwrap();
+    wait_for("the write to block", SOON, || {
+        let call = fs::read_to_string(format!("/proc/{}/syscall", writer.pid())).unwrap();
+        call.starts_with(&format!("{} ", libc::SYS_write))
+            .then_some(())
+    });
+    let reads = [(); 2].map(|()| {
+        mount.crash_worker();
+        let read = fs::read(&path).map(|bytes| bytes.len());
+        read.map_err(|error| error.raw_os_error())
+    });
+    other.process.signal(Signal::SIGCONT);
+    for read in reads {
+        assert!(matches!(read, Ok(100) | Err(EIO)), "{reads:?}");
+    }
+    assert!(!writer.wait(SOON).success());
+    let left = wait_for("the rest of the file", SOON, || fs::read(&path).ok());
+    assert_eq!(left, [b'a'; 100]);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_log_that_is_continued_or_replaced_after_a_crash_can_be_read_while_it_is_open() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let _broken = ["continued", "replaced"].map(|name| {
+        let mut file = File::create_new(mount.join(name)).unwrap();
+        file.write_all(b"kept\n").unwrap();
+        file.sync_all().unwrap();
+        file.write_all(b"lost, and longer\n").unwrap();
+        file
+    });
+    mount.crash_worker();
+    assert_eq!(errno(append(&mount.join("continued"))), EIO);
+    append(&mount.join("continued")).unwrap();
+    assert_eq!(fs::read(mount.join("continued")).unwrap(), b"kept\nline\n");
+    fs::write(mount.join("replaced"), "new").unwrap();
+    let replaced = File::open(mount.join("replaced")).unwrap();
+    replaced.sync_all().unwrap();
+    posix_fadvise(&replaced, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
+    assert_eq!(read_at(&replaced, 0, 3).unwrap(), b"new");
 }
 
 #[test]
