@@ -563,6 +563,10 @@ impl Filesystem for Adapter {
     ) {
         let arguments = format_args!("{ino},{},{offset}", data.len());
         let asked = self.asked(request, Op::Write, arguments);
+        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        // What the kernel writes back from mapped pages has its place already.
+        let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
+        self.fs.kernel_side().note_write(ino.0, offset, append);
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
         let file = self.fs.file(handle.0).and_then(|file| match is_in_doubt {
@@ -579,11 +583,9 @@ impl Filesystem for Adapter {
         if flags.0 & libc::O_DSYNC != 0 {
             file.syncs_writes.store(true, Ordering::Relaxed);
         }
-        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let how = WriteHow {
             offset,
-            // What the kernel writes back from mapped pages has its place already.
-            append: flags.0 & libc::O_APPEND != 0 && !is_mapped,
+            append,
             kill_suidgid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             uid: request.uid().filter(|_| !is_mapped),
         };

@@ -129,6 +129,11 @@ impl KernelSide<'_> {
         self.0.kernel.reply_to_read(read, pieces, reply);
     }
 
+    /// Records that the kernel has sent a write, before anything can fail it.
+    pub fn note_write(self, ino: u64, offset: u64, is_append: bool) {
+        self.0.kernel.note_write(ino, offset, is_append);
+    }
+
     /// Rejects an append that a crashed process may have applied, and every later call on the
     /// handle. If it is part of a larger `write`, the program sees only a short count and repeats it.
     pub fn reject_repeated_append(self, file: &FileHandle) -> Errno {

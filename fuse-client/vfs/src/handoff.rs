@@ -185,7 +185,11 @@ impl HandOff<'_> {
         }
         // Invalidations were missed meanwhile, and after a crash the pages may have lost data.
         coherence.kernel_forgets_all();
-        fs.kernel.guard_shortened(snapshot.shortened.clone());
+        for &ino in &snapshot.shortened {
+            fs.kernel
+                .shortened
+                .add(&coherence.journal(), ino, Instant::now());
+        }
     }
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.

@@ -196,10 +196,6 @@ impl Marks {
         self.marked.contains_key(&ino)
     }
 
-    pub(crate) fn inos(&self) -> impl Iterator<Item = u64> {
-        self.marked.keys().copied()
-    }
-
     pub(crate) fn clear(&mut self, ino: u64) {
         self.marked.remove(&ino);
     }

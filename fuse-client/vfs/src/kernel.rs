@@ -3,7 +3,7 @@
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
-//! - `short_reads`: files that have become shorter than it believes
+//! - `short_reads`: files that have become shorter than it believes; `shortened`: those after a crash
 
 mod access;
 mod close;
@@ -14,13 +14,14 @@ mod lock_waits;
 mod moves;
 mod reopen;
 pub(crate) mod short_reads;
+mod shortened;
 mod tmpfile;
 mod vanished;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::Position;
 use lru::LruCache;
@@ -72,7 +73,7 @@ pub(crate) struct Kernel {
     looking_again: LookingAgain,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
-    pub(crate) shortened: short_reads::Shortened,
+    pub(crate) shortened: shortened::Shortened,
     journal: Journal,
     /// The inodes that the journal lists as locked.
     locked: Mutex<Marks>,
@@ -93,7 +94,7 @@ impl Kernel {
             looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
-            shortened: short_reads::Shortened::new(&journal),
+            shortened: shortened::Shortened::default(),
             locked: Mutex::new(Marks::of(&journal)),
             journal,
         })
@@ -111,6 +112,7 @@ impl Kernel {
         };
         // First, so that whoever ends the lease or corrects the cache after the check sees it.
         let granted = self.cx.coherence.grant(&entry.attr, name, lease);
+        self.shortened.told(entry.attr.ino, Instant::now());
         let attr = self.fresh_for(entry, name).min(lease);
         Lifetimes {
             attr,

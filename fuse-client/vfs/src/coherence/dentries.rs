@@ -85,8 +85,8 @@ struct Node {
     attr: Option<Box<v1::Attr>>,
     /// The largest size that the kernel may have for a regular file.
     size: u64,
-    /// When the last invalidation of its attributes began.
-    invalidated: Option<Instant>,
+    /// When the kernel last got a larger size or an invalidation. It ignores replies to older requests.
+    disturbed: Option<Instant>,
 }
 
 /// See the module. It has one node for each inode in the kernel's cache.
@@ -350,9 +350,9 @@ impl Dentries {
     pub(super) fn keep_attr(&mut self, attr: &v1::Attr, now: Instant) {
         if attr.kind() == FileKind::File {
             let node = self.0.entry(attr.ino).or_default();
-            // The kernel ignores the reply to a request that is older than an invalidation.
-            let may_be_ignored = node.invalidated.is_some_and(|it| now < it + IN_USE_FOR);
-            if attr.size > node.size || !may_be_ignored {
+            if attr.size > node.size {
+                (node.size, node.disturbed) = (attr.size, Some(now));
+            } else if node.disturbed.is_none_or(|it| now >= it + IN_USE_FOR) {
                 node.size = attr.size;
             }
         } else if let Some(node) = self.0.get_mut(&attr.ino) {
@@ -370,13 +370,20 @@ impl Dentries {
     /// A notifier thread starts to invalidate the attributes of `ino`.
     pub(super) fn invalidating(&mut self, ino: u64, now: Instant) {
         if let Some(node) = self.0.get_mut(&ino) {
-            node.invalidated = Some(now);
+            node.disturbed = Some(now);
         }
     }
 
-    /// When the last invalidation of a file began, if the kernel may have a size beyond `end`.
-    pub(crate) fn invalidated_beyond(&self, ino: u64, end: u64) -> Option<Instant> {
-        self.0.get(&ino).filter(|it| it.size > end)?.invalidated
+    /// Records that the kernel takes `end` as the end of a file.
+    pub(crate) fn lower_size(&mut self, ino: u64, end: u64) {
+        if let Some(node) = self.0.get_mut(&ino) {
+            node.size = node.size.min(end);
+        }
+    }
+
+    /// When the kernel last got a larger size or an invalidation, if its size may be beyond `end`.
+    pub(crate) fn disturbed_beyond(&self, ino: u64, end: u64) -> Option<Instant> {
+        self.0.get(&ino).filter(|it| it.size > end)?.disturbed
     }
 
     /// The last attributes that the kernel was told of an inode that is not a regular file.

@@ -146,9 +146,6 @@ impl Kernel {
             if filled as u64 >= segment_bytes {
                 self.data.seal(inode, &mut state, true);
             }
-            if how.append && how.offset <= offset {
-                self.shortened.remove(inode.ino);
-            }
             (first, offset != how.offset)
         };
         if first {

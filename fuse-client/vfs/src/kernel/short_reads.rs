@@ -5,23 +5,16 @@
 //! read. No reply can override that, so a read fails if it may be in this situation.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::Kernel;
 use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::journal::{Journal, Kind, Marks};
 
 /// The kernel has certainly begun an invalidation this long after a notifier thread took it up.
 const UNTIL_BEGUN: Duration = Duration::from_millis(50);
-
-/// The calls that a crash has held up all continue at once, so a write may overlap every reply
-/// that has the size. A later `open` tells the kernel the size while it resolves the path.
-const RECOVERY: Duration = Duration::from_secs(10);
 
 /// A read request of the kernel.
 #[derive(Clone, Copy, Debug)]
@@ -46,56 +39,17 @@ impl Read {
     }
 }
 
-/// The files that a crash may have shortened, while the kernel may still have their former size.
-pub(crate) struct Shortened {
-    /// Saves writes the lock.
-    has_any: AtomicBool,
-    files: Mutex<Marks>,
-}
-
-impl Shortened {
-    pub(super) fn new(journal: &Journal) -> Self {
-        Self {
-            has_any: AtomicBool::new(false),
-            files: Mutex::new(Marks::of(journal)),
-        }
-    }
-
-    fn has(&self, ino: u64) -> bool {
-        self.has_any.load(Ordering::Acquire) && self.files.lock().has(ino)
-    }
-
-    /// Records that the kernel's size of the file is not too large.
-    pub(crate) fn remove(&self, ino: u64) {
-        if self.has_any.load(Ordering::Acquire) {
-            self.files.lock().clear(ino);
-        }
-    }
-
-    pub(crate) fn all(&self) -> Vec<u64> {
-        self.files.lock().inos().collect()
-    }
-}
-
 impl Kernel {
-    /// Guards the reads of `files` for the time of the recovery. Call it before the first request.
-    pub(crate) fn guard_shortened(self: &Arc<Self>, files: Vec<u64>) {
-        if files.is_empty() {
+    /// Notes a write request, even one that fails. An append reveals the size that the kernel has.
+    pub(crate) fn note_write(&self, ino: u64, offset: u64, is_append: bool) {
+        if !self.shortened.has(ino) {
             return;
         }
-        for &ino in &files {
-            self.shortened.files.lock().set(Kind::Shortened, ino);
+        let size = self.cx.coherence.inodes.get(ino).map(|it| it.lock().size());
+        match is_append && Some(offset) <= size {
+            true => self.shortened.remove(ino),
+            false => self.shortened.written(ino, Instant::now()),
         }
-        self.shortened.has_any.store(true, Ordering::Release);
-        let kernel = self.clone();
-        self.cx.spawn_until_stop(async move {
-            for ino in files {
-                kernel.cx.coherence.kernel_knows(ino).await;
-            }
-            tokio::time::sleep(RECOVERY).await;
-            kernel.shortened.has_any.store(false, Ordering::Release);
-            kernel.shortened.files.lock().retain(|_| false);
-        });
     }
 
     /// Reads for the kernel. Pass the result through [`Kernel::reply_to_read`].
@@ -104,10 +58,13 @@ impl Kernel {
         let was_unsafe = self.may_keep_lost_size(file);
         let attempt = || self.data.read_vectored(file, read.offset, read.length);
         let mut pieces = attempt().await?;
-        if let Some(since) = self.overlapping_invalidation(read, &pieces) {
+        if self.overlap(read, &pieces).is_some() {
+            // The file may have grown to the size that the kernel has.
+            pieces = Box::pin(attempt()).await?;
+        }
+        if let Some(since) = self.overlap(read, &pieces) {
             // If the read has to fail, its repetition then counts as newer than the invalidation.
             tokio::time::sleep_until((since + UNTIL_BEGUN).into()).await;
-            // The file may have grown to the size that the kernel has.
             pieces = Box::pin(attempt()).await?;
         }
         match read.zeros_from(&pieces).is_some() && (was_unsafe || self.may_keep_lost_size(file)) {
@@ -123,33 +80,34 @@ impl Kernel {
         pieces: FsResult<Vec<Bytes>>,
         reply: impl FnOnce(FsResult<Vec<Bytes>>),
     ) {
-        let pieces = match pieces {
-            Ok(pieces) if read.zeros_from(&pieces).is_some() => pieces,
-            other => return reply(other),
+        let Ok(found) = &pieces else {
+            return reply(pieces);
+        };
+        let Some(end) = read.zeros_from(found) else {
+            return reply(pieces);
         };
         let _gate = self.cx.coherence.gate();
-        match self.overlapping_invalidation(read, &pieces) {
+        if self.overlap(read, found).is_some() {
             // The kernel repeats a failed read-ahead, and most programs repeat the call.
-            Some(_) => reply(Err(Errno::INTR)),
-            None => reply(Ok(pieces)),
+            return reply(Err(Errno::INTR));
         }
+        self.cx.coherence.dentries.lock().lower_size(read.ino, end);
+        self.shortened.remove(read.ino);
+        reply(pieces);
     }
 
-    /// The start of an invalidation because of which the kernel may show zeros after `pieces`.
-    fn overlapping_invalidation(&self, read: Read, pieces: &[Bytes]) -> Option<Instant> {
+    /// When an invalidation began or the kernel got a larger size, if it may therefore show zeros
+    /// after `pieces`.
+    fn overlap(&self, read: Read, pieces: &[Bytes]) -> Option<Instant> {
         let (coherence, end) = (&self.cx.coherence, read.zeros_from(pieces)?);
-        let since = coherence
-            .dentries
-            .lock()
-            .invalidated_beyond(read.ino, end)?;
+        let since = coherence.dentries.lock().disturbed_beyond(read.ino, end)?;
         // An invalidation of pages cannot end before an older read, because it waits for that read.
         let may_be_older =
             || read.received < since + UNTIL_BEGUN && coherence.is_outdated_in_kernel(read.ino);
         (read.received <= since || may_be_older()).then_some(since)
     }
 
-    /// Whether a crash has shortened the file, and the kernel may ignore the end of a read. It does
-    /// so from the start of a write, before the mount hears of that, so every writer counts.
+    /// Whether a crash has shortened the file, and the kernel may ignore the end of a read.
     fn may_keep_lost_size(&self, file: &FileHandle) -> bool {
         let ino = file.inode.ino;
         let is_writer = |it: &Arc<FileHandle>| {
@@ -159,6 +117,7 @@ impl Kernel {
         };
         self.shortened.has(ino)
             && (self.cx.coherence.is_outdated_in_kernel(ino)
-                || self.files.all().iter().any(is_writer))
+                || self.shortened.is_busy(ino, Instant::now())
+                    && self.files.all().iter().any(is_writer))
     }
 }

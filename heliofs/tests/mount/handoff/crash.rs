@@ -300,15 +300,18 @@ fn a_file_that_is_opened_after_a_crash_has_no_zeros_in_place_of_lost_data() {
         call.starts_with(&format!("{} ", libc::SYS_write))
             .then_some(())
     });
-    let reads = [(); 2].map(|()| {
-        mount.crash_worker();
-        let read = fs::read(&path).map(|bytes| bytes.len());
-        read.map_err(|error| error.raw_os_error())
+    mount.crash_worker();
+    // The read waits for the next worker, which has to know of the first crash.
+    mount.process.freeze();
+    let read = std::thread::scope(|scope| {
+        let read = blocked(scope, libc::SYS_openat, || fs::read(&path));
+        kill(mount.worker(), Signal::SIGKILL).unwrap();
+        mount.process.signal(Signal::SIGCONT);
+        read.join().unwrap().map(|bytes| bytes.len())
     });
     other.process.signal(Signal::SIGCONT);
-    for read in reads {
-        assert!(matches!(read, Ok(100) | Err(EIO)), "{reads:?}");
-    }
+    let read = read.map_err(|error| error.raw_os_error());
+    assert!(matches!(read, Ok(100) | Err(EIO)), "{read:?}");
     assert!(!writer.wait(SOON).success());
     let left = wait_for("the rest of the file", SOON, || fs::read(&path).ok());
     assert_eq!(left, [b'a'; 100]);
