@@ -34,14 +34,14 @@ fn config(id: u64, dir: &Path) -> NodeConfig {
 }
 
 /// A cluster whose nodes can be stopped and started again at the same address.
-struct Cluster {
+pub struct Cluster {
     dir: TempDir,
-    nodes: BTreeMap<u64, Node>,
+    pub nodes: BTreeMap<u64, Node>,
     configs: BTreeMap<u64, NodeConfig>,
 }
 
 impl Cluster {
-    async fn new(size: u64, adjust: impl Fn(&mut NodeConfig)) -> Self {
+    pub async fn new(size: u64, adjust: impl Fn(&mut NodeConfig)) -> Self {
         // `RUST_LOG=info` shows what the nodes do.
         let log = tracing_subscriber::fmt()
             .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
@@ -84,7 +84,7 @@ impl Cluster {
         while leader.raft().add_node(NodeId(id), &address).await.unwrap() != Joining::Votes {}
     }
 
-    async fn stop(&mut self, id: u64) {
+    pub async fn stop(&mut self, id: u64) {
         self.nodes.remove(&id).unwrap().shutdown().await.unwrap();
     }
 
@@ -104,7 +104,7 @@ impl Cluster {
         timeout(SOON, search).await.expect("nobody leads")
     }
 
-    async fn leader_id(&self) -> u64 {
+    pub async fn leader_id(&self) -> u64 {
         self.leader().await.context().node_id.0
     }
 
@@ -131,7 +131,7 @@ impl Cluster {
         timeout(SOON, attempts).await.expect("not committed")
     }
 
-    async fn volume(&self, name: &str) -> VolumeId {
+    pub async fn volume(&self, name: &str) -> VolumeId {
         let create = v1::VolumeCreate {
             name: name.to_owned(),
             settings: Some(v1::VolumeSettings::default()),

@@ -6,6 +6,7 @@
 mod cluster;
 mod cluster_latency;
 mod directory_tokens;
+mod lagging_tokens;
 mod mirror_state;
 mod openraft_regressions;
 mod raw;

@@ -129,7 +129,7 @@ impl Authority {
 
     /// What a caller at `from` who says `text` may do.
     ///
-    /// Errors: `UNAUTHENTICATED`; `UNAVAILABLE`, if this node may have missed a token that was just made.
+    /// Errors: `UNAUTHENTICATED`; `UNAVAILABLE`, if this node may have missed a token that was just made or changed.
     pub async fn admit(&self, text: Option<&str>, from: Option<IpAddr>) -> Result<Grant, Status> {
         let Some(text) = text else {
             let why = "the call carries no cluster token (authorization: Bearer ...)";
@@ -137,16 +137,19 @@ impl Authority {
         };
         let hash = hash(text);
         let mut found = self.find(&hash, from);
-        if matches!(found, Err(Refusal::Unknown)) {
+        if found.is_err() {
             let current = self.gate.linearizable().await;
             found = self.find(&hash, from);
-            if matches!(found, Err(Refusal::Unknown)) && current.is_err() {
-                return Err(match self.keeps_tokens() {
-                    true => Status::unavailable(
+            if found.is_err() && current.is_err() {
+                return Err(match (found, self.keeps_tokens()) {
+                    (Err(Refusal::Known(why)), _) => Status::unavailable(format!(
+                        "{why}, unless this node has missed a change of it"
+                    )),
+                    (_, true) => Status::unavailable(
                         "this node cannot verify tokens right now: try another node",
                     ),
                     // One that has just begun to join knows none. Others may let the caller in.
-                    false => Status::unauthenticated(WRONG),
+                    (_, false) => Status::unauthenticated(WRONG),
                 });
             }
         }

@@ -111,16 +111,24 @@ impl Grant {
         self.is_admin() || kinds.contains(&self.rights.kind)
     }
 
+    /// Checks that the token still has the rights with which the call began, and returns its expiry.
+    pub(crate) fn verify(&self) -> Result<i64, Status> {
+        match self.authority.find(&self.hash, self.from) {
+            Ok(now) if now.rights == self.rights => Ok(now.expires),
+            Ok(_) => Err(Status::unavailable("the token's permissions have changed")),
+            Err(refusal) => Err(refusal.status()),
+        }
+    }
+
     /// Completes when the token is no longer good for what it was when this call began; says why.
     async fn lapse(&self) -> Status {
         let (mut objects, mut own) = self.authority.changes();
         loop {
             objects.borrow_and_update();
             own.borrow_and_update();
-            let expires = match self.authority.find(&self.hash, self.from) {
-                Ok(now) if now.rights == self.rights => now.expires,
-                Ok(_) => return Status::unavailable("the token's permissions have changed"),
-                Err(refusal) => return refusal.status(),
+            let expires = match self.verify() {
+                Ok(expires) => expires,
+                Err(status) => return status,
             };
             let left = u64::try_from(expires.saturating_sub(now())).unwrap_or(0);
             let look = async {

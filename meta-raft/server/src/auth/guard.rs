@@ -106,13 +106,19 @@ where
         let mut service = std::mem::replace(&mut self.service, clone);
         let authority = self.authority.clone();
         let caller = Caller::of(&request);
+        let is_query = rules::is_query(request.uri().path());
         Box::pin(async move {
-            match caller.admit(&authority).await {
-                Ok(grant) => {
-                    request.extensions_mut().insert(grant);
-                    service.call(request).await
-                }
-                Err(status) => Ok(status.into_http()),
+            let grant = match caller.admit(&authority).await {
+                Ok(grant) => grant,
+                Err(status) => return Ok(status.into_http()),
+            };
+            let to_verify = is_query.then(|| grant.clone());
+            request.extensions_mut().insert(grant);
+            let response = service.call(request).await;
+            // While it caught up for the query, the node may have applied an earlier revocation.
+            match to_verify.map(|grant| grant.verify()) {
+                Some(Err(status)) => Ok(status.into_http()),
+                Some(Ok(_)) | None => response,
             }
         })
     }

@@ -88,6 +88,27 @@ const OF_DIRECTORIES: &[&str] = &[
     "/heliofs.v1.Sessions/Attach",
 ];
 
+/// The queries that a follower serves after catching up with the leader. Streams are not listed,
+/// because they watch their token. Calls that change something cannot be rejected afterwards.
+const QUERIES: &[&str] = &[
+    "/heliofs.v1.Admin/ListVolumes",
+    "/heliofs.v1.Admin/GetVolume",
+    "/heliofs.v1.Admin/ListOpens",
+    "/heliofs.v1.Admin/Inspect",
+    "/heliofs.v1.Admin/ListSlots",
+    "/heliofs.v1.Admin/MirrorStatus",
+    "/heliofs.v1.Admin/ListMissing",
+    "/heliofs.v1.Admin/ListObjects",
+    "/heliofs.v1.Admin/LocateVolume",
+    "/heliofs.v1.Backups/Status",
+    "/heliofs.v1.Regions/ListPlaced",
+];
+
+/// Whether the token is checked again before the response leaves the node.
+pub(super) fn is_query(path: &str) -> bool {
+    QUERIES.contains(&path)
+}
+
 /// Whether a call takes tokens that open one directory.
 pub fn heeds_directories(path: &str) -> bool {
     OF_DIRECTORIES.contains(&path)
@@ -111,5 +132,6 @@ mod tests {
         let ruled: BTreeSet<&str> = RULES.iter().map(|(call, _)| *call).collect();
         assert_eq!(calls, ruled, "say here who may make a new call");
         assert_eq!(ruled.len(), RULES.len(), "a call has two rules");
+        assert!(QUERIES.iter().all(|query| calls.contains(query)));
     }
 }

@@ -357,6 +357,7 @@ impl Admin for AdminService {
     }
 
     async fn update_volume(&self, request: Request<v1::UpdateVolumeRequest>) -> Answer<v1::Volume> {
+        let grant = Grant::of(&request)?;
         let v1::UpdateVolumeRequest {
             name,
             settings,
@@ -366,6 +367,8 @@ impl Admin for AdminService {
         } = request.into_inner();
         check_core_level(settings.as_ref())?;
         self.ctx.catch_up().await?;
+        // Without any change this is a query, which a follower serves too.
+        grant.verify()?;
         let record = self.named(&name)?;
         if settings.is_some() && record.mirror.is_some() {
             return Err(Status::invalid_argument(format!(
