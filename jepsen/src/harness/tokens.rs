@@ -126,9 +126,14 @@ impl Tokens {
             let url = cluster.volume_url(VOLUME);
             let request = format!("config {url} --token-file {}", file.display());
             must(cluster, &request);
-            delete(cluster, &name).unwrap_or_else(|why| panic!("{why}"));
-            let is_rejected = operate(cluster, &request).is_err();
-            assert!(is_rejected, "{url} accepts the revoked token {name}");
+            eventually("revoking a token", || delete(cluster, &name));
+            eventually("rejecting a revoked token", || {
+                match operate(cluster, &request) {
+                    Ok(_) => panic!("{url} accepts the revoked token {name}"),
+                    Err(why) if why.contains("rejected the token") => Ok(()),
+                    Err(why) => Err(why),
+                }
+            });
         }
     }
 }
@@ -143,10 +148,11 @@ fn create(cluster: &Cluster, name: &str, arguments: &str) -> String {
     .out
 }
 
+/// It may be repeated after an attempt whose outcome is unknown.
 fn delete(cluster: &Cluster, name: &str) -> Result<(), String> {
-    operate(
-        cluster,
-        &format!("admin delete token {} {name}", cluster.url()),
-    )
-    .map(drop)
+    let command = format!("admin delete token {} {name}", cluster.url());
+    match operate(cluster, &command) {
+        Err(why) if !why.contains(&format!("there is no token `{name}`")) => Err(why),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }

@@ -93,10 +93,13 @@ fn replace_passphrase(site: &Site) {
         new.display()
     );
     must(&site.cluster, &change);
-    assert!(
-        operate(&site.cluster, &change).is_err(),
-        "the old passphrase still opens the volume"
-    );
+    eventually("rejecting the old passphrase", || {
+        match operate(&site.cluster, &change) {
+            Ok(_) => panic!("the old passphrase still opens the volume"),
+            Err(why) if why.contains("the passphrase is wrong") => Ok(()),
+            Err(why) => Err(why),
+        }
+    });
     fs::rename(new, file).expect("the local disk works");
 }
 
