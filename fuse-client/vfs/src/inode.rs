@@ -224,6 +224,9 @@ impl Inode {
     }
 }
 
+// Programs may rely on this. The journal mark, which hides it from the compiler, is only dropped.
+impl std::panic::UnwindSafe for Inode {}
+
 impl Drop for Inode {
     fn drop(&mut self) {
         let left = self.state.get_mut().share();
