@@ -35,7 +35,7 @@ use fuser::{
     TimeOrNow, WriteFlags,
 };
 use heliofs_proto::v1::FileKind;
-use heliofs_vfs::adapter::Read;
+use heliofs_vfs::adapter::{Query, Read};
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::attr::AttrChange;
@@ -185,18 +185,22 @@ impl Filesystem for Adapter {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let parent = self.real(parent);
         let (name, thread) = (bytes(name), request.pid());
+        let query = Query::of(thread);
         let arguments = format_args!("{parent},{}", Name(&name));
         let asked = self.asked(request, Op::Lookup, arguments);
         let answer = reply::looked(reply, parent.0, name.clone());
         let scope = Scope::of(Kind::Query).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
             // Asked by the kernel for file handles that outlived its memory of the inode (FUSE_EXPORT_SUPPORT).
-            let ino = match &name[..] {
-                b"." => parent.0,
-                b".." => fs.parent_of(parent.0).await?,
-                _ => return fs.lookup_by(thread, parent.0, &name).await,
+            let looked = match &name[..] {
+                b"." => Looked::Found(fs.get_attr(parent.0).await?),
+                b".." => Looked::Found(fs.get_attr(fs.parent_of(parent.0).await?).await?),
+                _ => fs.lookup_by(thread, parent.0, &name).await?,
             };
-            Ok(Looked::Found(fs.get_attr(ino).await?))
+            if let Looked::Found(entry) = &looked {
+                fs.kernel_side().announce_size(entry, query).await;
+            }
+            Ok(looked)
         });
     }
 
@@ -211,6 +215,7 @@ impl Filesystem for Adapter {
             return reply.attr(&Duration::ZERO, &access_log::attr());
         }
         let thread = request.pid();
+        let query = Query::of(thread);
         let asked = self.asked(request, Op::GetAttr, format_args!("{ino}"));
         let answer = move |fs: &Fs, mut entry| {
             if let Err(Errno::STALE) = entry {
@@ -220,11 +225,11 @@ impl Filesystem for Adapter {
             }
             reply::attr(reply)(fs, entry);
         };
-        self.answer(
-            asked,
-            answer,
-            move |fs| async move { fs.get_attr(ino.0).await },
-        );
+        self.answer(asked, answer, move |fs| async move {
+            let entry = fs.get_attr(ino.0).await?;
+            fs.kernel_side().announce_size(&entry, query).await;
+            Ok(entry)
+        });
     }
 
     fn statx(
@@ -480,12 +485,14 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::Create, arguments);
         let answer = reply::created(reply, parent.0, name.clone());
         let scope = Scope::of(Kind::Change).name(parent, &name);
+        let query = Query::of(request.pid());
         self.answer_in(scope, asked, answer, move |fs| async move {
             let read = flags & libc::O_ACCMODE != libc::O_WRONLY;
             let created = fs
                 .kernel_side()
                 .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
+            fs.kernel_side().announce_size(&created.0, query).await;
             fs.coherence().kernel_knows(created.0.attr.ino).await;
             Ok(created)
         });
@@ -566,12 +573,19 @@ impl Filesystem for Adapter {
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         // What the kernel writes back from mapped pages has its place already.
         let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
-        self.fs.kernel_side().note_write(ino.0, offset, append);
+        let kernel = self.fs.kernel_side();
+        kernel.note_write(ino.0, offset, append);
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
         let file = self.fs.file(handle.0).and_then(|file| match is_in_doubt {
-            true => Err(self.fs.kernel_side().reject_repeated_append(&file)),
-            false => Ok(file),
+            true => Err(kernel.reject_repeated_append(&file)),
+            false => {
+                if !is_mapped && flags.0 & libc::O_DIRECT == 0 {
+                    kernel.check_intact(ino.0, (offset, data), request.pid())?;
+                }
+                kernel.note_growth(ino.0, offset + data.len() as u64);
+                Ok(file)
+            }
         });
         let file = match file {
             Ok(file) => file,
@@ -953,6 +967,9 @@ impl Filesystem for Adapter {
             let file = fs.file(handle.0)?;
             let how = Allocation::from_mode(mode)?;
             fs.fallocate(&file, (offset, length), how, caller).await?;
+            if !how.keep_size {
+                fs.kernel_side().note_growth(ino.0, offset + length);
+            }
             // That setuid and setgid are cleared, perhaps.
             fs.coherence().kernel_knows(ino.0).await;
             Ok(())
@@ -1009,6 +1026,10 @@ impl Filesystem for Adapter {
             let copied = fs
                 .copy_range((&source, offset_in), (&target, offset_out), length, caller)
                 .await?;
+            if copied > 0 {
+                fs.kernel_side()
+                    .note_growth(ino_out.0, offset_out + u64::from(copied));
+            }
             // As after fallocate.
             fs.coherence().kernel_knows(ino_out.0).await;
             Ok(copied)

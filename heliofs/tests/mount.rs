@@ -5,6 +5,7 @@ mod clone;
 mod directory_leases;
 mod directory_soak;
 mod fsync;
+mod growing;
 mod handoff;
 mod interrupts;
 mod life;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use heliofs_proto::v1::{self, FileKind};
+use heliofs_vfs::adapter::Query;
 use heliofs_vfs::errno::FsResult;
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::dir::Listed;
@@ -37,15 +38,21 @@ pub(super) async fn page(
     entries_max: usize,
     plus: bool,
 ) -> FsResult<DirPage> {
+    // No thread has this number, so every later write is checked.
+    let query = Query::of(0);
     fs.kernel_side().reopen_dir(handle, ino);
     let parent = match offset {
         0 | 1 => fs.parent_of(ino).await?,
         _ => 0,
     };
+    let entries = fs.read_dir(handle, offset, entries_max, plus).await?;
+    for entry in entries.iter().filter_map(|it| it.entry.as_ref()) {
+        fs.kernel_side().announce_size(entry, query).await;
+    }
     Ok(DirPage {
         offset,
         parent,
-        entries: fs.read_dir(handle, offset, entries_max, plus).await?,
+        entries,
     })
 }
 

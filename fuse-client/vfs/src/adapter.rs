@@ -13,6 +13,7 @@ use crate::kernel::file::{OpenHow, Opened};
 use crate::metrics::Op;
 use crate::types::{Caller, Entry};
 
+pub use crate::coherence::growth::Query;
 pub use crate::invalidation::Device;
 pub use crate::kernel::Lifetimes;
 pub use crate::kernel::short_reads::Read;
@@ -132,6 +133,32 @@ impl KernelSide<'_> {
     /// Records that the kernel has sent a write, before anything can fail it.
     pub fn note_write(self, ino: u64, offset: u64, is_append: bool) {
         self.0.kernel.note_write(ino, offset, is_append);
+    }
+
+    /// Records that the kernel raises its size of a file to `size` after a change by this mount.
+    pub fn note_growth(self, ino: u64, size: u64) {
+        if let Some(end) = self.0.kernel.cx.coherence.dentries.lock().end(ino) {
+            end.raised(size);
+        }
+    }
+
+    /// Prepares the kernel for attributes that it gets without holding the lock of the file.
+    pub async fn announce_size(self, entry: &Entry, query: Query) {
+        self.0.kernel.cx.coherence.announce_size(entry, query).await;
+    }
+
+    /// Checks data that `thread` writes at an offset through the page cache.
+    ///
+    /// Errors: EINTR if the kernel may have cleared a part of it. Most programs repeat the call.
+    pub fn check_intact(self, ino: u64, write: (u64, &[u8]), thread: u32) -> FsResult<()> {
+        let mut dentries = self.0.kernel.cx.coherence.dentries.lock();
+        match dentries
+            .end(ino)
+            .is_some_and(|end| end.was_erased(write, thread))
+        {
+            true => Err(Errno::INTR),
+            false => Ok(()),
+        }
     }
 
     /// Rejects an append that a crashed process may have applied, and every later call on the

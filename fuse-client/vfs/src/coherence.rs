@@ -6,7 +6,8 @@
 //!   can't be made to forget such an answer while it makes something in that directory, so it may keep one only for a moment.
 //! - Who opens or locks a file gets the answer after the kernel has forgotten what was outdated when the answer was made
 //!   ([`Coherence::kernel_knows`]). So an open is followed by reads of what was closed before it, and a lock by appends at the end.
-//! - A length that others have changed makes the kernel drop the file's pages by itself, so that it comes never with an old last page.
+//! - A length that others have changed makes the kernel drop the file's pages by itself. That is too late for an open file, so `growth`
+//!   tells it of a larger size first.
 //!
 //! The session calls [`Coherence`] with every invalidation before it completes later answers. The caches are corrected at
 //! once; the kernel is told by threads of its own, since the kernel may hold a lock that the request in hand needs until that
@@ -24,6 +25,8 @@
 //! name. `dentries` records what the kernel has, and `revoke` takes it away.
 
 mod dentries;
+mod erasures;
+pub(crate) mod growth;
 mod revoke;
 mod shared;
 
@@ -488,14 +491,24 @@ impl Coherence {
         }
     }
 
+    /// The kernel forgets attributes, and the pages of all reads that arrived before `began`.
+    fn drop_pages(&self, device: &Device, ino: u64, began: Instant) -> std::io::Result<()> {
+        self.tell_inode(device, ino, 0)?;
+        if let Some(end) = self.dentries.lock().end(ino) {
+            end.pages_dropped(began);
+        }
+        Ok(())
+    }
+
     fn tell(
         &self,
         (notifier, device): (&impl EntryNotifier, &Device),
         ino: u64,
         outdated: &Outdated,
     ) {
-        if outdated.pages || outdated.attr {
-            self.dentries.lock().invalidating(ino, Instant::now());
+        let began = Instant::now();
+        if outdated.pages || outdated.attr || outdated.size {
+            self.dentries.lock().invalidating(ino, began);
         }
         // Answers that were checked before the cache was corrected are written now; see the module.
         drop(self.gate.write());
@@ -503,11 +516,15 @@ impl Coherence {
             return;
         }
         let of_inode = match (outdated.pages, outdated.attr) {
-            (true, _) => self.tell_inode(device, ino, 0),
+            (true, _) => self.drop_pages(device, ino, began),
             (false, true) => self.tell_inode(device, ino, -1),
             (false, false) => Ok(()),
         };
-        if let Err(error) = of_inode {
+        let of_size = match outdated.size {
+            true => self.tell_size(device, ino),
+            false => Ok(()),
+        };
+        if let Err(error) = of_inode.and(of_size) {
             // The kernel has forgotten the inode, or the mount is going.
             tracing::debug!(ino, %error, "the kernel rejected an invalidation");
         }
@@ -561,6 +578,9 @@ impl Watcher for Coherence {
             self.names_changed(ino, Some(std::slice::from_ref(name)), invalidation.exact);
         }
         if drops_pages {
+            if let Some(end) = self.dentries.lock().end(ino) {
+                end.changed_elsewhere(Instant::now());
+            }
             self.tell_pages(ino);
         } else if invalidation.attr || invalidation.xattr || invalidation.all_names {
             // Also makes the kernel forget cached ACLs.

@@ -1,6 +1,8 @@
 //! Tells the kernel that what it knows of an inode is outdated. fuser's notifier does so, too, but does not say whether the kernel
 //! knows the inode at all. For names fuser's is enough: the kernel waits for a name that it is just learning, and forgets it then.
 
+mod store;
+
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Write};
@@ -51,6 +53,17 @@ impl Device {
     /// Errors: `NotFound` if it does not know the inode.
     pub fn outdate(&self, ino: u64, offset: i64) -> io::Result<()> {
         (&self.0).write_all(&message(ino, offset))
+    }
+
+    /// Raises the kernel's size of a file to at least `size`, without touching its pages. It waits
+    /// for a read of the last page.
+    ///
+    /// Errors: `NotFound` if it does not know the inode.
+    pub(crate) fn raise_size(&self, ino: u64, size: u64) -> io::Result<()> {
+        match size.checked_sub(1) {
+            Some(last) => store::nothing_at(&self.0, ino, last),
+            None => Ok(()),
+        }
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct Outdated {
     pub(crate) attr: bool,
     /// Pages, and with them attributes.
     pub(crate) pages: bool,
+    /// The size, which has grown.
+    pub(crate) size: bool,
     /// Names in this directory.
     pub(crate) names: HashSet<Bytes>,
 }

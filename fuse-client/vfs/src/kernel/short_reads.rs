@@ -91,7 +91,11 @@ impl Kernel {
             // The kernel repeats a failed read-ahead, and most programs repeat the call.
             return reply(Err(Errno::INTR));
         }
-        self.cx.coherence.dentries.lock().lower_size(read.ino, end);
+        self.cx
+            .coherence
+            .dentries
+            .lock()
+            .lower_size(read.ino, end, read.received);
         self.shortened.remove(read.ino);
         reply(pieces);
     }
