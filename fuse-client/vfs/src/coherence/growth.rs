@@ -41,7 +41,7 @@ fn access(attr: &v1::Attr) -> Access {
     (attr.mode, attr.uid, attr.gid)
 }
 
-/// What the kernel knows about the end of a file. Pure.
+/// What the kernel knows about the end of a file.
 #[derive(Default)]
 pub(crate) struct End {
     /// Its size is at least this. A reply does not raise it, because the kernel may ignore that.

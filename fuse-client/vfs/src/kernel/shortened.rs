@@ -1,4 +1,4 @@
-//! The files that a crash may have shortened, until the kernel has learned their size. Pure.
+//! The files that a crash may have shortened, until the kernel has learned their size.
 //!
 //! The kernel ignores a size in a reply that a write has overlapped, and does not say so. The mount
 //! hears of a write only some time after it began, so it has to go by a quiet time around a reply.
