@@ -4,7 +4,7 @@ use std::path::Path;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new("proto");
-    let files = ["types", "command", "session", "node", "backup"]
+    let files = ["types", "command", "session", "node", "backup", "health"]
         .map(|name| root.join("heliofs/v1").join(name).with_extension("proto"));
     // Each by itself: a folder's modification time is that of the checkout.
     for file in &files {

@@ -64,6 +64,10 @@ pub const RULES: &[(&str, &[TokenKind])] = &[
     ("/heliofs.v1.Admin/Inherit", ADMINS),
     ("/heliofs.v1.Backups/Status", &[Volume, Metrics]),
     ("/heliofs.v1.Backups/Change", ADMINS),
+    (
+        "/heliofs.v1.Health/CheckBuckets",
+        &[Volume, Metrics, Proxy, Replication],
+    ),
     // Mounts look there what became of a commit without an answer.
     ("/heliofs.v1.Changelog/Follow", &[Volume, Replication]),
     ("/heliofs.v1.Changelog/Copy", &[Replication]),
@@ -101,6 +105,7 @@ const QUERIES: &[&str] = &[
     "/heliofs.v1.Admin/ListObjects",
     "/heliofs.v1.Admin/LocateVolume",
     "/heliofs.v1.Backups/Status",
+    "/heliofs.v1.Health/CheckBuckets",
     "/heliofs.v1.Regions/ListPlaced",
 ];
 
