@@ -244,7 +244,7 @@ impl Job<'_> {
             epoch: succession.epoch,
             drill,
             objects: if drill { Vec::new() } else { objects },
-            settings: None,
+            ..v1::LoadBegin::default()
         };
         let objects = begin.objects.len();
         send(self.cluster, begin, replica).await?;

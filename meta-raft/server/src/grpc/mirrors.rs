@@ -359,6 +359,7 @@ impl AdminService {
             undo: ask.undo,
             at: ask.at,
             seal: ask.seal,
+            reason: ask.reason,
         };
         let (service, undo) = (self.clone(), ask.undo);
         // By itself: whoever asks may give up, and the volume be handed over all the same.

@@ -71,6 +71,8 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
         return Ok(true);
     };
     let (mut catalog, has_all_marks) = describe(writer, &volume)?;
+    // This is read before the objects, which then include every change up to it.
+    let applied_index = node.state.applied().0.map_or(0, |it| it.index);
     let (objects, own) = (node.state.objects().borrow().clone(), node.authority.own());
     let has_same_secrets = (written.secrets.as_ref())
         .is_some_and(|it| it.0 == volume && Arc::ptr_eq(&it.1, &objects) && it.2 == own);
@@ -84,6 +86,7 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
         nodes: catalog.nodes.clone(),
         cluster_id: node.state.cluster_id().unwrap_or_default().0,
         time: now(),
+        applied_index,
     };
     let mut admins: Vec<_> = objects.all().filter_map(admin_hash).collect();
     admins.retain(|hash| *hash != own);

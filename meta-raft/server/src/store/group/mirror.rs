@@ -215,7 +215,11 @@ impl<'e> Group<'_, 'e> {
             volume: known.record.name.clone(),
             prefix,
             state: MirrorState::Stopped.into(),
-            reason: demoted_at(position, &demote.successor),
+            reason: match demote.reason.as_str() {
+                "" => demoted_at(position, &demote.successor),
+                reason => format!("demoted at {position}: {reason}"),
+            },
+            demotion_reason: demote.reason.clone(),
             handed_over: true,
             superseded: !demote.hand_over,
             // Sessions of the time before are told to come back.
