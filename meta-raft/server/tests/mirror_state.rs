@@ -832,7 +832,7 @@ fn of_an_undo_and_a_seal_of_a_hand_over_the_first_in_the_log_counts() {
                 hand_over: true,
                 undo,
                 seal,
-                ..v1::VolumeDemote::default()
+                reason: String::new(),
                 at: Some(Position::into(at)),
             })
         };
