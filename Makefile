@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -74,6 +74,13 @@ chaos-production: ## Operator actions and combined faults with all features, the
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/production --profile production matrix --time 60 --pause 300 --jobs $(or $(JOBS),1)
 	$(CARGO_TARGET_DIR)/release/jepsen --dir chaos-runs/random --profile random matrix --time 60 --pause 300 --jobs $(or $(JOBS),1) \
 		--nemesis combined --seeds 10
+
+histories: ## Random sequences of promotions, recoveries and rollbacks, as root; TIME=600 seconds or SEEDS=N, JOBS=2, SEED=first, REPLAY="STEPS", HELIOFS=PROGRAM
+	@scripts/setup test
+	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
+	@python3 -m unittest discover --quiet -s jepsen/histories -t jepsen
+	@PYTHONPATH=jepsen python3 -m histories $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) $(if $(TIME),--time $(TIME)) \
+		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) $(if $(REPLAY),--replay '$(REPLAY)') $(FLAGS)
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
 	@scripts/setup test

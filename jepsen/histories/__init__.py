@@ -1,0 +1,1 @@
+"""Random operator histories on real processes. docs/design/histories.md describes them."""

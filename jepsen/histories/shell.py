@@ -1,0 +1,169 @@
+"""Translates steps into commands of the lab, and prints those as a script. It does no I/O."""
+
+import shlex
+from collections.abc import Sequence
+
+from .facts import Tree, show_tree
+from .model import FIRST_BUCKET, Model
+from .steps import Step
+
+SURE = " --i-know-the-source-is-dead"
+
+
+def commands(model: Model, step: Step) -> list[str]:
+    """heliofs may reject the command that begins with `try`. All others must succeed."""
+    if step.arguments and step.subject in model.sites:
+        return _on_site(model, step)
+    owner, number = model.owner, model.number
+    match step.kind:
+        case "format":
+            create = f"heliofs format $a/vol --storage file --bucket ~/{FIRST_BUCKET} --deletion-grace 1s"
+            if step.subject == "unfenced":
+                return ["start a", create, _grant(model, "a")]
+            create += " --fence-store $FENCE --fence-lease 5s"
+            return ["start_fence_store", "start a", create, _grant(model, "a")]
+        case "write":
+            return [f"try change {owner} store {step.subject} {number}"]
+        case "remove":
+            return [f"try change {owner} erase {step.subject}"]
+        case "mark":
+            return [
+                f"try heliofs backup mark ${owner}/vol {step.subject}",
+                f"after_{step.subject}=$(now)",
+            ]
+        case "revoke":
+            assert owner
+            return [f"try heliofs admin delete token ${owner} {model.sites[owner].disk.tokens[-1]}"]
+        case "move-bucket":
+            return [f"try heliofs config ${owner}/vol --bucket ~/bucket{number}"]
+        case "move-backup":
+            return [
+                f"try heliofs backup create ${owner}/vol --storage file --bucket ~/backup{number}"
+            ]
+        case "outage":
+            # The lease must run out, or the outage would have no effect.
+            if step.subject == "fence":
+                return ["touch fence.down", "sleep 5"]
+            return [f"hide {model.bucket}"]
+        case "repair":
+            return [
+                "rm fence.down" if model.outage == "fence" else f"await 10 unhide {model.outage}"
+            ]
+    raise ValueError(f"`{step}` has no commands")
+
+
+def _on_site(model: Model, step: Step) -> list[str]:
+    name = step.subject
+    volume, is_up = f"${name}/vol", model.sites[name].up
+    sure = SURE if "sure" in step.arguments else ""
+    stop, start = [f"stop {name}"] if is_up else [], [f"start {name}"]
+    match step.kind:
+        case "mirror":
+            lines = [
+                *stop,
+                f"rm -rf {name}",
+                f"start {name} --mirror-of ${model.owner}",
+                _grant(model, name),
+            ]
+            lines.append(f"await 60 caught_up {name} {model.owner}")
+            if "replica" in step.arguments:
+                lines.append(
+                    f"try heliofs mirror bucket {volume} --storage file --bucket ~/bucket{model.number}"
+                )
+            return lines
+        case "promote":
+            return [f"try heliofs mirror promote {volume} --timeout 20s"]
+        case "force":
+            return [f"try heliofs mirror promote {volume} --force{sure}"]
+        case "rejoin":
+            return [
+                f"try heliofs mirror rejoin {volume} --of ${model.owner}/vol --export tail{model.number}.json"
+            ]
+        case "stop":
+            return stop
+        case "boot":
+            return start
+        case "wipe":
+            return [*stop, f"rm -r {name}"]
+        case "save-disk":
+            lines = [
+                *stop,
+                f"rm -rf {name}.saved && cp -a {name} {name}.saved",
+                *(start if is_up else []),
+            ]
+            if "member" in step.arguments:
+                return [
+                    f"add_node {name} {model.number}",
+                    *lines,
+                    f"remove_node {name} {model.number}",
+                ]
+            return lines
+        case "roll-disk-back":
+            lines = [*stop, f"rm -r {name} && cp -a {name}.saved {name}"]
+            if model.sites[name].saved_as_member:
+                lines.append(f"try raft_recover {name}")
+            return lines + start
+        case "recover" | "recover-in-place" | "drill":
+            flags = {"recover": sure, "recover-in-place": " --in-place", "drill": " --drill"}[
+                step.kind
+            ]
+            if step.arguments[1] != "latest":
+                flags += f" --at {_moment(step.arguments[1])}"
+            target = volume if step.kind == "recover-in-place" else f"${name}"
+            return [
+                *([] if is_up else start),
+                f"try heliofs backup recover {target} {_buckets(model, step)}{flags}",
+            ]
+        case "gc":
+            return [f"try heliofs gc {volume} --delete{sure}"]
+        case "destroy":
+            return [
+                f"try heliofs destroy {volume} --yes{' --force' if 'force' in step.arguments else ''}"
+            ]
+    raise ValueError(f"`{step}` has no commands")
+
+
+def _grant(model: Model, site: str) -> str:
+    token = f"token{model.number}"
+    return f"heliofs admin create token ${site} --for admin --name {token} >{token}"
+
+
+def _buckets(model: Model, step: Step) -> str:
+    if "first-bucket" in step.arguments:
+        return f"~/{FIRST_BUCKET}"
+    if model.backup.bucket and "data-bucket" not in step.arguments:
+        return f"~/{model.bucket} ~/{model.backup.bucket}"
+    return f"~/{model.bucket}"
+
+
+def _moment(moment: str) -> str:
+    return moment.replace("@", "$after_")
+
+
+def backup(model: Model) -> str:
+    """The arguments that name the backup: the owner if it runs, and otherwise the bucket."""
+    if owner := model.running_owner:
+        return f"${owner}/vol"
+    return f"~/{model.backup.bucket or model.bucket} vol"
+
+
+def past(model: Model, moment: str) -> str:
+    return f"past {_moment(moment)} {backup(model)}"
+
+
+def shows(allowed: Sequence[Tree], command: str) -> str:
+    return f"prints '{'|'.join(dict.fromkeys(map(show_tree, allowed)))}' {command}"
+
+
+def comment(text: str) -> list[str]:
+    return [f"# {line}" for line in text.splitlines()]
+
+
+def script(lab: str, program: str, title: str, lines: Sequence[str]) -> str:
+    head = [
+        "#!/usr/bin/env bash",
+        *comment(title),
+        "# Run this as root. It exits with status 1 while the fault exists.",
+        f"HELIOFS=${{HELIOFS:-{shlex.quote(program)}}} {shlex.quote(lab)} <<'HISTORY'",
+    ]
+    return "\n".join([*head, *lines, "HISTORY", ""])

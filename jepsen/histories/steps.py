@@ -1,0 +1,75 @@
+"""The steps of a history, and their text form."""
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+SITES = ("a", "b", "c")
+FILES = ("f1", "f2", "f3")
+MARKS = ("m1", "m2", "m3")
+
+SITE, FILE, MARK = (f"({'|'.join(names)})" for names in (SITES, FILES, MARKS))
+# A moment is `latest`, a mark's name, or with `@` the time just after that mark.
+MOMENT = f"(latest|@?{MARK})"
+
+# A step without a site acts on the cluster that owns the volume. `sure` stands for
+# --i-know-the-source-is-dead.
+GRAMMAR = {
+    "format": "(fenced|unfenced)",
+    "write": FILE,
+    "remove": FILE,
+    "mark": MARK,
+    "revoke": "",
+    "move-bucket": "",
+    "move-backup": "",
+    "mirror": f"{SITE} (shared|replica)",
+    "promote": SITE,
+    "force": f"{SITE} (plain|sure)",
+    "rejoin": SITE,
+    "stop": SITE,
+    "boot": SITE,
+    "wipe": SITE,
+    "save-disk": f"{SITE} (alone|member)",
+    "roll-disk-back": SITE,
+    "recover": f"{SITE} {MOMENT} (plain|sure|data-bucket|first-bucket)",
+    "recover-in-place": f"{SITE} {MOMENT}",
+    "drill": f"{SITE} {MOMENT}",
+    "gc": f"{SITE} (plain|sure)",
+    "destroy": f"{SITE} (plain|force)",
+    "outage": "(bucket|fence)",
+    "repair": "",
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    kind: str
+    arguments: tuple[str, ...] = ()
+
+    @property
+    def subject(self) -> str:
+        """The site, file or mark that the step is about."""
+        return self.arguments[0]
+
+    def __str__(self) -> str:
+        return " ".join((self.kind, *self.arguments))
+
+
+def parse_step(text: str) -> Step:
+    kind, *arguments = text.split()
+    if kind not in GRAMMAR:
+        raise ValueError(f"`{kind}` is not a step; use one of {', '.join(GRAMMAR)}")
+    if not re.fullmatch(GRAMMAR[kind], " ".join(arguments)):
+        raise ValueError(f"`{text.strip()}` must have the form `{kind} {GRAMMAR[kind]}`")
+    return Step(kind, tuple(arguments))
+
+
+def parse(text: str) -> list[Step]:
+    steps = [parse_step(part) for part in text.split(";") if part.strip()]
+    if not steps or steps[0].kind != "format":
+        raise ValueError("a history begins with `format fenced` or `format unfenced`")
+    return steps
+
+
+def show(steps: Iterable[Step]) -> str:
+    return "; ".join(map(str, steps))

@@ -1,0 +1,173 @@
+"""The checker must reject bad histories, and accept their good counterparts."""
+
+import unittest
+
+from ..checker import HEALTH_DELAY, LINEAGE_DELAY, check
+from ..facts import Observation, Outcome, Visit
+from ..generator import possible
+from ..model import Model
+from ..steps import parse_step
+
+OLD, NEW = {"f1": "2"}, {"f1": "6"}
+COUNTED = "this drops 9 commits that the backup has"
+
+
+def writes(tree, **more):
+    return Visit(tree, writable=True, **more)
+
+
+class History:
+    """It begins with a file and a mark at `a`."""
+
+    def __init__(self, fenced=False):
+        self.model = Model()
+        self.good("format fenced" if fenced else "format unfenced", a=writes({}, fenced=fenced))
+        self.good("write f1", a=writes(OLD, fenced=fenced))
+        self.good("mark m1", a=writes(OLD, fenced=fenced))
+
+    def broken(self, text, ok=True, said="", moments=None, backed_up=True, **visits):
+        step, outcome = parse_step(text), Outcome(ok, said)
+        assert step in possible(self.model), step
+        seen = Observation(visits, moments or {}, backed_up)
+        self.model.apply(step, outcome)
+        self.violations = check(self.model, step, outcome, seen)
+        self.model.learn(seen)
+        return [it.rule for it in self.violations]
+
+    def good(self, text, **seen):
+        assert not self.broken(text, **seen), self.violations
+        return self
+
+
+def recovered():
+    return History().good("stop a").good("recover b latest plain", b=writes(OLD))
+
+
+def mirrored():
+    return History().good("mirror b replica", a=writes(OLD), b=Visit(OLD))
+
+
+def lagging_mirror():
+    history = mirrored().good("stop b", a=writes(OLD)).good("write f1", a=writes(NEW))
+    return history.good("stop a").good("boot b", b=Visit(OLD))
+
+
+def old_disk():
+    history = History().good("save-disk a member", a=writes(OLD)).good("revoke", a=writes(OLD))
+    return history.good("write f1", a=writes(NEW))
+
+
+class OneWriter(unittest.TestCase):
+    def test_a_former_cluster_must_stop_within_the_delay(self):
+        recovered().good("boot a", a=Visit(OLD), b=writes(OLD))
+        history = recovered()
+        self.assertEqual(history.broken("boot a", a=writes(OLD), b=writes(OLD)), ["one-writer"])
+        self.assertEqual(history.violations[0].grace, LINEAGE_DELAY)
+
+    def test_an_owner_that_is_down_still_counts(self):
+        self.assertEqual(recovered().good("stop b").broken("boot a", a=writes(OLD)), ["one-writer"])
+
+    def test_a_cluster_that_cannot_learn_of_the_takeover_is_excused(self):
+        history = (
+            mirrored().good("stop a").good("outage bucket").good("force b sure", b=writes(OLD))
+        )
+        history.good("stop b").good("repair").good("boot a", a=writes(OLD))
+
+    def test_nobody_writes_a_destroyed_volume(self):
+        self.assertEqual(mirrored().broken("destroy a force", b=writes(OLD)), ["one-writer"])
+
+
+class Files(unittest.TestCase):
+    def test_a_missing_damaged_stale_or_extra_file_is_a_violation(self):
+        for tree in (
+            None,
+            {},
+            {"f1": "damaged"},
+            {"f1": "unreadable"},
+            {"f1": "1"},
+            {**OLD, "f2": "2"},
+        ):
+            self.assertEqual(History().broken("gc a plain", a=writes(tree)), ["files"], tree)
+
+    def test_wrong_bytes_have_no_grace_period(self):
+        history = History()
+        history.broken("gc a plain", a=writes({"f1": "damaged"}))
+        self.assertEqual(history.violations[0].grace, 0)
+
+    def test_a_failed_write_may_take_effect_but_not_later(self):
+        History().good("write f1", ok=False, a=writes({"f1": "4"}))
+        history = History().good("write f1", ok=False, a=writes(OLD))
+        self.assertEqual(history.broken("gc a plain", a=writes({"f1": "4"})), ["files"])
+
+    def test_a_planned_promotion_loses_nothing_whatever_it_says(self):
+        self.assertEqual(mirrored().broken("promote b", said=COUNTED, b=writes({})), ["files"])
+
+    def test_a_forced_promotion_must_announce_and_count_its_loss(self):
+        for said, rules in (
+            (COUNTED, []),
+            ("lost: at least 0 entries", ["loss-count"]),
+            ("lost: nothing", ["files", "loss-count"]),
+            ("0 commits that the backup has", ["files", "loss-count"]),
+        ):
+            self.assertEqual(
+                lagging_mirror().broken("force b sure", said=said, b=writes(OLD)), rules
+            )
+
+    def test_an_announcement_does_not_excuse_what_the_mirror_had(self):
+        self.assertEqual(
+            lagging_mirror().broken("force b sure", said=COUNTED, b=writes({})), ["files"]
+        )
+
+    def test_a_cluster_that_is_behind_writes_only_after_an_announcement(self):
+        old_disk().good("roll-disk-back a", a=Visit(OLD))
+        old_disk().good("roll-disk-back a", said=COUNTED, a=writes(OLD))
+        self.assertEqual(old_disk().broken("roll-disk-back a", a=writes(OLD)), ["files"])
+
+    def test_the_backup_keeps_the_files_while_there_is_no_owner(self):
+        history = old_disk().good("roll-disk-back a", a=Visit(OLD), moments={"latest": NEW})
+        self.assertEqual(
+            history.broken("gc a plain", moments={"latest": {"f1": "unreadable"}}), ["files"]
+        )
+
+    def test_a_recovery_or_a_drill_gives_the_moment_that_was_asked_for(self):
+        old_disk().good("recover-in-place a m1", said=COUNTED, a=writes(OLD))
+        self.assertEqual(old_disk().broken("recover-in-place a m1", a=writes(NEW)), ["files"])
+        self.assertEqual(old_disk().broken("drill b @m1", a=writes(NEW), b=Visit(NEW)), ["files"])
+
+
+class MarksAndTokens(unittest.TestCase):
+    def test_a_mark_keeps_its_bytes(self):
+        old_disk().good("stop a", moments={"m1": OLD, "@m1": OLD})
+        for moments in ({"m1": NEW}, {"@m1": NEW}, {"m1": None}):
+            self.assertEqual(old_disk().broken("stop a", moments=moments), ["marks"])
+
+    def test_a_revoked_token_stays_revoked_in_an_earlier_moment(self):
+        visit = writes(OLD, accepted_tokens=frozenset({"token1"}))
+        history = old_disk().good("wipe a")
+        self.assertEqual(history.broken("recover b m1 plain", said=COUNTED, b=visit), ["tokens"])
+
+
+class Reports(unittest.TestCase):
+    def test_a_healthy_source_can_be_read_and_written(self):
+        History().good("outage bucket", a=Visit(None))
+        for visit in (Visit(OLD, healthy=True), writes({"f1": "unreadable"}, healthy=True)):
+            history = History()
+            self.assertEqual(history.broken("outage bucket", a=visit), ["health"])
+            self.assertEqual(history.violations[0].grace, HEALTH_DELAY)
+
+    def test_a_healthy_mirror_only_has_to_be_readable(self):
+        mirrored().good("stop a", b=Visit(OLD, healthy=True))
+        self.assertEqual(mirrored().broken("stop a", b=Visit(None, healthy=True)), ["health"])
+
+    def test_the_fence_store_does_not_vanish_silently(self):
+        history = History(fenced=True).good("stop a")
+        self.assertEqual(history.broken("recover b latest plain", b=writes(OLD)), ["fence"])
+
+    def test_rejecting_everything_does_not_pass(self):
+        self.assertEqual(History().broken("gc a plain", a=Visit(OLD)), ["progress"])
+        self.assertEqual(
+            History().broken("gc a plain", a=writes(OLD), backed_up=False), ["progress"]
+        )
+        self.assertEqual(
+            History().good("wipe a").broken("recover b m1 sure", ok=False), ["progress"]
+        )

@@ -1,0 +1,55 @@
+"""The generator, the shrinker and the text form of histories."""
+
+import unittest
+
+from .. import shell
+from ..facts import Outcome
+from ..model import Model
+from ..runner import drawn, replayed
+from ..shrinker import shrink
+from ..steps import GRAMMAR, parse, show
+
+
+def imagine(source, can_recover_in_place=True):
+    """The steps that run if every command succeeds."""
+    model, steps = Model(can_recover_in_place), []
+    for step in source(model):
+        assert shell.commands(model, step)
+        model.apply(step, Outcome(True))
+        steps.append(step)
+    return steps
+
+
+class Search(unittest.TestCase):
+    def test_a_seed_gives_one_history_which_can_be_replayed_from_its_text(self):
+        for seed in range(20):
+            steps = imagine(drawn(seed, 20))
+            self.assertEqual(steps, imagine(drawn(seed, 20)), seed)
+            self.assertEqual(steps, imagine(replayed(parse(show(steps)))), seed)
+
+    def test_every_kind_of_step_that_the_program_has_is_drawn(self):
+        for in_place, missing in ((True, set()), (False, {"recover-in-place"})):
+            kinds = {step.kind for seed in range(50) for step in imagine(drawn(seed, 20), in_place)}
+            self.assertEqual(set(GRAMMAR) - kinds, missing)
+
+    def test_shrinking_keeps_only_what_the_failure_needs(self):
+        def fails(steps):
+            ran = imagine(replayed(steps))
+            return ran if ran[-1].kind == "rejoin" else None
+
+        steps = parse(
+            "format fenced; write f1; mirror b replica; stop b; boot b; mark m1; promote b; revoke; rejoin a"
+        )
+        self.assertEqual(
+            show(shrink(steps, fails)), "format unfenced; mirror b shared; promote b; rejoin a"
+        )
+
+    def test_a_malformed_history_is_rejected(self):
+        for text in (
+            "",
+            "write f1",
+            "format fenced; fly",
+            "format fenced; stop",
+            "format fenced; stop d",
+        ):
+            self.assertRaises(ValueError, parse, text)

@@ -1,0 +1,154 @@
+"""Runs commands on real processes in a lab, and observes the clusters as their clients do."""
+
+import json
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, TextIO
+
+from . import shell
+from .facts import Observation, Outcome, Tree, Visit, parse_tree
+from .model import Model, Role
+from .steps import Step
+
+LAB = Path(__file__).resolve().parent / "lab" / "run"
+# From here on, an exit status means a panic, a timeout or a signal.
+ABNORMAL = 101
+
+
+class Inconclusive(Exception):
+    """The history cannot continue, because the state of the lab is unknown."""
+
+
+class World:
+    def __init__(self, lab: "subprocess.Popen[bytes]", directory: Path, log: TextIO) -> None:
+        self._lab, self._directory, self._log = lab, directory, log
+        self._began = time.monotonic()
+        # The commands that may have changed something, which therefore reproduce the history.
+        self.script: list[str] = []
+
+    def can_recover_in_place(self) -> bool:
+        return "--in-place" in self._require(
+            "heliofs backup recover --help | grep -oE -- '--[a-z-]+' | xargs"
+        )
+
+    def perform(self, model: Model, step: Step) -> Outcome:
+        self.script += ["", f"# {step}"]
+        print(f"\n# {step}", file=self._log)
+        outcome = Outcome(True)
+        for command in shell.commands(model, step):
+            self.script.append(command)
+            if command.startswith("try "):
+                outcome = self._run(command)
+                if not outcome.ok:
+                    self.script += shell.comment(outcome.output)
+            else:
+                self._require(command)
+        return outcome
+
+    def replicate(self, model: Model) -> None:
+        """Gives running mirrors the time to catch up. The model relies only on what they show."""
+        owner = model.running_owner
+        if not owner or model.outage or model.destroyed:
+            return
+        for name, site in model.sites.items():
+            if site.up and site.disk.role is Role.MIRROR:
+                self._record(f"caught_up {name} {owner} && fill_replica {name} || true")
+
+    def observe(self, model: Model) -> Observation:
+        visits = {
+            name: self._visit(model, name) for name, site in model.sites.items() if site.serves
+        }
+        if model.bucket_is_down or model.destroyed:
+            return Observation(visits, backed_up=False)
+        writers = [
+            name for name, it in visits.items() if it.writable and model.owner in (name, None)
+        ]
+        backed_up = bool(writers) and self._record(f"backed_up {writers[0]}").ok
+        readable = backed_up or model.backup.current
+        return Observation(visits, self._moments(model) if readable else {}, backed_up)
+
+    def buckets(self, site: str) -> tuple[str, str | None]:
+        """The volume's bucket and the backup's separate one, as an operator would note them."""
+        data = Path(self._json(f"heliofs config ${site}/vol")["bucket"]).name
+        [backup] = self._json(f"heliofs backup status ${site}")
+        return data, Path(backup["bucket"]).name if backup["separate_bucket"] else None
+
+    def _visit(self, model: Model, name: str) -> Visit:
+        status = self._run(f"healthy {name} 2>/dev/null", quiet=True)
+        try:
+            volumes = json.loads(status.output)["volumes"]
+        except ValueError as error:
+            raise Inconclusive(f"{name} does not respond to `status`; see {name}.log") from error
+        output = self._record(f"visit {name}").output
+        revoked = sorted(model.sites[name].disk.revoked)
+        return Visit(
+            tree=parse_tree(output),
+            writable="writable" in output.splitlines(),
+            healthy=status.ok,
+            fenced=any(volume["fence_store"] for volume in volumes),
+            accepted_tokens=frozenset(it for it in revoked if self._run(f"accepts {name} {it}").ok),
+        )
+
+    def _moments(self, model: Model) -> dict[str, Tree | None]:
+        marks = set(model.backup.promised)
+        if marks != set(model.backup.marks):
+            listing = self._run(
+                f"heliofs backup list {shell.backup(model)} --json 2>/dev/null", quiet=True
+            )
+            if listing.ok:
+                marks |= {it["name"] for it in json.loads(listing.output)["marks"]} & set(
+                    model.backup.marks
+                )
+        # Mounting the past is the most expensive check, so names and times take turns.
+        moments = [f"@{it}" if model.number % 2 else it for it in sorted(marks)]
+        if not model.running_owner:
+            moments.append("latest")
+        return {it: parse_tree(self._run(shell.past(model, it)).output) for it in moments}
+
+    def _json(self, command: str) -> Any:
+        output = self._run(f"{command} --json 2>/dev/null", quiet=True).output
+        try:
+            return json.loads(output)
+        except ValueError as error:
+            raise Inconclusive(f"`{command} --json` printed no JSON") from error
+
+    def _record(self, command: str) -> Outcome:
+        self.script.append(command)
+        return self._run(command)
+
+    def _require(self, command: str) -> str:
+        outcome = self._run(command)
+        if not outcome.ok:
+            raise Inconclusive(f"`{command}` failed: {outcome.output.strip()}")
+        return outcome.output
+
+    def _run(self, command: str, quiet: bool = False) -> Outcome:
+        """Every function of the lab has a time limit, so this needs none."""
+        assert self._lab.stdin and self._lab.stdout
+        print(f"[{time.monotonic() - self._began:.1f} s] {command}", file=self._log, flush=True)
+        try:
+            self._lab.stdin.write(f"{{ {command}; }} >output 2>&1; echo $?\n".encode())
+            status = int(self._lab.stdout.readline())
+        except (BrokenPipeError, ValueError) as error:
+            raise Inconclusive("the lab has ended; see history.log") from error
+        output = (self._directory / "output").read_text(errors="replace")
+        self._log.write(("" if quiet else output) + (f"(status {status})\n" if status else ""))
+        if status >= ABNORMAL and command.startswith("try heliofs"):
+            raise Inconclusive(f"`{command}` crashed or timed out: {output.strip()}")
+        return Outcome(status == 0, output)
+
+
+@contextmanager
+def open_world(program: Path, directory: Path) -> Iterator[World]:
+    """The lab ends when its input closes, so nothing is left running even if this process dies."""
+    command = ["env", f"HELIOFS={program}", str(LAB), str(directory)]
+    with (
+        (directory / "history.log").open("a") as log,
+        subprocess.Popen(
+            command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+        ) as lab,
+    ):
+        yield World(lab, directory, log)
