@@ -37,6 +37,8 @@ use meta_client::Session;
 use nix::errno::Errno as Sys;
 use nix::mount::{MntFlags, umount2};
 use table::mounted_at;
+#[doc(hidden)]
+pub use table::{Containing, containing};
 use tokio::sync::{oneshot, watch};
 
 use crate::fuse::Gate;
@@ -304,7 +306,7 @@ fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
 fn heliofs_mounted_at(mount_point: &Path) -> Option<String> {
     let info = mounted_at(mount_point)?;
     // Mounts by the setuid helper and by root differ in what they show as the type.
-    let ours = info.kind.starts_with("fuse") && info.source.starts_with(&format!("{SUBTYPE}:"));
+    let ours = info.volume().is_some();
     ours.then_some(info.source)
 }
 

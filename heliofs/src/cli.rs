@@ -19,6 +19,9 @@ Examples:
   heliofs mount helio://10.0.0.1/photos /mnt/photos
   heliofs status helio://10.0.0.1
 
+  # Instead of a META-URL, name a path in a mount, or a name saved with `heliofs auth`.
+  heliofs backup status /mnt/photos
+
 Run `heliofs COMMAND --help` for the options of a command.";
 
 /// A POSIX file system on object storage, with metadata in a Raft cluster.

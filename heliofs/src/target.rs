@@ -10,5 +10,6 @@ pub(crate) mod nodes;
 pub(crate) mod passphrase;
 pub(crate) mod paths;
 pub(crate) mod regions;
+pub(crate) mod resolve;
 pub(crate) mod saved;
 pub(crate) mod storage;

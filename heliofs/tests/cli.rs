@@ -16,6 +16,7 @@ mod monitoring;
 pub(crate) mod packaging;
 mod reference;
 mod sync;
+mod targets;
 mod warmup;
 mod watch;
 mod who;

@@ -1,16 +1,77 @@
 //! What is mounted where, as the kernel tells.
 
+use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+
+use super::SUBTYPE;
 
 /// A line of /proc/self/mountinfo.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct MountInfo {
+    id: i32,
+    shows_root: bool,
     /// Major and minor number: another mount that is there at the same time has others.
     pub(super) device: String,
     pub(super) mount_point: PathBuf,
     pub(super) kind: String,
     pub(super) source: String,
+}
+
+impl MountInfo {
+    /// The volume's name, if this is a mount of heliofs.
+    pub(super) fn volume(&self) -> Option<&str> {
+        let volume = self.source.strip_prefix(SUBTYPE)?.strip_prefix(':')?;
+        self.kind.starts_with("fuse").then_some(volume)
+    }
+}
+
+/// The mount of heliofs that a path leads into.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Containing {
+    /// Where it is mounted.
+    pub mount_point: PathBuf,
+    /// The major and minor number, which a bind mount shares with its source.
+    pub device: String,
+    /// The volume's name.
+    pub volume: String,
+    /// It is false for a bind mount of something below the root of its source.
+    pub shows_root: bool,
+}
+
+/// Returns `None` if `path` is in another file system. A link at its end is not followed.
+///
+/// # Errors
+///
+/// The path does not exist, or /proc cannot be read.
+pub fn containing(path: &Path) -> io::Result<Option<Containing>> {
+    let file = open(
+        path,
+        OFlag::O_PATH | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC,
+        Mode::empty(),
+    )?;
+    let about = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    let id: i32 = about
+        .lines()
+        .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok())
+        .ok_or_else(|| io::Error::other("the kernel reports no mount ID"))?;
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let mut mounts = table
+        .split(|byte| *byte == b'\n')
+        .filter_map(parse_mountinfo);
+    Ok(mounts.find(|info| info.id == id).and_then(|info| {
+        Some(Containing {
+            volume: info.volume()?.to_owned(),
+            mount_point: info.mount_point,
+            device: info.device,
+            shows_root: info.shows_root,
+        })
+    }))
 }
 
 /// `procfs_core` parses only text and leaves escapes in place, while paths are arbitrary bytes. The
@@ -21,6 +82,8 @@ fn parse_mountinfo(line: &[u8]) -> Option<MountInfo> {
     let line: String = line.iter().copied().map(char::from).collect();
     let info = procfs_core::process::MountInfo::from_line(&line).ok()?;
     Some(MountInfo {
+        id: info.mnt_id,
+        shows_root: info.root == "/",
         mount_point: unescape(&bytes(info.mount_point.to_str()?)),
         kind: lossy(&info.fs_type),
         source: lossy(info.mount_source.as_deref().unwrap_or_default()),
@@ -73,6 +136,8 @@ mod tests {
     #[test]
     fn the_topmost_mount_is_found_behind_odd_lines_of_other_mounts() {
         let expected = MountInfo {
+            id: 5,
+            shows_root: true,
             device: "0:53".to_owned(),
             mount_point: "/mnt/a b".into(),
             kind: "fuse.heliofs".to_owned(),

@@ -8,7 +8,7 @@ use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::show_size;
 use crate::target::connect::Access;
-use crate::target::paths::places;
+use crate::target::paths::in_one_volume;
 use crate::volume::print_result;
 
 /// What to copy where.
@@ -24,8 +24,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     clone::require_root()?;
-    let mut found = places(&options.access, &options.paths)?;
-    let (Some((target, places)), true) = (found.pop(), found.is_empty()) else {
+    let Some((target, places)) = in_one_volume(&options.access, &options.paths)? else {
         return Err(Failure::usage(
             "the source and the target are in different volumes",
         ));

@@ -15,6 +15,7 @@ use crate::show::progress::Bars;
 use crate::show::units::{self, show_limit, show_size};
 use crate::target::connect::Access;
 use crate::target::passphrase::{PassphraseSource, read_key, read_private};
+use crate::target::resolve::require_whole;
 use crate::target::storage::{Compress, Keys, Writing, credentials, region_of};
 use crate::volume::fencing::FenceAccess;
 use crate::volume::read_only_credentials::ReadOnlyKeys;
@@ -120,6 +121,7 @@ impl Options {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
+    require_whole(&options.url)?;
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;

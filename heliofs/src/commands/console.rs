@@ -17,6 +17,7 @@ use crate::service::{console, service_manager};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::target::connect::Access;
+use crate::target::resolve::{Intent, Name};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -90,28 +91,42 @@ async fn serve(options: Options, json: bool) -> Outcome {
 fn clusters(options: &Options) -> Outcome<Vec<ClusterConfig>> {
     let mut named = Vec::new();
     for argument in &options.clusters {
-        let (name, urls) = match argument.split_once('=') {
-            Some((name, urls)) => (Some(name), parse_list(urls)?),
-            None => (None, parse_list(argument)?),
+        let (name, word) = match argument.split_once('=') {
+            Some((name, word)) => (Some(name), word),
+            None => (None, argument.as_str()),
         };
+        let typed = Name::of_volume(word)?;
+        let resolved = typed.resolve(&options.access, Intent::Manage)?;
+        let mut urls = parse_list(&resolved.url)?;
+        if !matches!(typed, Name::Url(_)) {
+            urls.iter_mut().for_each(|url| url.volume = None);
+        }
         if name.is_some() && urls.len() > 1 {
             return Err(Failure::usage("one name was given for several clusters")
                 .hint("write NAME=META-URL once for each cluster"));
         }
-        named.extend(urls.into_iter().map(|url| (name, url)));
+        named.push((name, urls, resolved.access));
     }
-    let (tokens, dial) = (
-        options.access.tokens(named.len())?,
-        options.access.options()?,
-    );
-    let each = named.into_iter().zip(tokens).map(|((name, url), token)| {
-        let access = ClusterAccess {
-            token,
-            options: dial.clone(),
+    // The command's tokens are for the clusters that bring none of their own, in their order.
+    let brings_none = |access: &Access| access.token_file == options.access.token_file;
+    let without = named.iter().filter(|(.., access)| brings_none(access));
+    let mut given = match without.map(|(_, urls, _)| urls.len()).sum() {
+        0 => Vec::new(),
+        count => options.access.tokens(count)?,
+    };
+    let mut clusters = Vec::new();
+    for (name, urls, access) in named {
+        let tokens = if brings_none(&access) {
+            given.drain(..urls.len()).collect()
+        } else {
+            access.tokens(urls.len())?
         };
-        let mut cluster = ClusterConfig::new(name, url, access)?;
-        cluster.uses_tls = options.access.tls_ca.is_some();
-        Ok(cluster)
-    });
-    each.collect()
+        for (url, token) in urls.into_iter().zip(tokens) {
+            let options = access.options()?;
+            let mut cluster = ClusterConfig::new(name, url, ClusterAccess { token, options })?;
+            cluster.uses_tls = access.tls_ca.is_some();
+            clusters.push(cluster);
+        }
+    }
+    Ok(clusters)
 }

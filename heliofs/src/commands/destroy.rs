@@ -11,6 +11,7 @@ use meta_client::MetaUrl;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::Access;
+use crate::target::resolve::require_whole;
 use crate::volume::{other_cluster, print_result};
 
 /// Which volume, and how sure.
@@ -42,6 +43,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
+    require_whole(&options.url)?;
     let target = options
         .access
         .target(&options.url, options.name.as_deref())?;

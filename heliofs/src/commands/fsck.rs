@@ -15,7 +15,7 @@ use crate::target::buckets::find_keys;
 use crate::target::connect::{Access, Target};
 use crate::target::passphrase::PassphraseSource;
 use crate::target::paths::{Place, places};
-use crate::target::saved;
+use crate::target::resolve::{Intent, names_volume};
 use crate::target::storage::credentials;
 use crate::volume::{print_result, volume_key};
 
@@ -110,12 +110,18 @@ impl Options {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let mut verdict = Verdict::default();
-    let whole = options.paths.len() == 1 && saved::names_volume(&options.paths[0])?;
+    let whole = options.paths.len() == 1 && names_volume(&options.paths[0])?;
     if whole {
         let target = options.access.target(&options.paths[0], None)?;
         verdict = check(&options, &target, Vec::new(), json).await?;
     } else {
-        let volumes = places(&options.access, &options.paths)?;
+        let changes = options.repair || options.give_up_dirty;
+        let intent = if changes {
+            Intent::Manage
+        } else {
+            Intent::Inspect
+        };
+        let volumes = places(&options.access, &options.paths, intent)?;
         if options.from.is_some() && volumes.len() > 1 {
             return Err(Failure::usage(
                 "--from resumes the check of one volume, but the paths are in several",

@@ -8,6 +8,7 @@ use crate::show::output;
 use crate::show::units::{show_size, show_time};
 use crate::target::connect::Access;
 use crate::target::paths::places;
+use crate::target::resolve::Intent;
 use crate::volume::print_result;
 
 /// Extents shown to people; JSON has all.
@@ -28,7 +29,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let mut all = Vec::new();
-    for (target, places) in places(&options.access, &options.paths)? {
+    for (target, places) in places(&options.access, &options.paths, Intent::Inspect)? {
         describe(&target, &places, options.recursive, |file| {
             if !json {
                 return print(&file);

@@ -10,7 +10,7 @@ use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::target::connect::Access;
 use crate::target::paths::places;
-use crate::target::saved;
+use crate::target::resolve::{Intent, names_volume};
 use crate::volume::print_result;
 
 /// Where to look.
@@ -26,14 +26,14 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let places = match options.paths.as_slice() {
-        [url] if saved::names_volume(url)? => {
+        [url] if names_volume(url)? => {
             let root = Place {
                 shown: String::new(),
                 inside: PathBuf::new(),
             };
             vec![(options.access.target(url, None)?, vec![root])]
         }
-        paths => places(&options.access, paths)?,
+        paths => places(&options.access, paths, Intent::Inspect)?,
     };
     let mut all = Vec::new();
     for (target, places) in places {

@@ -84,6 +84,13 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
 /// Follows a mount.
 fn watch(options: &Options, json: bool) -> Outcome {
     let note = mounts::named(&options.path)?;
+    if !note.is_there(&note.mount_point) {
+        return Err(Failure::new(format!(
+            "{} is a bind mount of a directory, and the access log is in the mount's root",
+            options.path.display()
+        ))
+        .hint("run the command where the root is mounted"));
+    }
     let file = open(&note.mount_point)?;
     let (tally, filter) = (
         Arc::new(Mutex::new(Tally::default())),

@@ -1,7 +1,5 @@
 //! `heliofs quota`: limits for directories, users and groups.
 
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use heliofs_admin::volume::quota::{self, Limits, QuotaInfo, Subject};
 use serde_json::json;
@@ -10,8 +8,8 @@ use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::units::{self, show_limit, show_size};
 use crate::target::connect::{Access, Target};
-use crate::target::paths::places;
-use crate::target::{mounts, saved};
+use crate::target::paths::{in_mount, volume, volume_before_paths};
+use crate::target::resolve::{Intent, Name, names_volume};
 use crate::volume::print_result;
 
 /// What to do with quotas.
@@ -95,7 +93,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
                 return Err(Failure::usage("no limit is given")
                     .hint("use --capacity SIZE, --inodes N or both"));
             }
-            let (target, subject) = target(&options.payer)?;
+            let (target, subject) = target(&options.payer, Intent::Manage)?;
             require_root()?;
             let mut limits = Limits::default();
             (limits.capacity_bytes, limits.inodes) = (options.capacity, options.inodes);
@@ -106,7 +104,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
             }
         }
         Command::Get(options) => {
-            let (target, subject) = target(&options.payer)?;
+            let (target, subject) = target(&options.payer, Intent::Inspect)?;
             match quota::get(&target, &subject).await? {
                 Some(quota) if json => print_result(&quota),
                 Some(quota) => print(&[quota]),
@@ -115,7 +113,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
             }
         }
         Command::List(options) => {
-            let target = volume(&options.access, &options.place)?;
+            let target = volume(&options.access, &options.place, Intent::Inspect)?;
             match quota::list(&target, options.all).await?.as_slice() {
                 quotas if json => print_result(&quotas),
                 [] => output::line("there are no quotas"),
@@ -123,7 +121,7 @@ pub(crate) async fn run(command: Command, json: bool) -> Outcome {
             }
         }
         Command::Rm(options) => {
-            let (target, subject) = target(&options.payer)?;
+            let (target, subject) = target(&options.payer, Intent::Manage)?;
             require_root()?;
             quota::remove(&target, &subject).await?;
             if json {
@@ -143,43 +141,29 @@ fn require_root() -> Outcome {
     Ok(())
 }
 
-/// The volume that a path in a mount lies in, or that a URL names.
-fn volume(access: &Access, place: &str) -> Outcome<Target> {
-    if saved::names_volume(place)? {
-        return access.target(place, None);
-    }
-    let (note, _) = mounts::containing(Path::new(place))?;
-    let access = access.or_mount(&note);
-    access.target(&note.url, None)
-}
-
 /// The volume, and the subject that the arguments select in it.
-fn target(payer: &Payer) -> Outcome<(Target, Subject)> {
+fn target(payer: &Payer, intent: Intent) -> Outcome<(Target, Subject)> {
     let owner = (payer.uid.map(Subject::User))
         .or(payer.gid.map(Subject::Group))
         .or(payer.removed.map(Subject::RemovedDirectory));
-    let url = saved::names_volume(&payer.place[0])?;
+    let url = names_volume(&payer.place[0])?;
     let named = match (&payer.path, payer.place.get(1)) {
         (Some(path), None) => Some(path),
         (None, named) => named,
         (Some(_), Some(_)) => return Err(Failure::usage("the directory is named twice")),
     };
     if let Some(owner) = owner {
-        return Ok((volume(&payer.access, &payer.place[0])?, owner));
+        return Ok((volume(&payer.access, &payer.place[0], intent)?, owner));
     }
     match (url, named) {
         (true, None) => Err(Failure::usage("no directory, user or group is given")
             .hint("use --path DIR for a directory inside the volume, --uid UID or --gid GID")),
-        // As JuiceFS has it: the path inside the volume, whatever mount names the volume.
         (_, Some(path)) => Ok((
-            volume(&payer.access, &payer.place[0])?,
+            volume_before_paths(&payer.access, Name::of_path(&payer.place[0])?, intent)?,
             Subject::Directory(path.clone()),
         )),
         (false, None) => {
-            let found = places(&payer.access, &payer.place[..1])?;
-            let place = found.into_iter().next();
-            let (target, mut inside) = place.ok_or_else(|| Failure::usage("no path is given"))?;
-            let inside = inside.pop().map(|place| place.inside).unwrap_or_default();
+            let (target, inside) = in_mount(&payer.access, &payer.place[0], intent)?;
             Ok((
                 target,
                 Subject::Directory(inside.to_string_lossy().into_owned()),

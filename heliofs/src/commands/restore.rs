@@ -11,9 +11,10 @@ use crate::show::failure::{Failure, Outcome};
 use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::{show_size, show_time};
-use crate::target::connect::Access;
+use crate::target::connect::{Access, Target};
 use crate::target::passphrase::PassphraseSource;
-use crate::target::paths::{in_volume, removed_from_mount};
+use crate::target::paths::{in_mount, in_mounts, in_volume, volume_before_paths};
+use crate::target::resolve::{Intent, Name};
 use crate::volume::{print_result, volume_key};
 
 /// Things named to people that stay in the trash; JSON has all.
@@ -53,14 +54,7 @@ pub(crate) async fn run(mut options: Options, json: bool) -> Outcome {
     if let Some(at) = &options.at {
         return from_backup(&options, at, json).await;
     }
-    if !options.url.contains("://") && options.url.contains('/') {
-        let (note, inside) = removed_from_mount(Path::new(&options.url))?;
-        options.access = options.access.or_mount(&note);
-        options.url = note.url;
-        options.what.push(format!("/{}", inside.display()));
-    }
-    let choice = Choice::parse(&options.what)?;
-    let target = options.access.target(&options.url, None)?;
+    let (target, choice) = select(&mut options)?;
     if options.put_back {
         let restored = restore::restore(&target, &choice, &Bars { json }).await?;
         return report(&restored, json);
@@ -73,21 +67,44 @@ pub(crate) async fn run(mut options: Options, json: bool) -> Outcome {
     }
 }
 
+/// The volume, and what the arguments select in its trash.
+fn select(options: &mut Options) -> Outcome<(Target, Choice)> {
+    let (access, word) = (&options.access, options.url.as_str());
+    let choice = Choice::parse(&options.what)?;
+    let name = Name::of_deleted(word)?;
+    if !matches!(name, Name::Path(_)) {
+        return Ok((access.target(word, None)?, choice));
+    }
+    if options.what.iter().any(|it| it.starts_with('/')) {
+        volume_before_paths(access, name, Intent::Manage)?;
+    }
+    let (target, inside) = in_mount(access, word, Intent::Manage)?;
+    options.what.push(format!("/{}", inside.display()));
+    Ok((target, Choice::parse(&options.what)?))
+}
+
 async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
     let at = backup::time::parse(at)?;
     let (target, path, to) = match &options.what[..] {
         [] if !options.url.contains("://") => {
-            let (note, path) = removed_from_mount(Path::new(&options.url))?;
-            let to = options.to.as_deref().map(removed_from_mount).transpose()?;
-            if to.as_ref().is_some_and(|(other, _)| other.url != note.url) {
+            let mut paths = vec![Path::new(&options.url)];
+            paths.extend(options.to.as_deref());
+            let Some((target, mut places)) = in_mounts(&options.access, &paths)? else {
                 return Err(Failure::usage("--to is in another volume")
                     .hint("to copy from one volume to another, use `heliofs mount --at`"));
-            }
-            let target = options.access.or_mount(&note).target(&note.url, None)?;
-            (target, path, to.map(|(_, inside)| inside))
+            };
+            let path = places.remove(0).inside;
+            (target, path, places.pop().map(|to| to.inside))
         }
         [path] => {
-            let target = options.access.target(&options.url, None)?;
+            let name = Name::of_volume(&options.url)?;
+            if matches!(name, Name::Path(_)) && options.to.is_some() {
+                return Err(
+                    Failure::usage("--to could be a path in the mount or in the volume")
+                        .hint("write one path in the mount, or META-URL /PATH"),
+                );
+            }
+            let target = volume_before_paths(&options.access, name, Intent::Manage)?;
             (target, PathBuf::from(path), options.to.clone())
         }
         _ => {

@@ -6,6 +6,7 @@ use heliofs_admin::volume::rmr::{self, Removed};
 use crate::show::failure::Outcome;
 use crate::target::connect::Access;
 use crate::target::paths::places;
+use crate::target::resolve::Intent;
 use crate::volume::print_result;
 
 /// What to remove.
@@ -20,7 +21,7 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     let mut all = Removed::default();
-    for (target, places) in places(&options.access, &options.paths)? {
+    for (target, places) in places(&options.access, &options.paths, Intent::Remove)? {
         all.removed
             .extend(rmr::remove_trees(&target, &places).await?.removed);
     }

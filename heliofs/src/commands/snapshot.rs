@@ -1,7 +1,5 @@
 //! `heliofs snapshot`: creates, lists and removes read-only copies of directories.
 
-use std::path::Path;
-
 use clap::{Args, Subcommand};
 use heliofs_admin::volume::snapshot;
 
@@ -10,8 +8,8 @@ use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::{show_size, show_time};
 use crate::target::connect::Access;
-use crate::target::mounts;
-use crate::target::paths::places;
+use crate::target::paths::{in_one_volume, volume};
+use crate::target::resolve::Intent;
 use crate::volume::print_result;
 
 /// What to do with snapshots.
@@ -77,8 +75,7 @@ async fn create(options: CreateOptions, json: bool) -> Outcome {
     snapshot::require_root()?;
     let name = options.name.as_deref();
     name.map_or(Ok(()), snapshot::check_name)?;
-    let mut found = places(&options.access, &options.paths)?;
-    let (Some((target, mut places)), true) = (found.pop(), found.is_empty()) else {
+    let Some((target, mut places)) = in_one_volume(&options.access, &options.paths)? else {
         return Err(Failure::usage("exactly one directory is required"));
     };
     let (Some(place), true) = (places.pop(), places.is_empty()) else {
@@ -97,17 +94,8 @@ async fn create(options: CreateOptions, json: bool) -> Outcome {
     ))
 }
 
-fn volume(access: &Access, place: &str) -> Outcome<crate::target::connect::Target> {
-    if place.starts_with("helio://") {
-        return access.target(place, None);
-    }
-    let (note, _) = mounts::containing(Path::new(place))?;
-    let access = access.or_mount(&note);
-    access.target(&note.url, None)
-}
-
 async fn list(options: ListOptions, json: bool) -> Outcome {
-    let target = volume(&options.access, &options.place)?;
+    let target = volume(&options.access, &options.place, Intent::Inspect)?;
     let all = snapshot::list(&target, options.sizes).await?;
     if json {
         return print_result(&all);
@@ -129,7 +117,7 @@ async fn list(options: ListOptions, json: bool) -> Outcome {
 
 async fn remove(options: RemoveOptions, json: bool) -> Outcome {
     snapshot::require_root()?;
-    let target = volume(&options.access, &options.place)?;
+    let target = volume(&options.access, &options.place, Intent::Manage)?;
     let removed = snapshot::remove(&target, &options.names).await?;
     if json {
         return print_result(&removed);

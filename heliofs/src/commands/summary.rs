@@ -8,6 +8,7 @@ use crate::show::output;
 use crate::show::units::show_size;
 use crate::target::connect::Access;
 use crate::target::paths::places;
+use crate::target::resolve::Intent;
 use crate::volume::print_result;
 
 /// Which directory, and how much of it.
@@ -31,7 +32,7 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     (detail.depth, detail.entries) = (options.depth, options.entries);
     detail.validate()?;
     let mut nodes = Vec::new();
-    for (target, places) in places(&options.access, &options.paths)? {
+    for (target, places) in places(&options.access, &options.paths, Intent::Inspect)? {
         nodes.extend(summarize(&target, &places, &detail).await?);
     }
     if json {

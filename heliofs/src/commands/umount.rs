@@ -193,6 +193,16 @@ fn ends_within(note: &MountNote, within: Duration) -> bool {
 
 /// Ends a process that serves nothing any more and does not end by itself.
 fn end(note: &MountNote) -> Outcome {
+    if note.is_in_other_namespace() {
+        return Err(Failure::new(format!(
+            "{} is unmounted, but its process hangs in another PID namespace",
+            note.mount_point.display()
+        ))
+        .hint(format!(
+            "kill process {} there; its unflushed data is then lost",
+            note.pid
+        )));
+    }
     let arguments = std::fs::read(format!("/proc/{}/cmdline", note.pid)).unwrap_or_default();
     let mount_point = note.mount_point.as_os_str().as_bytes();
     // Another process may have its number by now.

@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::units::show_size;
 use crate::show::{output, progress};
-use crate::target::mounts;
+use crate::target::mounts::local::{Links, Local};
 
 /// Bytes per read: a segment's worth.
 const READ: usize = 4 << 20;
@@ -39,8 +39,10 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     let mut files = Vec::new();
     for path in &options.paths {
         // Elsewhere there is no cache of ours to warm.
-        mounts::containing(path)?;
-        collect(path, &mut files)?;
+        let local = Local::require(path, Links::Follow)?;
+        let mut path = local.top;
+        path.extend(local.present.iter().chain(&local.missing));
+        collect(&path, &mut files)?;
     }
     let bytes = files.iter().map(|(_, length)| length).sum();
     let bar = progress::bar("warmup", bytes, true, json);

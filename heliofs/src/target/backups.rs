@@ -7,6 +7,7 @@ use heliofs_admin::volume::storage::StorageKind;
 
 use crate::show::failure::{Failure, Outcome};
 use crate::target::connect::Access;
+use crate::target::mounts::local::{Links, Local};
 use crate::target::passphrase::PassphraseSource;
 use crate::target::saved;
 use crate::target::storage::{Keys, Storage, credentials, region_of};
@@ -62,9 +63,22 @@ impl BucketFlags {
     }
 }
 
-/// Whether `place` is a META-URL or a saved name, and not a bucket.
-pub(crate) fn is_cluster(place: &str) -> Outcome<bool> {
-    Ok(place.starts_with("helio://") || !place.contains('/') && saved::find(place)?.is_some())
+/// Whether `place` names a cluster and not a bucket. A path that `name` follows is a bucket, even
+/// if it is in a mount.
+pub(crate) fn is_cluster(place: &str, name: Option<&str>) -> Outcome<bool> {
+    if place.is_empty() || place.contains("://") {
+        return Ok(place.starts_with("helio://"));
+    }
+    Ok(saved::find(place)?.is_some()
+        || name.is_none() && Local::find(place.as_ref(), Links::Follow)?.is_some())
+}
+
+/// What reading a backup through its cluster may need.
+pub(crate) fn read_options(passphrase: &PassphraseSource) -> ReadOptions {
+    ReadOptions {
+        key: Some(volume_key(passphrase)),
+        ..ReadOptions::default()
+    }
 }
 
 /// The backup at `META-URL [NAME]` or `BUCKET NAME`, and what reading it may need.
@@ -74,18 +88,15 @@ pub(crate) fn origin(
     bucket: &BucketFlags,
     passphrase: &PassphraseSource,
 ) -> Outcome<(Origin, ReadOptions)> {
-    let mut options = ReadOptions {
-        key: Some(volume_key(passphrase)),
-        ..ReadOptions::default()
-    };
-    if is_cluster(place)? {
+    let mut options = read_options(passphrase);
+    if is_cluster(place, name)? {
         return Ok((Origin::Cluster(access.target(place, name)?), options));
     }
     let volume = name.map(str::to_owned).ok_or_else(|| {
         Failure::usage(format!(
             "`{place:.80}` is not a META-URL, and no volume is named"
         ))
-        .hint("write helio://HOST/VOLUME, or BUCKET VOLUME")
+        .hint("write helio://HOST/VOLUME, a path in a mount, or BUCKET VOLUME")
     })?;
     // A token is optional here, so only one that was named must be usable.
     options.token = match access.is_given() {

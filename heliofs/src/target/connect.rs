@@ -10,11 +10,11 @@ use meta_client::url::parse_list;
 use meta_client::{Cluster, ClusterOptions, Region, Token};
 
 use crate::show::failure::{Failure, Outcome};
-use crate::target::mounts::MountNote;
-use crate::target::{known_nodes, saved};
+use crate::target::known_nodes;
+use crate::target::resolve::{Intent, Name, Resolved};
 
 /// How a cluster is reached.
-#[derive(Args, Clone, Default, Debug)]
+#[derive(Args, Clone, Default, Debug, PartialEq, Eq)]
 pub(crate) struct Access {
     /// The access token. It overrides all other sources. Prefer --token-file or HELIOFS_TOKEN,
     /// because every user of this machine can read the process list.
@@ -92,12 +92,6 @@ impl Access {
         }
     }
 
-    /// As given; what the mount goes by if nothing is.
-    pub(crate) fn or_mount(&self, note: &MountNote) -> Self {
-        self.or_file(note.token_file.clone())
-            .or_ca(note.tls_ca.clone())
-    }
-
     /// How clusters are reached: with TLS if a CA is named.
     pub(crate) fn options(&self) -> Outcome<ClusterOptions> {
         cluster_options(self.tls_ca.clone())
@@ -126,76 +120,101 @@ impl Access {
         token_for_each(self.find_tokens()?, count)
     }
 
-    /// The clusters at a META-URL, or of a name that was saved with `heliofs auth`; at least one.
-    fn connect_all(&self, url: &str) -> Outcome<Vec<Connected>> {
-        let (url, access, nodes_file) = match saved::find(url)? {
-            Some(saved) => {
-                let access = self.or_file(Some(saved.token_file));
-                (
-                    saved.meta,
-                    access.or_ca(saved.tls_ca),
-                    Some(saved.nodes_file),
-                )
-            }
-            None => (url.to_owned(), self.clone(), None),
-        };
-        let tokens = access.find_tokens()?;
-        let urls = parse_list(&url)?;
-        let tokens = token_for_each(tokens, urls.len())?;
-        let options = access.options()?;
-        let connected = urls.into_iter().zip(tokens).map(|(url, token)| {
-            let cluster = Cluster::new(url.peers.clone(), token, options.clone());
-            Connected { url, cluster }
-        });
-        let connected: Vec<_> = connected.collect();
-        if let Some(file) = nodes_file {
-            let clusters = connected.iter().map(|it| it.cluster.clone()).collect();
-            known_nodes::keep(file, &url, clusters);
-        }
-        Ok(connected)
+    /// What a META-URL, a saved name or a path in a mount stands for.
+    pub(crate) fn resolve(&self, word: &str) -> Outcome<Resolved> {
+        Name::of_volume(word)?.resolve(self, Intent::Manage)
     }
 
-    /// The cluster at a META-URL, or of a name that was saved with `heliofs auth`. Of several the one that writes the volume.
-    pub(crate) fn connect(&self, url: &str) -> Outcome<Connected> {
-        let mut all = self.connect_all(url)?;
+    /// The cluster that `word` stands for. Of several, it is the one that writes the volume.
+    pub(crate) fn connect(&self, word: &str) -> Outcome<Connected> {
+        let resolved = self.resolve(word)?;
+        let mut all = resolved.connect_all()?;
         if all.len() > 1 {
-            let Target { url, cluster, .. } = self.target(url, None)?;
+            let Target { url, cluster, .. } = resolved.target(None)?;
             return Ok(Connected { url, cluster });
         }
         Ok(all.remove(0))
     }
 
-    /// The volume at `META-URL NAME` or `helio://…/NAME`, in all clusters that are named; at least one.
-    pub(crate) fn targets(&self, url: &str, name: Option<&str>) -> Outcome<Vec<Target>> {
-        let all = self.connect_all(url)?.into_iter();
-        all.map(|connected| connected.target(name)).collect()
+    /// [`Resolved::targets`] for a mount. Each of its workers resolves `word` again, so it must not
+    /// be a path in another mount, which may be gone by then.
+    pub(crate) fn targets(&self, word: &str, name: Option<&str>) -> Outcome<Vec<Target>> {
+        let named = Name::of_volume(word)?;
+        let resolved = named.resolve(self, Intent::Manage)?;
+        if matches!(named, Name::Path(_)) {
+            return Err(Failure::usage(format!(
+                "a mount needs a META-URL or a saved name, but {word} is a path"
+            ))
+            .hint(format!("write {}, or use `mount --bind`", resolved.url)));
+        }
+        resolved.targets(name)
     }
 
-    /// As [`Access::targets`], [`Target::located`]; of several the one where the volume is written in the highest epoch. Waits for their answers.
-    pub(crate) fn target(&self, url: &str, name: Option<&str>) -> Outcome<Target> {
-        let all = self.targets(url, name)?;
-        let chosen = async {
-            let mut all = join_all(all.into_iter().map(Target::located)).await;
-            let regions: Vec<Region> = all.iter().map(Target::region).collect();
-            Ok(all.swap_remove(meta_client::newest(&regions).await?))
-        };
-        // Commands ask for their target once, when nothing else is under way: not worth a future in each of them.
-        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(chosen))
+    /// [`Resolved::target`] of what `word` stands for.
+    pub(crate) fn target(&self, word: &str, name: Option<&str>) -> Outcome<Target> {
+        self.resolve(word)?.target(name)
     }
 
     /// As [`Access::connect`]; if a volume is named, the meta store that keeps it.
     pub(crate) fn connect_for(&self, url: &str, name: Option<&str>) -> Outcome<Connected> {
         let mut connected = self.connect(url)?;
         if let Some(name) = name.or(connected.url.volume.as_deref()) {
-            let found = locate(&connected.cluster, name);
-            let found =
-                tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(found));
+            let found = wait(locate(&connected.cluster, name));
             if let Some(store) = found {
                 (connected.url.peers, connected.cluster) = (store.peers(), store);
             }
         }
         Ok(connected)
     }
+}
+
+impl Resolved {
+    /// Returns at least one cluster.
+    fn connect_all(&self) -> Outcome<Vec<Connected>> {
+        const OTHER_FORMS: &str =
+            "a name saved with `heliofs auth`, or an existing path in a mount, works too";
+        let (urls, tokens) = match (parse_list(&self.url), self.access.find_tokens()) {
+            (Ok(urls), tokens) => (urls, tokens?),
+            (Err(error), Ok(_)) => return Err(Failure::from(error).hint(OTHER_FORMS)),
+            // A mistyped name or path would have supplied the token too.
+            (Err(error), Err(failure)) => {
+                return Err(Failure::new(format!("{failure}, and {error}")).hint(OTHER_FORMS));
+            }
+        };
+        let tokens = token_for_each(tokens, urls.len())?;
+        let options = self.access.options()?;
+        let connected = urls.into_iter().zip(tokens).map(|(url, token)| {
+            let cluster = Cluster::new(url.peers.clone(), token, options.clone());
+            Connected { url, cluster }
+        });
+        let connected: Vec<_> = connected.collect();
+        if let Some(file) = &self.nodes_file {
+            let clusters = connected.iter().map(|it| it.cluster.clone()).collect();
+            known_nodes::keep(file.clone(), &self.url, clusters);
+        }
+        Ok(connected)
+    }
+
+    /// The volume that the URL or `name` names, in each of the clusters.
+    pub(crate) fn targets(&self, name: Option<&str>) -> Outcome<Vec<Target>> {
+        let all = self.connect_all()?.into_iter();
+        all.map(|connected| connected.target(name)).collect()
+    }
+
+    /// The volume in the meta store that writes it in the highest epoch. Waits for the clusters.
+    pub(crate) fn target(&self, name: Option<&str>) -> Outcome<Target> {
+        let all = self.targets(name)?;
+        wait(async {
+            let mut all = join_all(all.into_iter().map(Target::located)).await;
+            let regions: Vec<Region> = all.iter().map(Target::region).collect();
+            Ok(all.swap_remove(meta_client::newest(&regions).await?))
+        })
+    }
+}
+
+/// Commands ask for their target once, when nothing else is under way, so they can block.
+pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(future))
 }
 
 /// This user's settings. Also without HOME, which mount(8) and systemd don't set.

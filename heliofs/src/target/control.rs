@@ -49,6 +49,8 @@ pub(crate) enum Question {
     Counts,
     /// Where in the volume is the mounted directory now?
     Root,
+    /// Which inode of the volume is mounted? Unlike its path, that does not depend on a token.
+    RootInode,
     /// Hand the mount to a new worker.
     Upgrade(UpgradeRequest),
 }
@@ -108,6 +110,9 @@ pub(crate) struct Answer {
     /// To [`Question::Root`], unless the directory has been removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root: Option<String>,
+    /// To [`Question::RootInode`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) root_inode: Option<u64>,
     /// To [`Question::Upgrade`]: one of these two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     upgraded: Option<Upgraded>,
@@ -247,7 +252,7 @@ async fn answer(
     let mut line = String::new();
     let mut reader = tokio::io::BufReader::new((&mut stream).take(QUESTION_BYTES_MAX));
     reader.read_line(&mut line).await?;
-    let (mut counted, mut root) = (None, None);
+    let (mut counted, mut root, mut root_inode) = (None, None, None);
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -269,6 +274,14 @@ async fn answer(
             root = session.path_of(Ino(ino)).await.map_err(io::Error::other)?;
             Vec::new()
         }
+        Question::RootInode => {
+            let of_token = mounted.fs().session().welcome().directory;
+            root_inode = Some(match Ino(mounted.fs().coherence().root()) {
+                Ino::ROOT if of_token != 0 => of_token,
+                ino => ino.0,
+            });
+            Vec::new()
+        }
         Question::Upgrade(mut request) => {
             request.within_ms = request.within_ms.min(UPGRADE_MS_MAX);
             return control.upgrade(PendingUpgrade { request, stream }).await;
@@ -283,6 +296,7 @@ async fn answer(
         missing: missing.collect(),
         counts: counted,
         root,
+        root_inode,
         ..Answer::default()
     };
     answer.write(&mut stream).await
@@ -297,13 +311,13 @@ const FOREIGN_ANSWER_BYTES_MAX: u64 = 1 << 20;
 pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
     let within = match &question {
         Question::Store { within_ms, .. } => Duration::from_millis(*within_ms) + NAMED_WITHIN,
-        Question::Root => NAMED_WITHIN,
+        Question::Root | Question::RootInode => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
         Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
     };
     let mut stream = UnixStream::connect(note.socket())?;
     let mut bytes_max = u64::MAX;
-    if note.found_in.is_some() {
+    if note.is_of_other_user {
         // That user's socket could be a link to the mount of somebody else.
         let peer = getsockopt(&stream, sockopt::PeerCredentials)?.uid();
         if peer != std::fs::metadata(format!("/proc/{}", note.pid))?.uid() {

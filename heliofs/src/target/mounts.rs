@@ -1,13 +1,18 @@
 //! Which mounts of heliofs run on this machine: each leaves a note that names its volume, so that `info`, `rmr` and `umount`
 //! work on paths.
 
+pub(crate) mod local;
+mod process;
+
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use heliofs_proto::ids::Ino;
 use serde::{Deserialize, Serialize};
 
+use self::local::{Links, Local};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::control::{self, Question};
 
@@ -39,14 +44,22 @@ pub(crate) struct MountNote {
     /// The directory that is mounted, by the path that it had then. `None` is the whole volume.
     #[serde(default)]
     pub(crate) subdir: Option<PathBuf>,
-    /// Where the note was found, if it is another user's.
+    /// The PID namespace in which `pid` is valid. Earlier releases do not record it.
+    #[serde(default)]
+    pub(crate) pid_namespace: Option<u64>,
+    /// The file that the note was read from. `None` is the note of this process.
     #[serde(skip)]
-    pub(crate) found_in: Option<PathBuf>,
+    pub(crate) found_at: Option<PathBuf>,
+    /// Whether root has found the note among those of another user.
+    #[serde(skip)]
+    pub(crate) is_of_other_user: bool,
 }
 
 /// The extension of the note of a `--subdir` mount. Earlier releases must not find it: they would take
 /// a path in the mount for one from the volume's root, and `rmr` would remove the wrong tree.
 const OF_SUBDIR: &str = "subdir";
+
+const EXTENSIONS: [&str; 2] = ["json", OF_SUBDIR];
 
 /// Removes the note when the mount is over.
 pub(crate) struct Noted(PathBuf);
@@ -73,25 +86,91 @@ fn directory() -> PathBuf {
 impl MountNote {
     /// Leaves the note.
     pub(crate) fn leave(&self) -> Outcome<Noted> {
-        // Of an earlier process of this number.
-        for left in [self.end(), self.flush_marker(), self.socket()] {
-            fs::remove_file(left).ok();
-        }
-        self.renew()
+        self.write(true)
     }
 
     /// Leaves the note of a mount that has a new worker.
     pub(crate) fn renew(&self) -> Outcome<Noted> {
+        self.write(false)
+    }
+
+    fn write(&self, is_first: bool) -> Outcome<Noted> {
         let directory = directory();
         fs::create_dir_all(&directory).while_(format_args!("create {}", directory.display()))?;
-        // One process may serve one mount only, so that the process id names the note.
-        let extension = self.subdir.as_ref().map_or("json", |_| OF_SUBDIR);
-        let path = directory.join(format!("{}.{extension}", self.pid));
-        let part = directory.join(format!(".{}.part", self.pid));
-        let text = serde_json::to_vec(self).while_("encode the mount's state file")?;
+        let _lock = lock(&directory)?;
+        if is_first {
+            self.remove_superseded()?;
+        }
+        let mut stem = self.stem();
+        let is_taken = EXTENSIONS
+            .iter()
+            .filter_map(|it| read(&stem.with_extension(it)))
+            .any(|other| {
+                other.is_in_other_namespace() || is_first && process::listens(&other.socket())
+            });
+        if is_taken {
+            stem = self.qualified_stem();
+        }
+        if is_first {
+            // Of an earlier process of this number.
+            for extension in EXTENSIONS.into_iter().chain(["end", "sock", "flush"]) {
+                fs::remove_file(stem.with_extension(extension)).ok();
+            }
+        }
+        let path = stem.with_extension(self.subdir.as_ref().map_or("json", |_| OF_SUBDIR));
+        let part = stem.with_extension("part");
+        let note = Self {
+            pid_namespace: process::namespace(),
+            ..self.clone()
+        };
+        let text = serde_json::to_vec(&note).while_("encode the mount's state file")?;
         fs::write(&part, text).while_(format_args!("write {}", part.display()))?;
         fs::rename(&part, &path).while_(format_args!("write {}", path.display()))?;
         Ok(Noted(path))
+    }
+
+    /// Removes the notes of killed mounts whose device number this mount has been given. That
+    /// proves their end in any namespace.
+    fn remove_superseded(&self) -> Outcome {
+        for other in read_all()? {
+            if other.device.is_some()
+                && other.device == self.device
+                && !process::listens(&other.socket())
+            {
+                other.remove();
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the note and the socket that a killed mount has left. The caller has the lock.
+    fn remove(&self) {
+        fs::remove_file(self.socket()).ok();
+        drop(self.found_at.clone().map(Noted));
+    }
+
+    /// The path of the mount's files without their extensions. The process id names them, which is
+    /// what earlier releases expect, unless a mount in another PID namespace had that name first.
+    fn stem(&self) -> PathBuf {
+        if let Some(path) = &self.found_at {
+            return path.with_extension("");
+        }
+        let qualified = self.qualified_stem();
+        if EXTENSIONS
+            .iter()
+            .any(|it| qualified.with_extension(it).exists())
+        {
+            return qualified;
+        }
+        directory().join(self.pid.to_string())
+    }
+
+    fn qualified_stem(&self) -> PathBuf {
+        directory().join(format!(
+            "{}-{}",
+            self.pid,
+            process::namespace().unwrap_or_default()
+        ))
     }
 
     /// If this file exists when the mount ends, the mount stores everything first, however long that takes.
@@ -101,13 +180,12 @@ impl MountNote {
 
     /// Where the process takes questions, see [`crate::target::control`].
     pub(crate) fn socket(&self) -> PathBuf {
-        let directory = self.found_in.clone().unwrap_or_else(directory);
-        directory.join(format!("{}.sock", self.pid))
+        self.stem().with_extension("sock")
     }
 
     /// Where the process says why it ended, if it did not end well.
     fn end(&self) -> PathBuf {
-        directory().join(format!("{}.end", self.pid))
+        self.stem().with_extension("end")
     }
 
     /// For whoever waits for the process to end.
@@ -131,40 +209,76 @@ impl MountNote {
         self.mount_point == directory && (self.device.is_none() || self.device == there())
     }
 
-    /// Whether what lies at `path`, which seems to be in this mount, is in its file system: something else may be mounted there by
-    /// now. `true` if that can't be told, since nobody answers.
-    fn holds(&self, path: &Path) -> bool {
-        let Some(device) = &self.device else {
-            return true;
-        };
-        let above = match path == self.mount_point {
-            true => path,
-            false => path.parent().unwrap_or(path),
-        };
-        fs::metadata(above).map_or(true, |found| {
-            let (major, minor) = (
-                nix::sys::stat::major(found.dev()),
-                nix::sys::stat::minor(found.dev()),
-            );
-            *device == format!("{major}:{minor}")
-        })
+    /// The inode of the volume that is mounted. Mounts of earlier releases do not say.
+    pub(crate) fn root(&self) -> Outcome<Option<Ino>> {
+        match control::ask(self, Question::RootInode) {
+            Ok(answer) => Ok(answer.root_inode.map(Ino)),
+            Err(error) if control::takes_none(&error) || control::is_no_answer(&error) => Ok(None),
+            Err(error) => Err(error).while_("ask the mount which directory it shows"),
+        }
     }
 
-    /// Whether the process still runs. One that has ended and that its parent has not looked at yet does not.
+    /// Whether `pid` is known to mean nothing, or another process, here.
+    pub(crate) fn is_in_other_namespace(&self) -> bool {
+        self.pid_namespace.is_some() && self.pid_namespace != process::namespace()
+    }
+
+    fn is_in_this_namespace(&self) -> bool {
+        self.pid_namespace.is_some() && self.pid_namespace == process::namespace()
+    }
+
+    /// Whether the process is seen to run. In another PID namespace, only its socket shows that.
     pub(crate) fn alive(&self) -> bool {
-        // Source: proc_pid_stat(5); the state follows the name, which is in parentheses and may hold some itself.
-        let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid)).unwrap_or_default();
-        let state = stat
-            .rsplit(") ")
-            .next()
-            .and_then(|rest| rest.chars().next());
-        !matches!(state, None | Some('Z' | 'X'))
+        !self.is_in_other_namespace() && process::runs(self.pid)
+            || !self.is_in_this_namespace() && process::listens(&self.socket())
+    }
+
+    /// A silent socket proves nothing, because a keeper may be replacing a crashed worker.
+    fn is_proven_dead(&self) -> bool {
+        self.is_in_this_namespace() && !process::runs(self.pid)
     }
 }
 
 fn is_note(path: &Path) -> bool {
     path.extension()
-        .is_some_and(|extension| extension == "json" || extension == OF_SUBDIR)
+        .is_some_and(|extension| EXTENSIONS.iter().any(|it| extension == *it))
+}
+
+/// Keeps others from taking or freeing a note's name, until the result is dropped.
+fn lock(directory: &Path) -> Outcome<fs::File> {
+    // Any user could lock the directory itself.
+    let path = directory.join(".lock");
+    let file = fs::File::options()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&path);
+    let locked = file.and_then(|file| file.lock().map(|()| file));
+    locked.while_(format_args!("lock {}", path.display()))
+}
+
+fn read(path: &Path) -> Option<MountNote> {
+    // It may vanish at any time, with its mount.
+    let text = fs::read(path).ok()?;
+    match serde_json::from_slice(&text) {
+        Ok(note) => Some(MountNote {
+            found_at: Some(path.to_owned()),
+            ..note
+        }),
+        Err(error) => {
+            tracing::warn!(path = %path.display(), %error, "not a mount's state file");
+            None
+        }
+    }
+}
+
+fn remove_dead() -> Outcome {
+    let _lock = lock(&directory())?;
+    read_all()?
+        .iter()
+        .filter(|it| it.is_proven_dead())
+        .for_each(MountNote::remove);
+    Ok(())
 }
 
 /// For root, the notes of other users' running mounts in the usual places. Anybody can write such
@@ -193,17 +307,35 @@ pub(crate) fn of_other_users() -> Vec<MountNote> {
     let read = |entry: fs::DirEntry| {
         let note: MountNote =
             serde_json::from_str(&meta_client::text::read(&entry.path()).ok()?).ok()?;
-        let found_in = entry.path().parent().map(Path::to_owned);
+        let note = MountNote {
+            found_at: Some(entry.path()),
+            is_of_other_user: true,
+            ..note
+        };
         // A user cannot speak for a process of somebody else.
         let owner = fs::metadata(format!("/proc/{}", note.pid)).ok()?.uid();
-        (note.alive() && entry.metadata().ok()?.uid() == owner)
-            .then_some(MountNote { found_in, ..note })
+        (!note.is_in_other_namespace()
+            && process::runs(note.pid)
+            && entry.metadata().ok()?.uid() == owner)
+            .then_some(note)
     };
     files.filter_map(read).collect()
 }
 
-/// Notes of mounts whose process runs.
+/// Notes of mounts whose process runs, with the newest last.
 pub(crate) fn all() -> Outcome<Vec<MountNote>> {
+    let mut notes = read_all()?;
+    if notes.iter().any(MountNote::is_proven_dead)
+        && let Err(failure) = remove_dead()
+    {
+        tracing::debug!(%failure, "cannot remove the state files of killed mounts");
+    }
+    notes.retain(MountNote::alive);
+    notes.sort_by_cached_key(|note| note.found_at.as_ref()?.metadata().ok()?.modified().ok());
+    Ok(notes)
+}
+
+fn read_all() -> Outcome<Vec<MountNote>> {
     let directory = directory();
     let entries = match fs::read_dir(&directory) {
         Ok(entries) => entries,
@@ -215,76 +347,23 @@ pub(crate) fn all() -> Outcome<Vec<MountNote>> {
         let path = entry
             .while_(format_args!("read {}", directory.display()))?
             .path();
-        if !is_note(&path) {
-            continue;
-        }
-        // It may vanish at any time, with its mount.
-        let Ok(text) = fs::read(&path) else { continue };
-        match serde_json::from_slice::<MountNote>(&text) {
-            Ok(note) if note.alive() => notes.push(note),
-            // It was killed, and has left both.
-            Ok(note) => {
-                fs::remove_file(note.socket()).ok();
-                fs::remove_file(&path).ok();
-            }
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "not a mount's state file")
-            }
+        if is_note(&path) {
+            notes.extend(read(&path));
         }
     }
     Ok(notes)
 }
 
-/// The mount that `path` is in, and the path from the root of its volume ("" is the root). Links in all but the last component are followed.
-pub(crate) fn containing(path: &Path) -> Outcome<(MountNote, PathBuf)> {
-    const HINT: &str = "name the volume instead: helio://HOST/VOLUME PATH";
-    let (note, inside) = find(path, HINT)?;
-    if note.subdir.is_none() {
-        return Ok((note, inside));
-    }
-    // The directory may have been renamed, and another one may have its old path.
-    let answer =
-        control::ask(&note, Question::Root).while_("ask the mount which directory it shows")?;
-    let root = answer.root.ok_or_else(|| {
-        Failure::new(format!(
-            "cannot find the directory that is mounted at {}",
-            note.mount_point.display()
-        ))
-        .hint(HINT)
-    })?;
-    let inside = Path::new(root.trim_start_matches('/'))
-        .join(inside)
-        .components()
-        .collect();
-    Ok((note, inside))
-}
-
 /// The mount that `path` is in, for commands that are about a mount and not its volume.
 pub(crate) fn named(path: &Path) -> Outcome<MountNote> {
-    Ok(find(
-        path,
-        "name a mount point: `findmnt -t fuse.heliofs` lists them",
-    )?
-    .0)
-}
-
-fn find(path: &Path, hint: &str) -> Outcome<(MountNote, PathBuf)> {
-    let absolute = resolve(path).while_(format_args!("find {}", path.display()))?;
-    let best = all()?
-        .into_iter()
-        .filter_map(|note| {
-            let inside = absolute.strip_prefix(&note.mount_point).ok()?.to_owned();
-            note.holds(&absolute).then_some((note, inside))
-        })
-        // Mounts may lie in mounts: the innermost one holds the path.
-        .min_by_key(|(_, inside)| inside.components().count());
-    best.ok_or_else(|| {
-        Failure::new(format!(
-            "{} is not in a mount of heliofs on this machine",
-            path.display()
-        ))
-        .hint(hint)
-    })
+    let mut local = Local::find(path, Links::Follow)?.ok_or_else(|| {
+        local::not_mounted(path).hint("name a mount point: `findmnt -t fuse.heliofs` lists them")
+    })?;
+    // The original mount point may be in another mount namespace.
+    if local.top_is_root {
+        local.note.mount_point = local.top;
+    }
+    Ok(local.note)
 }
 
 /// Absolute, with the links of the parent resolved and those of the last component kept.

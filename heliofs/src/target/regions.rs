@@ -6,10 +6,12 @@ use meta_client::regions::RegionSet;
 
 use crate::show::failure::Outcome;
 use crate::target::connect::{Access, Target};
+use crate::target::resolve::require_whole;
 
 /// The volume in every cluster that `url` names.
 pub(crate) async fn locate(access: &Access, url: &str, name: Option<&str>) -> Outcome<RegionSet> {
-    let targets = access.targets(url, name)?;
+    require_whole(url)?;
+    let targets = access.resolve(url)?.targets(name)?;
     let targets = join_all(targets.into_iter().map(Target::located)).await;
     Ok(collect(targets.iter().map(Target::region)))
 }

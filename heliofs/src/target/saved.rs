@@ -1,6 +1,6 @@
 //! Volumes that `heliofs auth` has saved under a name.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -66,9 +66,4 @@ pub(crate) fn find(name: &str) -> Outcome<Option<Saved>> {
         nodes_file: directory.join(format!("{name}.nodes")),
         ..saved
     }))
-}
-
-/// Whether a word stands for a volume and not for a path: a META-URL, or a saved name that no file here has.
-pub(crate) fn names_volume(word: &str) -> Outcome<bool> {
-    Ok(word.starts_with("helio://") || (!Path::new(word).exists() && find(word)?.is_some()))
 }

@@ -17,6 +17,7 @@ use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::parse_positive_duration;
 use crate::target::connect::Access;
+use crate::target::resolve::require_whole;
 
 /// What a token is for, other than access to the files of one volume.
 #[derive(Clone, Copy, ValueEnum)]
@@ -137,6 +138,7 @@ pub(super) async fn create(options: Create, json: bool) -> Outcome {
         .as_deref()
         .map(Token::from_file)
         .transpose()?;
+    require_whole(&options.url)?;
     let connected = options.access.connect(&options.url)?;
     let settings = CreateOptions {
         purpose: match options.purpose {

@@ -1,7 +1,5 @@
 //! `heliofs backup list`, `verify` and `history`, which read a backup and need no cluster.
 
-use std::path::{Path, PathBuf};
-
 use clap::Args;
 use heliofs_admin::backup::history::{self, Change, Event};
 use heliofs_admin::backup::time::{show_exact, show_local};
@@ -11,10 +9,11 @@ use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::show::progress::Bars;
 use crate::show::units::show_size;
-use crate::target::backups::{BucketFlags, origin};
+use crate::target::backups::{BucketFlags, is_cluster, origin, read_options};
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
-use crate::target::paths::{in_volume, removed_from_mount};
+use crate::target::paths::{in_mount, in_volume, volume_before_paths};
+use crate::target::resolve::{Intent, Name};
 use crate::volume::print_result;
 
 /// How a backup is reached.
@@ -110,16 +109,25 @@ pub(super) async fn verify(backup: Backup, json: bool) -> Outcome {
 
 pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome {
     let typed = options.words.pop().unwrap_or_default();
-    let (place, path) = match options.words.first() {
-        Some(place) => (place.clone(), PathBuf::from(&typed)),
-        None => {
-            let (note, inside) = removed_from_mount(Path::new(&typed))?;
-            options.secrets.access = options.secrets.access.or_mount(&note);
-            (note.url, inside)
+    let secrets = &options.secrets;
+    let of_cluster = |target| (Origin::Cluster(target), read_options(&secrets.passphrase));
+    let (path, (origin, read)) = match &options.words[..] {
+        [] => {
+            let (target, path) = in_mount(&secrets.access, &typed, Intent::Manage)?;
+            (path, of_cluster(target))
         }
+        [place] if is_cluster(place, None)? => {
+            let (path, name) = (in_volume(typed.as_ref())?, Name::of_volume(place)?);
+            (
+                path,
+                of_cluster(volume_before_paths(&secrets.access, name, Intent::Manage)?),
+            )
+        }
+        [place, name @ ..] => (
+            in_volume(typed.as_ref())?,
+            secrets.origin(place, name.first().map(String::as_str))?,
+        ),
     };
-    let (path, name) = (in_volume(&path)?, options.words.get(1));
-    let (origin, read) = options.secrets.origin(&place, name.map(String::as_str))?;
     let events = history::history(&origin, &path, &read, &Bars { json }).await?;
     if json {
         return print_result(&events);

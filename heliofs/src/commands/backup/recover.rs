@@ -14,6 +14,7 @@ use crate::show::progress::Bars;
 use crate::target::backups::BucketFlags;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
+use crate::target::resolve::require_whole;
 use crate::volume::{print_result, volume_key};
 
 /// Which backups, and into which cluster.
@@ -53,6 +54,7 @@ pub(crate) struct Options {
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let at = time::parse(&options.at)?;
+    require_whole(&options.url)?;
     let connected = options.access.connect(&options.url)?;
     let source = options
         .source_token_file

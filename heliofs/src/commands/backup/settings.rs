@@ -16,6 +16,7 @@ use crate::show::units::{self, show_millis, show_size};
 use crate::target::backups::BucketFlags;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
+use crate::target::resolve::require_whole;
 use crate::volume::{print_result, volume_key};
 
 /// Which volume, and its settings.
@@ -280,6 +281,7 @@ pub(super) async fn mark(options: MarkOptions, json: bool) -> Outcome {
 }
 
 pub(super) async fn remove(options: RemoveOptions, json: bool) -> Outcome {
+    require_whole(&options.url)?;
     let target = options.access.target(&options.url, None)?;
     if let Some(name) = options.mark {
         marks::unmark(&target, &name).await?;

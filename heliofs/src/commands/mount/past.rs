@@ -14,6 +14,7 @@ use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::target::backups::{self, BucketFlags};
 use crate::target::mounts::MountNote;
+use crate::target::resolve::{Name, require_whole};
 
 /// What the background process needs instead of the META-URL. It starts later and in another
 /// directory, so the time and a bucket's path are made absolute.
@@ -22,8 +23,12 @@ pub(super) fn child_arguments(options: &Options, at: &str) -> Outcome<Vec<OsStri
         At::Time(time) => show_exact(time),
         _ => at.to_owned(),
     };
-    let is_directory = !backups::is_cluster(&options.first)?
-        && bucket(options).location(&options.first, false)?.kind == StorageKind::File;
+    let name = options.third.as_ref().map(|_| options.second.as_str());
+    let is_directory = if backups::is_cluster(&options.first, name)? {
+        matches!(Name::of_volume(&options.first)?, Name::Path(_))
+    } else {
+        bucket(options).location(&options.first, false)?.kind == StorageKind::File
+    };
     let place = options
         .first
         .strip_prefix("file://")
@@ -32,13 +37,9 @@ pub(super) fn child_arguments(options: &Options, at: &str) -> Outcome<Vec<OsStri
         true => absolute(PathBuf::from(place))?.into(),
         false => place.into(),
     };
-    let name = options
-        .third
-        .as_ref()
-        .map(|_| options.second.clone().into());
     Ok(["--at".into(), at.into(), place]
         .into_iter()
-        .chain(name)
+        .chain(name.map(OsString::from))
         .collect())
 }
 
@@ -57,6 +58,9 @@ pub(super) async fn mount(options: &Options, at: &str, mut note: MountNote, json
         options.first.as_str(),
         options.third.as_ref().map(|_| options.second.as_str()),
     );
+    if backups::is_cluster(place.0, place.1)? {
+        require_whole(place.0)?;
+    }
     let passphrase = &options.serving.passphrase;
     let (origin, read) = backups::origin(place, &options.access, &bucket(options), passphrase)?;
     crate::service::log::name_volume(match &origin {
