@@ -15,6 +15,7 @@ pub(crate) use self::board::Board;
 pub use crate::changelog::cursor::{Batch, Cursor, CursorError};
 use crate::proposer::{ProposeError, Proposed, Proposer};
 use crate::sessions::hub::Hub;
+use crate::store::State;
 use crate::{Node, NodeContext};
 
 /// How long a new leader waits before it tries again to confirm its leadership.
@@ -50,6 +51,13 @@ pub(crate) async fn retain(
         Proposed::Reply(reply) => Err(RetainError::Rejected(reply.error())),
         Proposed::Local(_) => Err(RetainError::Rejected(FsError::Invalid)),
     }
+}
+
+/// Whether `new` may replace the recorded verification. Only another replay supersedes damage that a
+/// replay has found. Not even a weaker failure does, because a weaker success could then clear it.
+pub(crate) fn may_replace(state: &State, volume: VolumeId, new: &v1::BackupVerification) -> bool {
+    let recorded = state.backup(volume).verification;
+    new.replayed || recorded.is_none_or(|it| it.error.is_empty() || !it.replayed)
 }
 
 /// A node as the source of backups. It is cheap to clone.
@@ -120,12 +128,17 @@ impl Source {
         retain(&self.node.proposer, volume, change).await.map(drop)
     }
 
-    /// Records the result of a verification, so that later leaders know it too.
+    /// Records the result of a verification, so that later leaders know it too. Damage that a
+    /// stronger verification has found stays recorded instead.
     pub async fn verified(
         &self,
         volume: VolumeId,
         verification: v1::BackupVerification,
     ) -> Result<(), ProposeError> {
+        let _turn = self.board.recording.lock().await;
+        if !may_replace(&self.node.state, volume, &verification) {
+            return Ok(());
+        }
         let put = v1::BackupPut {
             volume: volume.0,
             store: None,

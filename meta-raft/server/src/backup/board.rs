@@ -23,6 +23,8 @@ pub(crate) struct Board {
     /// Retained bytes, and until when that count is reused.
     retained: Arc<Mutex<BTreeMap<VolumeId, (u64, Instant)>>>,
     requests: watch::Sender<()>,
+    /// Held while a verification is compared with the recorded one and replaces it.
+    pub(crate) recording: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Board {

@@ -14,7 +14,7 @@ use super::admin::{AdminService, done};
 use super::checks::{Answer, internal};
 use super::status;
 use crate::auth::Grant;
-use crate::backup::{Board, RetainError, retain};
+use crate::backup::{Board, RetainError, may_replace, retain};
 
 /// The service.
 pub(super) struct BackupService {
@@ -129,8 +129,11 @@ impl BackupService {
             Asked::Verified(mut verification) => {
                 let error = &mut verification.error;
                 error.truncate(error.floor_char_boundary(NOTE_BYTES_MAX));
+                let _turn = self.board.recording.lock().await;
                 verification.time = now();
-                self.put(id, None, Some(verification)).await?;
+                if may_replace(&admin.ctx.state, id, &verification) {
+                    self.put(id, None, Some(verification)).await?;
+                }
                 return Ok(admin.ctx.position_of(id));
             }
         };

@@ -48,6 +48,8 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
     let started = now();
     // Damage that `heliofs backup verify` reports needs a repair too.
     let mut seen = last(writer).map(|it| it.time);
+    // The result of a verification is not recorded while a stronger one reports damage.
+    let mut completed = 0;
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let last = last(writer);
@@ -61,13 +63,15 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
         let interval = Duration::from_secs(settings.unwrap_or_default().verify_seconds);
         let oldest = writer.index().checkpoints().next().map(|it| it.time);
         let since = last.map_or(started.min(oldest.unwrap_or(started)), |it| it.time);
-        let waited = Duration::from_nanos((now() - since).max(0).unsigned_abs());
+        let waited = Duration::from_nanos((now() - since.max(completed)).max(0).unsigned_abs());
         if interval.is_zero() || waited < interval || !writer.has_base() {
             continue;
         }
         if let Err(error) = drill(writer).await {
             tracing::warn!(volume = writer.job.name, %error, "cannot verify the volume's backup");
             tokio::time::sleep(interval.min(RETRY_MAX)).await;
+        } else {
+            completed = now();
         }
     }
 }
@@ -109,6 +113,7 @@ async fn drill(writer: &Writer<'_>) -> Result {
     let mut buckets = vec![Bucket::open(&job.own, &job.prefix, &Archive::options())?];
     // The former source's bucket may be gone. Its objects then count as missing.
     buckets.extend(second.and_then(|it| Bucket::open(&it, &job.prefix, &Archive::options()).ok()));
+    let before = last(writer);
     let uploaded = writer.progress.uploaded();
     let verified = async {
         let reader = Reader {
@@ -120,11 +125,20 @@ async fn drill(writer: &Writer<'_>) -> Result {
         verify(&reader, &buckets, uploaded).await
     };
     match verified.await {
+        // The damage may have happened after this verification had read the file.
+        Ok(_) if last(writer) != before => Ok(()),
         Ok(verified) => {
             tracing::info!(volume = job.name, "the volume's backup was verified");
             record(writer, String::new(), verified.objects.is_some()).await
         }
-        Err(damage @ (Error::Damaged { .. } | Error::Absent(_))) => damaged(writer, &damage).await,
+        Err(damage @ (Error::Damaged { .. } | Error::Absent(_))) => {
+            damaged(writer, &damage).await?;
+            // `run` repairs only what was recorded.
+            if last(writer) == before {
+                repair(writer).await;
+            }
+            Ok(())
+        }
         Err(error) => Err(error),
     }
 }
