@@ -80,7 +80,7 @@ pub(crate) enum Command {
     Umount(commands::umount::Options),
     /// Replace a running mount with the installed release, without disturbing its programs.
     Upgrade(commands::upgrade::Options),
-    /// Show a cluster's nodes, volumes and mounts.
+    /// Show a cluster's nodes, volumes, mounts and health.
     Status(commands::status::Options),
     /// Serve a read-only web console that shows health, replication lag and what a failover loses.
     Console(commands::console::Options),

@@ -5,6 +5,7 @@ pub(crate) mod background;
 pub(crate) mod console;
 pub(crate) mod executor;
 pub(crate) mod fstab;
+pub(crate) mod health_metrics;
 pub(crate) mod log;
 pub(crate) mod mount;
 pub(crate) mod node;

@@ -6,6 +6,7 @@ mod bad_input;
 mod commands;
 mod dump;
 mod guard;
+mod health;
 mod init;
 mod input_limits;
 mod json;

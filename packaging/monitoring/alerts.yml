@@ -134,6 +134,41 @@ groups:
         annotations:
           summary: "The verification of the backup of {{ $labels.volume }} found damage"
           description: "`heliofs backup verify` names the damage and what can still be restored."
+      - alert: HeliofsBucketUnusable
+        expr: max by (job, volume) (heliofs_meta_problems_count{kind="bucket", level="critical"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A bucket of {{ $labels.volume }} cannot be used"
+          description: "`heliofs status` names the bucket and the cause."
+      - alert: HeliofsBucketCredentialsExpiring
+        expr: max by (job, volume) (heliofs_meta_problems_count{kind="bucket-credentials"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Bucket credentials of {{ $labels.volume }} expire within 7 days, or have expired"
+          description: "`heliofs status` names the bucket. Replace its SAS token."
+      - alert: HeliofsVolumeReadOnly
+        expr: max by (job, volume) (heliofs_meta_problems_count{kind=~"fenced|demoted"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.volume }} has become read-only"
+          description: "`heliofs status` gives the reason and says what to do."
+      - alert: HeliofsHealthUnknown
+        expr: max by (job, volume) (heliofs_meta_problems_count{kind="cluster"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The leader of {{ $labels.job }} cannot assess its cluster"
+          description: "The alerts for buckets and read-only volumes cannot fire. Check that the leader reaches its own advertised address."
+      - alert: HeliofsSeparateClusters
+        expr: max by (job) (heliofs_meta_cluster_id_number) != min by (job) (heliofs_meta_cluster_id_number > 0)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The nodes of {{ $labels.job }} belong to separate clusters"
+          description: "They do not replicate to each other. Run `heliofs raft status` with the addresses of all nodes."
       - alert: HeliofsQuotaNearlyFull
         expr: max by (job, volume, kind, resource) (heliofs_meta_quota_used_ratio) > 0.9
         for: 15m

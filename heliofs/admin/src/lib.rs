@@ -28,6 +28,7 @@
 pub mod backup;
 pub mod cluster;
 mod connect;
+pub mod health;
 pub mod mirror;
 pub mod progress;
 pub mod sync;

@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use meta_client::Token;
 use parking_lot::Mutex;
 
-use crate::assess::{Deployment, Hidden, Region};
+use crate::assess::{Deployment, Hidden, Region, Watches};
 use crate::collect::Watch;
 use crate::model::{Observation, Reach};
 use crate::{ClusterConfig, text};
@@ -258,8 +258,10 @@ impl Access {
                             name,
                             url: cluster.config.url.clone(),
                             seen,
-                            watch: Some(watch),
-                            recorder: Some(cluster.own()),
+                            attached: Watches {
+                                watch: Some(watch),
+                                recorder: Some(cluster.own()),
+                            },
                         });
                         continue;
                     } else {

@@ -3,22 +3,20 @@
 //! Every call is made with that token, so the cluster enforces its scope, and nothing that one
 //! token has read is stored where another can find it.
 //!
-//! - `poll`: one round of calls; `backup`: a volume's backup
 //! - [`history`]: the last hour; [`cache`]: results that only some pages need
 
-mod backup;
 pub(crate) mod cache;
 pub(crate) mod history;
-mod poll;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use heliofs_admin::Target;
+use heliofs_admin::health::observe::{self, Observer};
 use heliofs_admin::mirror::promote::dry_run::Report;
 use heliofs_proto::v1;
-use meta_client::{Cluster, ClusterOptions, MetaUrl, Token};
+use meta_client::{Cluster, Token};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 use tokio::sync::{Notify, watch};
@@ -35,9 +33,6 @@ const PAUSE_IDLE: Duration = Duration::from_secs(5);
 /// A page that is open asks more often than this.
 const WATCHED_FOR: Duration = Duration::from_secs(10);
 
-/// A node that takes longer is shown as unreachable.
-const CALL_WITHIN: Duration = Duration::from_secs(3);
-
 /// How long a page waits for the leader to confirm a token. After that the polls decide.
 const CONFIRM_WITHIN: Duration = Duration::from_millis(400);
 
@@ -47,10 +42,8 @@ pub(crate) struct Watch {
     pub(crate) id: u64,
     /// The console's own watch of the same cluster. `None` if this is it.
     pub(crate) own: Option<Arc<Watch>>,
-    url: MetaUrl,
-    cluster: Cluster,
-    /// A client of the leader alone, because a call that tried a frozen follower first would wait.
-    leader: Mutex<Option<(String, Cluster)>>,
+    token: Token,
+    observer: Observer,
     latest: watch::Sender<Observation>,
     last_viewed: Mutex<Option<Instant>>,
     wake: Arc<Notify>,
@@ -94,21 +87,18 @@ impl Watch {
         own: Option<Arc<Self>>,
     ) -> Arc<Self> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let options = ClusterOptions {
-            dial: config.access.options.dial.clone(),
-            deadline: CALL_WITHIN,
-            unreachable_after: Duration::ZERO,
-            attempt_timeout: CALL_WITHIN,
-            connect_timeout: CALL_WITHIN,
-        };
         // Without its file, or the client would switch to a token that the viewers do not have.
         let token = Token::new(token.secret()).expect("it is the text of a token");
+        let cluster = Cluster::new(
+            config.url.peers.clone(),
+            token.clone(),
+            config.access.options.clone(),
+        );
         let watch = Arc::new(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             own,
-            url: config.url.clone(),
-            cluster: Cluster::new(config.url.peers.clone(), token, options),
-            leader: Mutex::default(),
+            token,
+            observer: Observer::new(config.url.clone(), &cluster),
             latest: watch::Sender::default(),
             last_viewed: Mutex::default(),
             wake: Arc::default(),
@@ -123,13 +113,12 @@ impl Watch {
     }
 
     pub(crate) fn latest(&self) -> Observation {
-        self.latest.borrow().clone()
+        self.latest.borrow().clone().aged(Instant::now())
     }
 
     /// Whether it polls with `token`. The comparison takes constant time.
     pub(crate) fn uses(&self, token: &Token) -> bool {
-        let own = self.cluster.token();
-        let (own, other) = (own.secret().as_bytes(), token.secret().as_bytes());
+        let (own, other) = (self.token.secret().as_bytes(), token.secret().as_bytes());
         own.ct_eq(other).into()
     }
 
@@ -148,33 +137,25 @@ impl Watch {
         *self.last_viewed.lock() = Some(Instant::now());
         let Some(leader) = self.leader() else { return };
         if let Ok(Err(error)) = tokio::time::timeout(CONFIRM_WITHIN, leader.find_peers()).await
-            && let Some(why) = poll::rejection(&error)
+            && let Some(why) = observe::rejection(&error)
         {
-            self.latest.send_replace(poll::rejected(why));
+            self.latest.send_replace(observe::rejected(why));
         }
     }
 
     /// A client of the leader, while the cluster is live.
     pub(crate) fn leader(&self) -> Option<Cluster> {
         let is_live = self.latest.borrow().reach == Reach::Live;
-        let leader = self.leader.lock().clone();
-        leader.filter(|_| is_live).map(|(_, cluster)| cluster)
+        self.observer.leader().filter(|_| is_live)
     }
 
     /// A volume at the leader, while the cluster is live.
     pub(crate) fn target(&self, volume: &str) -> Option<Target> {
         Some(Target {
             cluster: self.leader()?,
-            url: self.url_of(volume),
+            url: self.observer.url_of(volume),
             volume: volume.to_owned(),
         })
-    }
-
-    fn url_of(&self, volume: &str) -> MetaUrl {
-        MetaUrl {
-            volume: Some(volume.to_owned()),
-            ..self.url.clone()
-        }
     }
 
     /// The volumes that the console's own token sees. They are only sent back to their cluster.
@@ -194,7 +175,12 @@ impl Watch {
 async fn run(watch: Weak<Watch>, name: String) {
     while let Some(watch) = watch.upgrade() {
         let before = watch.latest();
-        let now = poll::poll(&watch, &before).await;
+        let now = watch.observer.poll(&before, &watch.volume_names()).await;
+        if let (Reach::Live, Some(contents)) = (&now.reach, &now.contents) {
+            let earlier = before.contents.as_deref();
+            let earlier = earlier.filter(|it| it.cluster_id == contents.cluster_id);
+            watch.history.lock().record(earlier, contents);
+        }
         if watch.own.is_none() {
             log_change(&name, &before.reach, &now.reach);
         }

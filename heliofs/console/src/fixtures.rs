@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use heliofs_proto::v1;
 
-use crate::assess::{Deployment, Region};
+use crate::assess::{Deployment, Region, Watches};
 use crate::model::{Backup, BackupState, Contents, Extras, Observation, Reach, Scope, Volume};
 
 pub(crate) fn volume(name: &str) -> Volume {
@@ -47,6 +47,7 @@ pub(crate) fn backup(age: u64) -> Backup {
         bucket: "https://s3.example/backups".to_owned(),
         retention: Duration::from_secs(7 * 86_400),
         recovery_point: Some(SystemTime::now() - Duration::from_secs(age)),
+        age: Some(Duration::from_secs(age)),
         windows: Vec::new(),
         retained_bytes: 3 << 30,
         verification: None,
@@ -57,6 +58,7 @@ pub(crate) fn backup(age: u64) -> Backup {
 pub(crate) fn contents(cluster_id: u32, volumes: Vec<Volume>) -> Contents {
     Contents {
         at: Instant::now(),
+        time: SystemTime::now(),
         cluster_id,
         volumes,
         clients: Vec::new(),
@@ -84,8 +86,7 @@ pub(crate) fn deployment(regions: Vec<Vec<Volume>>) -> Deployment {
             contents: Some(Arc::new(contents(id, volumes))),
             ..Observation::default()
         },
-        watch: None,
-        recorder: None,
+        attached: Watches::default(),
     });
     Deployment {
         regions: regions.collect(),

@@ -7,7 +7,7 @@
 //!
 //! 1. `collect` polls each cluster once for each token in use, and keeps the `model`.
 //! 2. `access` decides which of those results a request may see.
-//! 3. `assess` finds the links between regions, the problems and the possible losses.
+//! 3. `assess` adds the possible losses to the assessment of [`heliofs_admin::health`].
 //! 4. `pages` turns that into text for the templates, and `routes` serves it.
 
 mod access;
@@ -15,13 +15,13 @@ mod assess;
 mod collect;
 #[cfg(test)]
 mod fixtures;
-mod model;
 mod pages;
 mod routes;
 mod text;
 
 use std::sync::Arc;
 
+use heliofs_admin::health::model;
 use heliofs_admin::volume::ClusterAccess;
 use heliofs_sdk::internal::units::random_hex;
 use heliofs_sdk::{Error, Result};

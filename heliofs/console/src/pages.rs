@@ -168,7 +168,7 @@ impl Cell {
     fn bar(self, share: f64, level: Level) -> Self {
         let percent = format!("{:.1}", (share * 100.0).clamp(0.0, 100.0));
         Self {
-            bar: Some((percent, level.class())),
+            bar: Some((percent, level.name())),
             ..self
         }
     }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::settings::FileSettings;
 use crate::service::executor::{runtime, service_threads};
+use crate::service::health_metrics::HealthMetrics;
 use crate::service::log::{self, Role};
 use crate::service::node::seal_key::SealKey;
 use crate::service::node::{form, hint, keep_private, regions, start};
@@ -251,9 +252,11 @@ async fn serve(
     let metrics = match metrics {
         Some(listen) => {
             let (shown, asked) = (node.shown().clone(), node.shown().clone());
+            let health = HealthMetrics::start(node.context(), token.clone());
             let exposed = Exposed {
                 metrics: Box::new(move || {
-                    let parts = std::iter::once(shown.text())
+                    let parts = [shown.text(), health.text()]
+                        .into_iter()
                         .chain(verifier.as_deref().map(Verifier::metrics));
                     parts
                         .map(|part| part.unwrap_or_else(|error| format!("# {error}\n")))

@@ -3,7 +3,8 @@
 mod recover;
 
 use clap::Subcommand;
-use heliofs_admin::cluster::nodes::{self, ask_all};
+use heliofs_admin::cluster::nodes::{Nodes, ask_all};
+use heliofs_admin::health;
 use heliofs_admin::volume::lookup;
 use heliofs_proto::ids::{NodeId, Position};
 use indicatif::ProgressBar;
@@ -11,7 +12,7 @@ use meta_client::Cluster;
 use meta_client::url::parse_peer;
 use serde_json::json;
 
-use crate::show::cluster::print_nodes;
+use crate::show::cluster::{print_nodes, show_problem};
 use crate::show::failure::{Failure, Outcome};
 use crate::show::{output, progress, units};
 use crate::target::connect::{Access, Target};
@@ -188,12 +189,22 @@ async fn compact(cluster: &Cluster, json: bool) -> Outcome {
 }
 
 async fn status(cluster: &Cluster, json: bool) -> Outcome {
-    let nodes = nodes::status(cluster).await?;
+    let answers = ask_all(cluster).await?;
+    let (nodes, problems) = (
+        Nodes::from_answers(&answers),
+        health::node_problems(cluster, &answers),
+    );
     if json {
-        output::print_json(&json!(nodes))
-    } else {
-        print_nodes(&nodes)
+        let mut all = json!(nodes);
+        all["problems"] = json!(problems);
+        return output::print_json(&all);
     }
+    print_nodes(&nodes)?;
+    // The table shows the state of each node.
+    for problem in problems.iter().filter(|it| it.kind != "node") {
+        eprintln!("\n{}", show_problem(problem));
+    }
+    Ok(())
 }
 
 /// Nodes are asked one after the other, so that their positions differ while somebody writes; digests can be compared only at

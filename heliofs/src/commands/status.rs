@@ -1,21 +1,16 @@
-//! `heliofs status`: nodes, volumes and mounts of a cluster.
-
-use std::time::Duration;
+//! `heliofs status`: nodes, volumes, mounts and health of a cluster.
 
 use clap::Args;
-use heliofs_admin::backup;
 use heliofs_admin::cluster::status::{Mount, status};
+use heliofs_admin::health::Health;
 use heliofs_admin::volume::VolumeInfo;
 use serde_json::json;
 
-use crate::show::cluster::print_nodes;
+use crate::show::cluster::{print_nodes, show_problem};
 use crate::show::failure::Outcome;
 use crate::show::output;
 use crate::show::units::{show_limit, show_millis, show_size};
 use crate::target::connect::Access;
-
-/// Only a leader knows about the backups, and the status must not wait for an election.
-const BACKUPS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Which cluster, and perhaps which volume of it.
 #[derive(Args)]
@@ -45,22 +40,23 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
         output::line("")?;
         print_sessions(&status.mounts)?;
     }
-    if status.volumes.is_empty() {
-        return Ok(());
+    print_health(&status.health)
+}
+
+/// Problems do not change the exit status, because scripts use it to wait for a cluster.
+fn print_health(health: &Health) -> Outcome {
+    for problem in &health.problems {
+        output::line(format_args!("\n{}", show_problem(problem)))?;
     }
-    let backups = tokio::time::timeout(BACKUPS_WITHIN, backup::status(&connected.cluster)).await;
-    let Ok(Ok(backups)) = backups else {
-        return output::line("\nthe state of the backups is unknown: see `heliofs backup status`");
+    let verdict = if health.healthy {
+        "Healthy"
+    } else {
+        "Not healthy"
     };
-    for backup in backups
-        .iter()
-        .filter(|it| wanted.as_ref().is_none_or(|name| *name == it.volume))
-    {
-        if let Some(warning) = backup.warning() {
-            output::line(format_args!("\nwarning: {}: {warning}", backup.volume))?;
-        }
+    match health.not_checked {
+        Some(gap) => output::line(format_args!("\n{verdict}. {gap}.")),
+        None => output::line(format_args!("\n{verdict}.")),
     }
-    Ok(())
 }
 
 /// The group that serves a mount, or none, and why.

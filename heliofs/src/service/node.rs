@@ -6,9 +6,11 @@ pub(crate) mod seal_key;
 
 use std::sync::Arc;
 
+use heliofs_admin::health::checker::Checker;
+use meta_client::{Cluster, ClusterOptions, Dial, Token};
 use meta_server::backup::Source;
 use meta_server::store::OpenError;
-use meta_server::{Node, NodeConfig, StartError};
+use meta_server::{Node, NodeConfig, NodeContext, StartError};
 use mirror_sync::fence::Keeper;
 use nix::sys::stat::{Mode, umask};
 
@@ -58,6 +60,7 @@ pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
         }
     });
     if let Ok(node) = &started {
+        meta_server::buckets::install(node, Box::new(Checker::default()));
         // Volumes that have a fence store are written only while it keeps their markers.
         let context = node.context();
         let keeper = Keeper::new(Arc::new(NodeTarget(Arc::clone(context))));
@@ -80,4 +83,16 @@ pub(crate) async fn form(node: &Node) -> Outcome {
         "formed a cluster of this node"
     );
     Ok(())
+}
+
+/// A client of this node, under the address that its certificate is for.
+pub(crate) fn client(node: &NodeContext, token: &Token) -> Cluster {
+    let members = node.raft.members().into_iter();
+    let own = members.filter(|peer| peer.id == node.node_id);
+    let options = ClusterOptions {
+        dial: Dial::new(node.config.tls.clone()),
+        ..ClusterOptions::default()
+    };
+    let addresses = own.map(|peer| peer.address).collect();
+    Cluster::new(addresses, token.clone(), options)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use heliofs_admin::mirror::verify::{Found, Volumes};
 use heliofs_proto::v1::{MirrorComparison, MirrorOf, MirrorState, Volume};
-use meta_client::{Cluster, ClusterOptions, Dial, Token};
+use meta_client::Token;
 use meta_server::NodeContext;
 use mirror_sync::Sources;
 use parking_lot::Mutex;
@@ -164,22 +164,10 @@ impl Verifier {
         let volumes = Volumes {
             source: &source,
             source_name: &mirror.volume,
-            mirror: &self.own_cluster(),
+            mirror: &super::node::client(&self.node, &self.token),
             mirror_name: name,
         };
         volumes.compare(CATCH_UP_WITHIN).await
-    }
-
-    /// A client of this node, under the address that its certificate is for.
-    fn own_cluster(&self) -> Cluster {
-        let members = self.node.raft.members().into_iter();
-        let own = members.filter(|peer| peer.id == self.node.node_id);
-        let options = ClusterOptions {
-            dial: Dial::new(self.node.config.tls.clone()),
-            ..ClusterOptions::default()
-        };
-        let addresses = own.map(|peer| peer.address).collect();
-        Cluster::new(addresses, self.token.clone(), options)
     }
 
     /// The results in Prometheus' text format.

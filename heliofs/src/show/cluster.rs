@@ -1,6 +1,7 @@
-//! The table of nodes that `status` and `raft status` print.
+//! The table of nodes and the problems that `status` and `raft status` print.
 
 use heliofs_admin::cluster::nodes::{Node, Nodes};
+use heliofs_admin::health::Problem;
 
 use crate::show::failure::Outcome;
 use crate::show::{output, units};
@@ -58,11 +59,20 @@ pub(crate) fn print_nodes(nodes: &Nodes) -> Outcome {
             false => "no leader",
         })?;
     }
-    let (running, all) = (nodes.responding().count(), nodes.nodes.len());
-    if running * 2 <= all {
-        eprintln!(
-            "only {running} of {all} nodes respond: start the others; if their disks are permanently lost, see `heliofs raft recover --help`"
-        );
-    }
     Ok(())
+}
+
+/// A problem with its commands, in several lines.
+pub(crate) fn show_problem(problem: &Problem) -> String {
+    let mut lines = vec![
+        format!("{}: {}", problem.level.name(), problem.title),
+        problem.detail.clone(),
+    ];
+    lines.extend(
+        problem
+            .commands
+            .iter()
+            .map(|it| format!("{}: {}", it.purpose, it.line)),
+    );
+    lines.join("\n  ")
 }

@@ -88,6 +88,35 @@ fn a_flipped_byte_a_truncated_file_and_a_missing_file_are_detected() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
+fn a_check_without_the_key_does_not_clear_damage_that_a_replay_found() {
+    let cluster = one_node();
+    let [passphrase, aside] = ["passphrase", "aside"].map(|it| cluster.directory.join(it));
+    crate::support::token::keep(&passphrase, "correct horse");
+    let key = ["--passphrase-file", passphrase.to_str().unwrap()];
+    cluster.format_file(VOLUME, &[[BACKUP, "--encrypt"], key].concat());
+    let mount = Mount::of(&cluster, VOLUME, &key);
+    store(&mount.join("file"), b"content");
+    mount.unmount();
+    mark(&cluster, "saved");
+    let object = data_objects(&bucket(&cluster)).remove(0);
+    fs::rename(&object, &aside).unwrap();
+    backup(&cluster, "verify", &key).failure(4, "objects are missing");
+
+    backup(&cluster, "create", &["--verify-every", "1s"]).success();
+    wait_for("two scheduled checks", WITHIN, || {
+        let log = fs::read_to_string(cluster.directory.join("node-1.log")).unwrap();
+        log.matches("backup was verified").nth(1).map(drop)
+    });
+    assert!(status(&cluster)["verification"]["error"].is_string());
+    assert_eq!(cluster.status()["healthy"], false);
+
+    fs::rename(&aside, &object).unwrap();
+    backup(&cluster, "verify", &key).success();
+    assert!(status(&cluster)["verification"]["error"].is_null());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
 fn the_scheduled_verification_reports_damage_and_a_new_checkpoint_protects_later_moments() {
     let monitor = Monitor::on_free_port();
     let cluster = Cluster::with_dirs(1, |_, _| None, &monitor.flags());
@@ -115,7 +144,7 @@ fn the_scheduled_verification_reports_damage_and_a_new_checkpoint_protects_later
     monitor.wait_for_value(failed, 1.0);
     let said = cluster.run(&["status", &cluster.url()]).success().out;
     assert!(
-        said.contains("warning: photos: the backup is damaged"),
+        said.contains("critical: The backup of photos failed its verification"),
         "{said}"
     );
     wait_for("a new checkpoint", WITHIN, || {

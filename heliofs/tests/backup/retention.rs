@@ -193,7 +193,7 @@ fn a_volume_works_and_frees_space_while_its_nodes_cannot_reach_the_bucket() {
         (&"failing".into(), &Value::Null)
     );
     let said = cluster.run(&["status", &cluster.url()]).success().out;
-    assert!(said.contains("there is no current backup"), "{said}");
+    assert!(said.contains("There is no current backup"), "{said}");
 }
 
 #[test]

@@ -82,6 +82,7 @@ fn the_rules_the_dashboard_and_the_guide_name_only_metrics_that_exist() {
         .unwrap();
     let proxy = Proxy::of(cluster, VOLUME, &files.path().join("proxy"), &tls);
 
+    source.wait_until("heliofs_meta_healthy_bool", |_| true);
     let served = [source, mirror, mount, Monitor(proxy.address.clone())].map(|it| it.text());
     let samples = served.iter().flat_map(|text| text.lines());
     let samples = samples.filter(|line| !line.starts_with('#'));

@@ -92,6 +92,7 @@ fn scrape_all() -> BTreeMap<String, Metric> {
         command.arg("--token-file").arg(&cluster.token_file);
     });
 
+    source.wait_until("heliofs_meta_healthy_bool", |_| true);
     // Each process is scraped once it has the metric that it exports last.
     let mut metrics = BTreeMap::new();
     for (exporter, monitor, last) in [

@@ -231,6 +231,9 @@ fn a_fence_store_that_is_away_makes_a_volume_read_only_until_it_is_back() {
     let cut = Instant::now();
     to_fence.cut();
     let told = read_only_because(&source);
+    let status = source.status();
+    assert_eq!(status["healthy"], false);
+    assert_eq!(status["problems"][0]["kind"], "fenced", "{status}");
     // A lease, and what a request may take.
     assert!(
         cut.elapsed() < Duration::from_secs(12),

@@ -16,6 +16,7 @@ pub mod cluster;
 mod dial;
 pub mod error;
 mod failover;
+pub mod health;
 mod mirror;
 pub mod regions;
 pub mod session;

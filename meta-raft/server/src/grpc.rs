@@ -3,13 +3,14 @@
 //! - [`admin`]: cluster and volumes; `loads`: volumes from kept records; [`mirrors`]: slots and mirrors; `objects`: what operators make;
 //!   `meta_stores`, `inherit`: deployments of several clusters; `dirty`: what proxies have yet to upload; `checks`: what services share;
 //!   [`status`]: how failures look
-//! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain
+//! - `backups`: settings, marks and state of backups; `holds`: what held dumps retain; `health`: checks of buckets
 //! - elsewhere: [`crate::sessions::attach`], [`crate::changelog`], and between nodes [`crate::raft::service`]
 
 pub mod admin;
 mod backups;
 pub(crate) mod checks;
 mod dirty;
+mod health;
 mod holds;
 mod inherit;
 mod inspect;
@@ -25,6 +26,7 @@ use heliofs_proto::limits::MESSAGE_BYTES_MAX;
 use heliofs_proto::v1::admin_server::AdminServer;
 use heliofs_proto::v1::backups_server::BackupsServer;
 use heliofs_proto::v1::changelog_server::ChangelogServer;
+use heliofs_proto::v1::health_server::HealthServer;
 use heliofs_proto::v1::regions_server::RegionsServer;
 use heliofs_proto::v1::sessions_server::SessionsServer;
 pub use meta_leader::status;
@@ -100,6 +102,11 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         admin: admin.clone(),
         board: shown.metrics.backups().clone(),
     });
+    let health = HealthServer::new(health::HealthService {
+        admin: admin.clone(),
+        backups: shown.metrics.backups().clone(),
+        checker: Arc::clone(&shown.metrics.bucket_checker),
+    });
     let admin = AdminServer::new(admin).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let follow = ChangelogService::new(ctx, node, applies);
     let follow = ChangelogServer::new(follow).max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -107,6 +114,7 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
     let routes = Routes::new(Guarded::new(sessions, authority()))
         .add_service(Guarded::new(admin, authority()))
         .add_service(Guarded::new(backups, authority()))
+        .add_service(Guarded::new(health, authority()))
         .add_service(Guarded::new(regions, authority()))
         .add_service(Guarded::new(follow, authority()));
     (routes, shown)

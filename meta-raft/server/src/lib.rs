@@ -16,6 +16,8 @@
 
 pub mod auth;
 pub mod backup;
+#[doc(hidden)]
+pub mod buckets;
 pub mod changelog;
 pub mod config;
 mod context;

@@ -46,6 +46,7 @@ pub struct Metrics {
     last_log: IntGauge,
     flushed: IntGauge,
     term: IntGauge,
+    cluster_id: IntGauge,
     leads: IntGauge,
     has_quorum: IntGauge,
     ready: IntGauge,
@@ -54,6 +55,7 @@ pub struct Metrics {
     mirror_lag_entries: GaugeVec,
     scrapes: IntCounter,
     backups: Board,
+    pub(crate) bucket_checker: crate::buckets::Installed,
     /// Held from a look to its text: the volumes are put in anew.
     looking: Mutex<()>,
 }
@@ -135,6 +137,10 @@ impl Metrics {
                 "Index of the last log entry that is durable in the state database",
             ),
             term: gauge("heliofs_meta_term_number", "Current Raft term"),
+            cluster_id: gauge(
+                "heliofs_meta_cluster_id_number",
+                "ID of the cluster that this node belongs to; 0 until it has joined one",
+            ),
             leads: gauge(
                 "heliofs_meta_leader_bool",
                 "1 while this node is the leader and has a quorum",
@@ -164,6 +170,7 @@ impl Metrics {
                 "Scrapes of this node's metrics",
             ),
             backups: Board::default(),
+            bucket_checker: Arc::default(),
             looking: Mutex::default(),
             registry,
         })
@@ -247,6 +254,7 @@ impl Shown {
         set(&metrics.last_log, status.last_log_index);
         set(&metrics.flushed, status.flushed_index);
         set(&metrics.term, status.term);
+        set(&metrics.cluster_id, status.cluster_id.into());
         let leads = status.role == "leader";
         let has_quorum = self.raft.quorum_problem().is_none();
         set(&metrics.leads, u64::from(leads && has_quorum));

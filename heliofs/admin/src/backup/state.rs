@@ -173,9 +173,15 @@ impl BackupInfo {
     /// What needs an operator's attention, as a sentence without the volume's name.
     pub fn warning(&self) -> Option<String> {
         let damage = self.verification.as_ref().and_then(|it| it.error.clone());
-        let Some(problem) = &self.problem else {
-            return damage;
-        };
+        match (self.failure(), damage) {
+            (Some(failure), Some(damage)) => Some(format!("{failure}; {damage}")),
+            (failure, damage) => failure.or(damage),
+        }
+    }
+
+    /// What the leader cannot do for the backup, and why.
+    pub(crate) fn failure(&self) -> Option<String> {
+        let problem = self.problem.as_ref()?;
         Some(match (self.state, self.recovery_point) {
             (State::Removing, _) => format!("the backup's files cannot be deleted: {problem}"),
             (_, None) => format!("there is no current backup: {problem}"),

@@ -48,6 +48,8 @@ pub enum Node {
 pub struct NodeState {
     /// Its id.
     pub node: u64,
+    /// The cluster that it belongs to. `None` until it has joined one.
+    pub cluster_id: Option<u32>,
     /// The address at which it responded.
     pub address: String,
     /// `leader`, `follower`, `learner`, `candidate`, `unformed` or `shutdown`.
@@ -101,9 +103,15 @@ impl Nodes {
         let members = leader.map_or(&[][..], |leader| &leader.nodes);
         let nodes = answers.iter().map(|(address, answer)| match answer {
             Ok(status) => {
-                let seen = members.iter().find(|it| it.node == status.node);
+                // The leader knows nothing about a node of a separate cluster.
+                let leader = leader.filter(|it| [0, it.cluster_id].contains(&status.cluster_id));
+                let seen = leader
+                    .into_iter()
+                    .flat_map(|it| &it.nodes)
+                    .find(|it| it.node == status.node);
                 Node::Responding(Box::new(NodeState {
                     node: status.node,
+                    cluster_id: Some(status.cluster_id).filter(|id| *id != 0),
                     address: address.clone(),
                     role: status.role.clone(),
                     voter: seen.map(|seen| seen.voter),
@@ -190,12 +198,14 @@ pub async fn ask_each(cluster: &Cluster) -> Vec<NodeAnswer> {
     // A node is listed under the address that the cluster knows, once.
     answers.sort_by_key(|(address, answer)| {
         (
-            answer.as_ref().map_or(u64::MAX, |status| status.node),
+            answer
+                .as_ref()
+                .map_or((u64::MAX, 0), |it| (it.node, it.cluster_id)),
             address.clone(),
         )
     });
     answers.dedup_by(|(_, a), (_, b)| match (a, b) {
-        (Ok(a), Ok(b)) => a.node == b.node,
+        (Ok(a), Ok(b)) => (a.node, a.cluster_id) == (b.node, b.cluster_id),
         _ => false,
     });
     answers

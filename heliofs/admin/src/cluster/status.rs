@@ -6,6 +6,7 @@ use meta_client::Cluster;
 use serde::Serialize;
 
 use super::nodes::{self, Nodes};
+use crate::health::{self, Health};
 use crate::volume::VolumeInfo;
 
 /// The result of [`status`]. It contains no credentials.
@@ -19,6 +20,9 @@ pub struct Status {
     pub volumes: Vec<VolumeInfo>,
     /// The client sessions that the leader knows.
     pub mounts: Vec<Mount>,
+    /// Whether the nodes and these volumes work, and what needs attention.
+    #[serde(flatten)]
+    pub health: Health,
 }
 
 /// The session of a mount, a service or a command.
@@ -62,9 +66,10 @@ pub struct Mount {
 ///
 /// No node responds, a formed cluster has no leader, or the volume does not exist.
 pub async fn status(cluster: &Cluster, wanted: Option<&str>) -> Result<Status> {
-    let answers = nodes::ask_all(cluster).await?;
-    let nodes = Nodes::from_answers(&answers);
-    let formed = nodes.responding().any(|node| node.role != "unformed");
+    let mut answers = nodes::ask_all(cluster).await?;
+    let formed = Nodes::from_answers(&answers)
+        .responding()
+        .any(|node| node.role != "unformed");
     let mut volumes = match formed {
         true => cluster.list_volumes().await?,
         false => Vec::new(),
@@ -72,9 +77,18 @@ pub async fn status(cluster: &Cluster, wanted: Option<&str>) -> Result<Status> {
     if let Some(name) = wanted {
         volumes.retain(|volume| volume.name == name);
         if volumes.is_empty() {
-            return Err(Error::no_volume(name));
+            let mut problems = health::node_problems(cluster, &answers).into_iter();
+            return Err(match problems.find(|it| it.kind == "separate-clusters") {
+                Some(it) => Error::no_volume(name).hint(format!("{}. {}", it.title, it.detail)),
+                None => Error::no_volume(name),
+            });
         }
     }
+    // Listing the volumes has waited for the end of an election.
+    if formed && nodes::leader(&answers).is_none() {
+        answers = nodes::ask_all(cluster).await?;
+    }
+    let health = health::assess(cluster, wanted, &answers).await;
     let sessions = nodes::leader(&answers)
         .into_iter()
         .flat_map(|it| &it.sessions);
@@ -82,7 +96,8 @@ pub async fn status(cluster: &Cluster, wanted: Option<&str>) -> Result<Status> {
         .filter(|session| wanted.is_none() || volumes.iter().any(|v| v.id == session.volume))
         .map(|session| Mount::new(session, &volumes));
     Ok(Status {
-        nodes,
+        nodes: Nodes::from_answers(&answers),
+        health,
         mounts: mounts.collect(),
         volumes: volumes.iter().map(VolumeInfo::from).collect(),
     })

@@ -237,6 +237,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         checks::not_superseded(&theirs, &buckets).await?;
         checks::no_third_bucket(options, &source, &theirs, &here, &status).await?;
         credentials::verify(&here, &writable, &buckets).await?;
+        checks::replica_works(options, target, &buckets).await?;
         at = Some(hand_over(&source, target, options.timeout).await?);
         // The source may have got another fence store, or none, until it stopped writing.
         let current = async {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{Deployment, LAG_MAX, Level, Mirror, Region};
+use heliofs_proto::v1::bucket_check::Role;
+
+use super::{Deployment, LAG_MAX, Level, Mirror, Region, RegionExt};
 use crate::model::{BackupState, Slot, Volume};
 use crate::text;
 
@@ -29,7 +31,7 @@ pub(crate) struct Exposure {
 pub(crate) enum DataLoss {
     Bytes(u64),
     Uncounted,
-    /// The mirror has no replica bucket.
+    /// The mirror has no usable replica bucket.
     All,
 }
 
@@ -86,7 +88,7 @@ pub(crate) fn of(all: &Deployment, region: &Region, volume: &Volume) -> Option<E
         .filter_map(|(other, copy)| all.mirror(other, copy))
         .collect();
     let rank = |it: &&Mirror| {
-        let is_ready = it.is_promotable() && it.region.seen.is_live();
+        let is_ready = is_ready(it);
         // The positions of following mirrors differ only by when they were polled.
         let behind = Some(it.volume.position).filter(|_| it.state().0 != Level::Ok);
         let has_bucket = it.volume.second_bucket.is_some();
@@ -115,6 +117,10 @@ pub(crate) fn of(all: &Deployment, region: &Region, volume: &Volume) -> Option<E
     Some(exposure)
 }
 
+fn is_ready(mirror: &Mirror) -> bool {
+    mirror.region.seen.is_live() && mirror.is_promotable() && !mirror.volume.cannot_read(Role::Own)
+}
+
 /// What a forced promotion of this mirror would lose of that which the source has committed.
 pub(crate) fn with_mirror(mirror: &Mirror) -> Exposure {
     let (region, volume) = (mirror.region, mirror.volume);
@@ -137,7 +143,7 @@ pub(crate) fn with_mirror(mirror: &Mirror) -> Exposure {
         .scope()
         .mirrors
         .then(|| region.href("mirrors", volume));
-    exposure.can_fail_over = region.seen.is_live() && mirror.is_promotable();
+    exposure.can_fail_over = is_ready(mirror);
     let Some(status) = &volume.replication else {
         let sentence = format!("Your token for {} does not show the lag.", region.name);
         exposure.note(Level::Unknown, sentence);
@@ -165,6 +171,10 @@ pub(crate) fn with_mirror(mirror: &Mirror) -> Exposure {
         Some(it) if it.first_walk || it.quarantined_segments > 0 => DataLoss::Uncounted,
         Some(it) => DataLoss::Bytes(it.pending_bytes),
     };
+    if volume.cannot_read(Role::Own) {
+        exposure.data = DataLoss::All;
+        exposure.note(Level::Critical, "The mirror's bucket cannot be read.");
+    }
     let differing = status.comparison.map_or(0, |it| it.differing_records);
     if differing > 0 || status.diverged.is_some() {
         exposure.note(
@@ -255,6 +265,10 @@ fn without_mirror(region: &Region, volume: &Volume, unusable: Option<&Mirror>) -
                 "A restore needs the backup in {} and the objects in {}.",
                 backup.bucket, volume.bucket
             ));
+            if volume.cannot_read(Role::Own) || volume.cannot_read(Role::Backup) {
+                exposure.loss = "The whole volume".to_owned();
+                exposure.note(Level::Critical, "A bucket that it needs cannot be read.");
+            }
             exposure
         }
         BackupState::None | BackupState::Some(_) if region.scope().slots => {
@@ -362,6 +376,18 @@ mod tests {
         copy.replication.as_mut().unwrap().copies = None;
         let found = exposure(&deployment(vec![vec![volume("photos")], vec![copy]]));
         assert_eq!((found.level, found.data), (Level::Warning, DataLoss::All));
+    }
+
+    #[test]
+    fn a_mirror_whose_bucket_is_lost_cannot_take_over() {
+        let mut check = heliofs_proto::v1::BucketCheck::default();
+        check.set_role(Role::Own);
+        check.set_outcome(heliofs_proto::v1::bucket_check::Outcome::Lost);
+        let mut copy = mirror("photos", "following", 100);
+        copy.buckets.push(check);
+        let found = exposure(&deployment(vec![vec![volume("photos")], vec![copy]]));
+        assert_eq!((found.level, found.data), (Level::Critical, DataLoss::All));
+        assert!(!found.can_fail_over);
     }
 
     #[test]

@@ -1,595 +1,22 @@
-//! What needs an operator's attention, each with commands. The thresholds are those of the alerts.
+//! Links each problem to the page that says more about it.
 
-use std::cmp::Reverse;
-use std::collections::BTreeSet;
-use std::time::Duration;
+pub(crate) use heliofs_admin::health::Problem;
+use heliofs_admin::health::Subject;
+pub(crate) use heliofs_admin::health::problems::{RECOVERY_POINT_MAX, UNFLUSHED_MAX, fullness};
 
-use heliofs_proto::v1::{self, QuotaKind};
-
-use super::{Command, Deployment, Level, Mirror, Region};
-use crate::model::{BackupState, Client, Node, Reach, Volume, share};
-use crate::text;
-
-const ENTRIES_BEHIND_MAX: u64 = 10_000;
-const NODE_SILENT_MAX_MS: u64 = 5000;
-const SLOT_SILENT_MAX_MS: u64 = 60_000;
-const CLIENT_SILENT_MAX_MS: u64 = 10_000;
-const COMPARISON_OVERDUE: Duration = Duration::from_secs(6 * 3600);
-pub(crate) const UNFLUSHED_MAX: Duration = Duration::from_secs(120);
-pub(crate) const RECOVERY_POINT_MAX: Duration = Duration::from_secs(15 * 60);
-
-pub(crate) struct Problem {
-    pub(crate) level: Level,
-    /// Problems of one kind are folded together if there are many.
-    pub(crate) kind: &'static str,
-    pub(crate) title: String,
-    pub(crate) detail: String,
-    pub(crate) commands: Vec<Command>,
-    pub(crate) href: Option<String>,
-    /// The age of the data, if its cluster does not respond.
-    pub(crate) staleness: Option<String>,
+pub(crate) trait ProblemExt {
+    fn href(&self) -> Option<String>;
 }
 
-impl Problem {
-    fn detail(&mut self, sentences: impl Into<String>) -> &mut Self {
-        self.detail = sentences.into();
-        self
-    }
-
-    fn run(&mut self, purpose: &'static str, arguments: String) -> &mut Self {
-        self.commands.push(Command::new(purpose, arguments));
-        self
-    }
-}
-
-/// The problems so far, and what the next ones are about.
-#[derive(Default)]
-struct List {
-    problems: Vec<Problem>,
-    href: Option<String>,
-    staleness: Option<String>,
-}
-
-impl List {
-    fn add(&mut self, level: Level, kind: &'static str, title: String) -> &mut Problem {
-        self.problems.push(Problem {
-            level,
-            kind,
-            title,
-            detail: String::new(),
-            commands: Vec::new(),
-            href: self.href.clone(),
-            staleness: self.staleness.clone(),
-        });
-        self.problems.last_mut().expect("one was just added")
-    }
-}
-
-/// How full a limit is, as a level.
-pub(crate) fn fullness(share: f64) -> Level {
-    match share {
-        0.99.. => Level::Critical,
-        0.9.. => Level::Warning,
-        _ => Level::Ok,
-    }
-}
-
-/// The most severe first.
-pub(crate) fn find(all: &Deployment) -> Vec<Problem> {
-    let mut list = List::default();
-    for region in &all.regions {
-        (list.href, list.staleness) = (None, None);
-        cluster(&mut list, all, region);
-        list.staleness = region.staleness();
-        unmirrored(&mut list, region);
-        for volume in region.volumes() {
-            list.href = Some(region.href("volumes", volume));
-            role(&mut list, all, region, volume);
-            if volume.mirror_of.is_none() && all.successor(region, volume).is_none() {
-                limits(&mut list, region, volume);
-                backup(&mut list, region, volume);
-                slots(&mut list, region, volume);
-            }
-            if let Some(status) = &volume.replication {
-                if let Some(mirror) = all.mirror(region, volume) {
-                    list.href = Some(region.href("mirrors", volume));
-                    replication(&mut list, &mirror, status);
-                    comparison(&mut list, &mirror, status);
-                }
-                copies(&mut list, region, volume, status);
-            }
-        }
-        list.href = Some("/clients".to_owned());
-        for one in region.clients() {
-            client(&mut list, region, one);
-        }
-    }
-    list.problems.sort_by_key(|it| Reverse(it.level));
-    list.problems
-}
-
-fn cluster(list: &mut List, all: &Deployment, region: &Region) {
-    let (name, meta) = (&region.name, region.meta());
-    let advice = match &region.seen.reach {
-        Reach::Live | Reach::Connecting | Reach::Rejected(_) => None,
-        Reach::Unreachable(why) => Some((why, "It may be down, or only partitioned from here.")),
-        Reach::NoLeader(why) => Some((why, "It may have lost its quorum, or be overloaded.")),
-    };
-    if let Some((why, advice)) = advice {
-        let problem = list.add(
-            Level::Critical,
-            "cluster",
-            format!("{name} {}", region.outage()),
-        );
-        problem.detail(format!("{why} {advice} {}", region.data_age()));
-        problem.run("Check the nodes", format!("raft status {meta}"));
-        let is_standby = |it: &Mirror| {
-            it.source.is_some_and(|source| source.index == region.index)
-                && it.region.seen.is_live()
-                && it.is_promotable()
+impl ProblemExt for Problem {
+    fn href(&self) -> Option<String> {
+        let section = match self.subject {
+            Subject::Cluster => return None,
+            Subject::Client => return Some("/clients".to_owned()),
+            Subject::Volume => "volumes",
+            Subject::Mirror => "mirrors",
         };
-        if let Some(mirror) = all.mirrors().into_iter().find(is_standby) {
-            problem.run(
-                "If it is lost, rehearse the failover",
-                mirror.forced_dry_run(),
-            );
-        }
-    }
-    if !matches!(region.seen.reach, Reach::Unreachable(_)) {
-        for one in region.seen.nodes.iter() {
-            node(list, region, one);
-        }
-    }
-    let builds = region.seen.nodes.iter().map(|it| it.build.as_str());
-    let builds: BTreeSet<&str> = builds.filter(|it| !it.is_empty()).collect();
-    if builds.len() > 1 {
-        let title = format!("The nodes of {name} run different releases");
-        let builds = Vec::from_iter(builds).join(" and ");
-        list.add(Level::Notice, "releases", title)
-            .detail(format!("They run {builds}. Finish the rolling upgrade."))
-            .run("See which", format!("raft status {meta} --json"));
-    }
-}
-
-fn node(list: &mut List, region: &Region, node: &Node) {
-    let meta = region.meta();
-    let who = match node.id {
-        Some(id) => format!("Node {id} of {}", region.name),
-        None => format!("The node {} of {}", node.address, region.name),
-    };
-    let remove = |problem: &mut Problem, purpose| {
-        if let Some(id) = node.id {
-            problem.run(purpose, format!("raft remove {meta} {id}"));
-        }
-    };
-    if let Some(error) = &node.error {
-        let problem = list.add(Level::Warning, "node", format!("{who} does not respond"));
-        problem.detail(format!("{}: {}", node.address, text::sentence(error)));
-        problem.commands.push(Command {
-            purpose: "Start it on its host",
-            line: "systemctl start heliofs-meta@node".to_owned(),
-        });
-        remove(problem, "Only if its disk is lost");
-    } else if let Some(why) = &node.fatal {
-        let problem = list.add(Level::Critical, "node", format!("{who} has stopped"));
-        remove(
-            problem.detail(text::sentence(why)),
-            "If its data is damaged, replace it",
-        );
-    } else if node.silent_ms > NODE_SILENT_MAX_MS {
-        let silence = text::millis(node.silent_ms);
-        list.add(
-            Level::Warning,
-            "node",
-            format!("{who} is partitioned from its leader"),
-        )
-        .detail(format!("The leader has not heard from it for {silence}."))
-        .run(
-            "After you repair the network",
-            format!("raft status {meta}"),
-        );
-    } else if node.entries_behind > ENTRIES_BEHIND_MAX {
-        let entries = text::number(node.entries_behind);
-        list.add(Level::Warning, "node", format!("{who} is behind"))
-            .detail(format!("It has yet to apply {entries} log entries."))
-            .run("Watch it catch up", format!("raft status {meta}"));
-    }
-    if node.disk_nearly_full {
-        list.add(
-            Level::Critical,
-            "disk",
-            format!("{who} has a nearly full disk"),
-        )
-        .detail("Free space on the disk of its data directory, or enlarge it.")
-        .run("Compact its database", format!("raft compact {meta}"));
-    }
-    if !node.corrupt.is_empty() {
-        let problem = list.add(
-            Level::Critical,
-            "corrupt",
-            format!("{who} has corrupt metadata"),
-        );
-        let volumes = node.corrupt.join(", ");
-        remove(
-            problem.detail(format!("It affects {volumes}.")),
-            "Replace the node",
-        );
-    }
-}
-
-fn unmirrored(list: &mut List, region: &Region) {
-    for missing in region.contents().iter().flat_map(|it| &it.unmirrored) {
-        let title = match missing.name.as_str() {
-            "" => format!("{} cannot list the volumes of its source", region.name),
-            name => format!("{name} is not mirrored in {}", region.name),
-        };
-        list.add(Level::Critical, "unmirrored", title)
-            .detail(text::sentence(&missing.why))
-            .run("Check it", format!("mirror status {}", region.meta()));
-    }
-}
-
-/// Problems of who writes the volume.
-fn role(list: &mut List, all: &Deployment, region: &Region, volume: &Volume) {
-    let (name, place, meta) = (&volume.name, &region.name, region.meta_of(volume));
-    let rejoin = |of: &str| format!("mirror rejoin {meta} --of {of}");
-    if let Some(of) = volume
-        .mirror_of
-        .as_ref()
-        .filter(|it| it.was_handed_over() && !it.drill)
-    {
-        let successor = all.at(&of.source, region);
-        let successor = successor.map_or_else(|| text::redact(&of.source), |it| it.name.clone());
-        let title = format!("{name} in {place} is a former source and follows nothing");
-        let problem = list.add(Level::Warning, "former-source", title);
-        match of.source.as_str() {
-            "" => problem
-                .detail("An unknown cluster has taken the volume over.")
-                .run("Check it", format!("mirror status {meta}")),
-            url => problem
-                .detail(format!(
-                    "It was handed over to {successor}, and is no standby until it rejoins."
-                ))
-                .run("Make it a mirror", rejoin(&text::quote(url))),
-        };
-    } else if volume.mirror_of.is_none()
-        && let Some((other, copy)) = all.successor(region, volume)
-    {
-        let (level, title) = match region.seen.is_live() && volume.fenced.is_none() {
-            true => (
-                Level::Critical,
-                format!("Two regions accept writes to {name}"),
-            ),
-            false => (
-                Level::Warning,
-                format!("{name} has moved from {place} to {}", other.name),
-            ),
-        };
-        list.add(level, "superseded", title)
-            .detail(format!(
-                "{} continues it in epoch {}. Changes that only {place} has will not be merged.",
-                other.name, copy.position.epoch.0
-            ))
-            .run(
-                "Make the former source a mirror",
-                rejoin(&other.meta_of(copy)),
-            );
-    } else if let Some((other, copy)) = all.copies(region, volume).find(|(other, copy)| {
-        let writes = |it: &Volume| it.mirror_of.is_none() && it.fenced.is_none();
-        let is_same_epoch = copy.position.epoch == volume.position.epoch;
-        writes(volume) && writes(copy) && is_same_epoch && region.index < other.index
-    }) {
-        let title = format!("Two regions accept writes to {name}");
-        list.add(Level::Critical, "superseded", title)
-            .detail(format!(
-                "{place} and {} both write it in epoch {}. Stop the clients of one of them. Its \
-                 changes will not be merged.",
-                other.name, copy.position.epoch.0
-            ))
-            .run(
-                "To give up the first of the two",
-                rejoin(&other.meta_of(copy)) + " --force",
-            );
-    } else if let Some(why) = &volume.fenced {
-        list.add(
-            Level::Critical,
-            "fenced",
-            format!("{name} in {place} is fenced and read-only"),
-        )
-        .detail(text::sentence(why))
-        .run("Check the fence store", format!("config {meta}"));
-    }
-}
-
-fn limits(list: &mut List, region: &Region, volume: &Volume) {
-    let (name, meta) = (&volume.name, region.meta_of(volume));
-    let bytes = (
-        "capacity",
-        "--capacity SIZE",
-        text::size as fn(u64) -> String,
-    );
-    let inodes = (
-        "inode limit",
-        "--inodes N",
-        text::number as fn(u64) -> String,
-    );
-    let mut check = |who: &str, raise: &dyn Fn(&str) -> String, used: [u64; 2], max: [u64; 2]| {
-        for (((limit, flag, show), used), max) in [bytes, inodes].into_iter().zip(used).zip(max) {
-            let share = share(used, max).unwrap_or(0.0);
-            if fullness(share) != Level::Ok {
-                let title = format!("{who} uses {:.0}% of its {limit}", (share * 100.0).floor());
-                list.add(fullness(share), "limit", title)
-                    .detail(format!("It uses {} of {}.", show(used), show(max)))
-                    .run("Raise the limit", raise(flag));
-            }
-        }
-    };
-    check(
-        &format!("{name} in {}", region.name),
-        &|flag| format!("config {meta} {flag}"),
-        [volume.used_bytes, volume.used_inodes],
-        [volume.bytes_max, volume.inodes_max],
-    );
-    for quota in &volume.extras.quotas {
-        let (who, subject) = match quota.kind() {
-            QuotaKind::User => (format!("User {}", quota.id), format!("--uid {}", quota.id)),
-            QuotaKind::Group => (format!("Group {}", quota.id), format!("--gid {}", quota.id)),
-            _ => ("A directory".to_owned(), "--path DIR".to_owned()),
-        };
-        check(
-            &format!("{who} in {name}"),
-            &|flag| format!("quota set {meta} {subject} {flag}"),
-            [quota.used_bytes, quota.used_inodes],
-            [quota.bytes_max, quota.inodes_max],
-        );
-    }
-}
-
-fn backup(list: &mut List, region: &Region, volume: &Volume) {
-    let (name, meta) = (&volume.name, region.meta_of(volume));
-    let backup = match &volume.extras.backup {
-        BackupState::NotRead | BackupState::Unknown(_) => return,
-        BackupState::None => {
-            let title = format!("{name} in {} has no backup", region.name);
-            list.add(Level::Notice, "no-backup", title)
-                .detail("A backup can restore an earlier moment. A mirror cannot, because it repeats every mistake.")
-                .run("Create one", format!("backup create {meta}"));
-            return;
-        }
-        BackupState::Some(backup) => backup,
-    };
-    // The age when it was read, so that an unreachable cluster does not look like a stalled backup.
-    let unread = volume.extras.at.map(|at| at.elapsed()).unwrap_or_default();
-    let age = backup
-        .recovery_point
-        .map(|it| text::age(it).saturating_sub(unread));
-    let title = match age {
-        Some(age) if age > RECOVERY_POINT_MAX => Some(format!(
-            "The recovery point of {name} is {} old",
-            text::span(age)
-        )),
-        _ if backup.problem.is_some() => Some(format!("The backup of {name} has a problem")),
-        None => Some(format!("The backup of {name} has no recovery point yet")),
-        Some(_) => None,
-    };
-    if let Some(title) = title {
-        let why = backup
-            .problem
-            .as_deref()
-            .unwrap_or("recent changes cannot be restored");
-        list.add(Level::Warning, "backup", title)
-            .detail(text::sentence(why))
-            .run("See why", format!("backup status {meta}"));
-    }
-    if let Some((_, Some(error))) = &backup.verification {
-        let title = format!("The backup of {name} failed its verification");
-        list.add(Level::Critical, "backup-verification", title)
-            .detail(text::sentence(error))
-            .run("Verify it again", format!("backup verify {meta}"));
-    }
-}
-
-fn slots(list: &mut List, region: &Region, volume: &Volume) {
-    for slot in &volume.slots {
-        let who = format!(
-            "The slot {} of {} in {}",
-            slot.name, volume.name, region.name
-        );
-        let arguments = format!(
-            "{} {} {}",
-            region.meta(),
-            text::quote(&volume.name),
-            text::quote(&slot.name)
-        );
-        let delete = format!("mirror delete {arguments}");
-        if let Some(why) = &slot.invalid {
-            let why = text::sentence(why);
-            list.add(Level::Warning, "slot", format!("{who} is invalid"))
-                .detail(format!("{why} Its mirror reloads when it returns."))
-                .run("If the mirror is gone for good", delete);
-        } else if slot.paused {
-            list.add(Level::Warning, "slot", format!("{who} is paused"))
-                .detail("Its mirror receives no changes.")
-                .run("Resume it", format!("mirror resume {arguments}"));
-        } else if slot.silent_ms > SLOT_SILENT_MAX_MS {
-            let silence = text::millis(slot.silent_ms);
-            list.add(Level::Warning, "slot", format!("{who} is silent"))
-                .detail(format!("Its mirror last reported {silence} ago. The slot retains log and deleted objects."))
-                .run("If the mirror is gone for good", delete);
-        }
-    }
-}
-
-fn replication(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
-    let (level, state) = mirror.state();
-    if matches!(level, Level::Ok | Level::Unknown) {
-        return;
-    }
-    let (name, meta) = (&mirror.volume.name, mirror.region.meta_of(mirror.volume));
-    let (place, source) = (&mirror.region.name, mirror.source_name());
-    let source_meta = match (
-        mirror.source,
-        mirror.of.source.parse::<meta_client::MetaUrl>(),
-    ) {
-        (Some(source), _) => source.meta(),
-        (None, Ok(url)) => text::quote(&format!("helio://{}", url.peers.join(","))),
-        (None, Err(_)) => "SOURCE".to_owned(),
-    };
-    let title = match state {
-        "partitioned" => format!("The mirror of {name} in {place} is partitioned from {source}"),
-        "rejected" => format!("The mirror of {name} in {place} cannot follow {source}"),
-        "needs an upgrade" => format!("The mirror of {name} in {place} needs an upgrade"),
-        _ => format!("The mirror of {name} in {place} is {state}"),
-    };
-    let why = match status.detail.as_str() {
-        "" => text::sentence(&mirror.of.reason),
-        detail => text::sentence(detail),
-    };
-    let lag = match mirror.volume.lag() {
-        Some(lag) => format!("Its lag is {}.", text::span(lag)),
-        None => "Its lag is unknown.".to_owned(),
-    };
-    let problem = list.add(level, "mirror", title);
-    problem.detail(format!("{why} {lag}").trim_start());
-    let (theirs, slot) = (text::quote(&mirror.of.volume), text::quote(&mirror.of.slot));
-    match state {
-        "paused" => problem.run(
-            "Resume it",
-            format!("mirror resume {source_meta} {theirs} {slot}"),
-        ),
-        "stopped" => problem.run("Load a fresh copy", format!("mirror reload {meta}")),
-        "rejected" if status.detail.contains("token") => problem.run(
-            "Create a token for the mirror's --mirror-token-file",
-            format!("admin create token {source_meta} {theirs} --for replication"),
-        ),
-        "partitioned" => problem
-            .run(
-                "Check the source from the mirror's hosts",
-                format!("raft status {source_meta}"),
-            )
-            .run(
-                "If the source is lost, rehearse the failover",
-                mirror.forced_dry_run(),
-            ),
-        _ => problem.run("Watch it", format!("mirror status {meta} --watch")),
-    };
-}
-
-fn comparison(list: &mut List, mirror: &Mirror, status: &v1::MirrorStatus) {
-    let who = format!(
-        "The mirror of {} in {}",
-        mirror.volume.name, mirror.region.name
-    );
-    let meta = mirror.region.meta_of(mirror.volume);
-    let verify = format!("mirror verify {meta}");
-    let compared = status.comparison.unwrap_or_default();
-    let overdue = text::age(text::from_unix_seconds(compared.due));
-    if compared.differing_records > 0 || status.diverged.is_some() {
-        list.add(
-            Level::Critical,
-            "differs",
-            format!("{who} differs from its source"),
-        )
-        .detail(match compared.differing_records {
-            0 => "A digest did not match.".to_owned(),
-            records => format!(
-                "The last comparison found {}.",
-                text::count(records, "differing record")
-            ),
-        })
-        .run("List the records", verify)
-        .run("Replace them", format!("mirror reload {meta}"));
-    } else if compared.failures > 0 || compared.due != 0 && overdue > COMPARISON_OVERDUE {
-        list.add(
-            Level::Warning,
-            "comparison",
-            format!("{who} could not be compared"),
-        )
-        .detail(format!(
-            "The comparison with the source has been due for {}.",
-            text::span(overdue)
-        ))
-        .run("Compare it now", verify);
-    }
-}
-
-/// A promoted volume may still be copying from its former source.
-fn copies(list: &mut List, region: &Region, volume: &Volume, status: &v1::MirrorStatus) {
-    let Some(copies) = &status.copies else { return };
-    let (who, meta) = (
-        format!("{} in {}", volume.name, region.name),
-        region.meta_of(volume),
-    );
-    if let Some(bucket) = volume.needs_second_bucket() {
-        let bytes = text::size(copies.pending_bytes);
-        list.add(
-            Level::Warning,
-            "backlog",
-            format!("{who} still needs its former source's bucket"),
-        )
-        .detail(format!(
-            "At least {bytes} of file data exists only in {bucket}."
-        ))
-        .run("Copy it", format!("mirror worker {meta}"));
-    } else if copies.pending_segments > 0 && status.copy_clients == Some(0) {
-        let bytes = text::size(copies.pending_bytes);
-        list.add(
-            Level::Warning,
-            "backlog",
-            format!("Nobody copies objects for {who}"),
-        )
-        .detail(format!(
-            "{bytes} of file data exists only in the other region's bucket."
-        ))
-        .run("Start a worker", format!("mirror worker {meta}"));
-    }
-    if copies.quarantined_segments > 0 {
-        let objects = text::count(copies.quarantined_segments, "object");
-        list.add(
-            Level::Warning,
-            "quarantine",
-            format!("{objects} of {who} could not be copied"),
-        )
-        .detail("The source bucket lacks them, or they are damaged there.")
-        .run(
-            "After you repair them",
-            format!("mirror bucket {meta} --retry"),
-        );
-    }
-}
-
-fn client(list: &mut List, region: &Region, client: &Client) {
-    let status = &client.status;
-    if let Some((bytes, age)) = client.unflushed().filter(|it| it.1 > UNFLUSHED_MAX) {
-        let title = format!("{} has not flushed for {}", client.label(), text::span(age));
-        let problem = list.add(Level::Critical, "unflushed", title);
-        problem.detail(format!(
-            "{} exists only on that host. Its log says why the bucket or the cluster does not take it.",
-            text::size(bytes)
-        ));
-        // Anything else could be read as an option.
-        match status.mount_point.starts_with('/') {
-            true => problem.run(
-                "Watch it on that host",
-                format!("stats {}", text::quote(&status.mount_point)),
-            ),
-            false => problem.run("Check the cluster", format!("status {}", region.meta())),
-        };
-    } else if status.silent_ms > CLIENT_SILENT_MAX_MS && client.may_keep_data() {
-        let silence = text::millis(status.silent_ms);
-        list.add(
-            Level::Warning,
-            "client",
-            format!("{} is silent", client.label()),
-        )
-        .detail(format!(
-            "{} has not heard from it for {silence}. Its session and locks will expire.",
-            region.name
-        ))
-        .run(
-            "Check the cluster from that host",
-            format!("status {}", region.meta()),
-        );
+        Some(super::href(section, &self.region, self.volume.as_ref()?))
     }
 }
 
@@ -597,8 +24,12 @@ fn client(list: &mut List, region: &Region, client: &Client) {
 mod tests {
     use std::time::SystemTime;
 
-    use super::*;
+    use heliofs_admin::health::problems::find;
+    use heliofs_proto::v1::{self, QuotaKind};
+
+    use crate::assess::Deployment;
     use crate::fixtures::{backup, deployment, mirror, unreachable, volume};
+    use crate::model::{BackupState, Volume};
 
     /// Each problem's title and its first command.
     fn found(all: &Deployment) -> Vec<String> {
@@ -643,6 +74,35 @@ mod tests {
         assert!(found(&all)[0].starts_with("Two regions accept writes to photos: heliofs mirror rejoin helio://r1:7870/photos --of helio://r2:7870/photos"));
         unreachable(&mut all.regions[0]);
         assert!(found(&all)[1].starts_with("photos has moved from r1 to r2"));
+    }
+
+    #[test]
+    fn credentials_are_reported_from_a_week_before_their_expiry() {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let problems = |credentials_expire| {
+            let mut volume = with_backup(BackupState::NotRead);
+            volume.buckets = vec![v1::BucketCheck {
+                outcome: v1::bucket_check::Outcome::Usable.into(),
+                credentials_expire,
+                ..v1::BucketCheck::default()
+            }];
+            found(&deployment(vec![vec![volume]])).concat()
+        };
+        assert_eq!([problems(0), problems(now + 8 * 86_400)], ["", ""]);
+        assert!(problems(now + 300_000).contains("expire in 3 days"));
+        assert!(problems(now - 1).contains("have expired"));
+    }
+
+    #[test]
+    fn a_demoted_volume_is_reported_with_its_reason() {
+        let (mut volume, reason) = (volume("photos"), "Its backup is newer. Recover it.");
+        volume.mirror_of = Some(v1::MirrorOf {
+            handed_over: true,
+            demotion_reason: reason.to_owned(),
+            ..v1::MirrorOf::default()
+        });
+        let problem = find(&deployment(vec![vec![volume]])).remove(0);
+        assert_eq!((problem.kind, problem.detail.as_str()), ("demoted", reason));
     }
 
     #[test]

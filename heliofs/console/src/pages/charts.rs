@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::assess::{Deployment, Region};
+use crate::assess::{Deployment, Region, RegionExt};
 use crate::collect::history::{STEP_SECONDS, STEPS, step_of};
 use crate::model::Volume;
 use crate::text;

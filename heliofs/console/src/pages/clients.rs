@@ -12,7 +12,7 @@ use meta_client::{Cluster, ClusterError};
 use super::charts::per_second;
 use super::{Cell, Denial, Frame, Page, Section, Table};
 use crate::assess::problems::UNFLUSHED_MAX;
-use crate::assess::{Command, Deployment, Level, Region};
+use crate::assess::{Command, Deployment, Level, Region, RegionExt};
 use crate::collect::OpenFiles;
 use crate::collect::cache::Need;
 use crate::model::{Client, Rates, Volume};
@@ -223,7 +223,7 @@ pub(crate) async fn one(
 
 async fn files(region: &Region, volume: &Volume, session: u64) -> Section {
     let mut section = Section::new("Open files and locks");
-    let watch = region.watch.as_ref();
+    let watch = region.attached.watch.as_ref();
     let Some(watch) = watch.filter(|_| region.may_be(&[TokenKind::Admin, TokenKind::Volume]))
     else {
         section.say("They need an admin token or a token of this volume.");

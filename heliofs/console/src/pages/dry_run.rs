@@ -7,7 +7,7 @@ use heliofs_admin::mirror::promote::dry_run::{self, Report};
 use heliofs_sdk::Error;
 
 use super::{Cell, Section, Table};
-use crate::assess::{Command, Level, Mirror};
+use crate::assess::{Command, Level, Mirror, RegionExt};
 use crate::collect::cache::{Cached, Need};
 use crate::collect::{DryRunKey, DryRuns};
 use crate::text;
@@ -23,11 +23,11 @@ const FINDINGS_MAX: usize = 50;
 /// `None` without an admin token for the mirror.
 async fn results(mirror: &Mirror<'_>, need: Need) -> Option<Cached<DryRuns>> {
     let (region, volume) = (mirror.region, mirror.volume);
-    let watch = (region.watch.as_ref()).filter(|_| region.scope().admin)?;
+    let watch = (region.attached.watch.as_ref()).filter(|_| region.scope().admin)?;
     // The source is reached only as the console is configured to, with the viewer's token for it.
     let source = mirror.source.filter(|it| it.scope().admin);
     let source = source.and_then(|source| {
-        let watch = source.watch.as_ref()?;
+        let watch = source.attached.watch.as_ref()?;
         Some((watch.id, watch.target(&mirror.of.volume)?))
     });
     let key = DryRunKey {

@@ -9,7 +9,7 @@ use heliofs_proto::v1;
 use super::charts::Charts;
 use super::overview::loss_cell;
 use super::{Cell, Denial, Frame, Page, Section, Table, dry_run};
-use crate::assess::{Deployment, Level, Mirror, exposure};
+use crate::assess::{Deployment, Level, Mirror, RegionExt, exposure};
 use crate::collect::history::Finish;
 use crate::text;
 

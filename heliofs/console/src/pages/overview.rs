@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 
 use askama::Template;
+use heliofs_admin::health::Health;
 
 use super::charts::Charts;
 use super::diagram::{self, Branch};
 use super::{Cell, Frame, Section, Table};
 use crate::assess::exposure::{self, DataLoss, Exposure};
-use crate::assess::problems::{self, Problem};
-use crate::assess::{Deployment, Level, Region};
-use crate::model::{BackupState, Volume};
+use crate::assess::problems::{Problem, ProblemExt};
+use crate::assess::{Deployment, Level, Region, RegionExt};
+use crate::model::Volume;
 use crate::text;
 
 /// More problems of one kind than this are folded, except for the first.
@@ -51,7 +52,7 @@ struct Group {
 type Exposed<'a> = (&'a Region, &'a Volume, Exposure);
 
 pub(crate) fn page(all: &Deployment) -> Overview {
-    let problems = problems::find(all);
+    let assessed = Health::of(all);
     let exposed = all
         .volumes()
         .filter_map(|(region, volume)| Some((region, volume, exposure::of(all, region, volume)?)));
@@ -65,7 +66,7 @@ pub(crate) fn page(all: &Deployment) -> Overview {
         ))
     });
     let mut answers = [
-        health(all, &problems),
+        health(all, &assessed),
         replication(all),
         failover(all, &exposed),
     ];
@@ -89,19 +90,21 @@ pub(crate) fn page(all: &Deployment) -> Overview {
             format!("Overview: {}", answers[0].headline),
         ),
         answers,
-        groups: group(problems),
+        groups: group(assessed.problems),
         losses: losses.collect(),
         diagram: diagram::draw(all),
         charts: Charts::of(all, |_, _| true),
     }
 }
 
-fn health(all: &Deployment, problems: &[Problem]) -> Answer {
+fn health(all: &Deployment, assessed: &Health) -> Answer {
+    let problems = &assessed.problems;
     let count = |level| problems.iter().filter(|it| it.level == level).count() as u64;
     let (critical, warnings) = (count(Level::Critical), count(Level::Warning));
     let sees_all = |it: &Region| it.seen.is_live() && it.scope().mirrors && it.scope().slots;
     let is_partial = !all.hidden.is_empty() || !all.regions.iter().all(sees_all);
     let (level, headline) = match (critical, warnings) {
+        (0, 0) if !assessed.healthy => (Level::Unknown, "Unknown".to_owned()),
         (0, 0) if is_partial => (Level::Unknown, "No problem in your view".to_owned()),
         (0, 0) => (Level::Ok, "Healthy".to_owned()),
         (0, _) => (Level::Warning, text::count(warnings, "warning")),
@@ -118,15 +121,8 @@ fn health(all: &Deployment, problems: &[Problem]) -> Answer {
         text::count(nodes().count() as u64, "node"),
         text::count(all.regions.len() as u64, "region")
     );
-    let written = || all.volumes().filter(|(_, it)| it.mirror_of.is_none());
-    let lacks_quotas = written().any(|(_, it)| !it.extras.has_quotas);
-    let lacks_backups =
-        written().any(|(_, it)| matches!(it.extras.backup, BackupState::Unknown(_)));
-    match (lacks_quotas, lacks_backups) {
-        (false, false) => {}
-        (true, false) => detail += ". Quotas were not checked",
-        (false, true) => detail += ". Backups were not checked",
-        (true, true) => detail += ". Quotas and backups were not checked",
+    if let Some(sentence) = assessed.not_checked {
+        detail += &format!(". {sentence}");
     }
     Answer {
         question: "Is it healthy?",

@@ -9,7 +9,7 @@ use super::charts::Charts;
 use super::overview::loss_cell;
 use super::{Cell, Denial, Frame, Page, Section, Table};
 use crate::assess::problems::RECOVERY_POINT_MAX;
-use crate::assess::{Command, Deployment, Level, Region, exposure};
+use crate::assess::{Command, Deployment, Level, Region, RegionExt, exposure};
 use crate::collect::cache::{Cached, Need};
 use crate::model::{Backup, BackupState, Volume, share};
 use crate::text;
@@ -283,7 +283,7 @@ async fn usage(region: &Region, volume: &Volume, names: &[&[u8]]) -> Section {
         usage_of: Some(path.clone().into()),
         ..InspectRequest::default()
     };
-    let cached = match &region.watch {
+    let cached = match &region.attached.watch {
         None => nothing(),
         Some(watch) => {
             let fetch =
@@ -344,7 +344,7 @@ async fn usage(region: &Region, volume: &Volume, names: &[&[u8]]) -> Section {
 
 /// The quotas and the snapshots.
 async fn details(region: &Region, volume: &Volume) -> [Section; 2] {
-    let cached = match &region.watch {
+    let cached = match &region.attached.watch {
         None => nothing(),
         Some(watch) => {
             let fetch = (watch.leader()).map(|it| read_details(it, volume.name.clone()).boxed());

@@ -235,6 +235,68 @@ tests:
       - expr: count(ALERTS{alertname="HeliofsBackupDamaged", alertstate="firing"})
         eval_time: 11m
         exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsBucketUnusable
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_problems_count{job="heliofs-meta", kind="bucket", level="critical"}
+        values: 0x9 1x19 0x9
+    alert_rule_test:
+      - { alertname: HeliofsBucketUnusable, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsBucketUnusable, eval_time: 35m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsBucketUnusable", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsBucketCredentialsExpiring
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_problems_count{job="heliofs-meta", kind="bucket-credentials"}
+        values: 0x9 1x19 0x9
+    alert_rule_test:
+      - { alertname: HeliofsBucketCredentialsExpiring, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsBucketCredentialsExpiring, eval_time: 35m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsBucketCredentialsExpiring", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsVolumeReadOnly
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_problems_count{job="heliofs-meta", kind="demoted"}
+        values: 0x9 1x19 0x9
+    alert_rule_test:
+      - { alertname: HeliofsVolumeReadOnly, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsVolumeReadOnly, eval_time: 35m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsVolumeReadOnly", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsHealthUnknown
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_problems_count{job="heliofs-meta", kind="cluster"}
+        values: 0x9 1x19 0x9
+    alert_rule_test:
+      - { alertname: HeliofsHealthUnknown, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsHealthUnknown, eval_time: 35m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsHealthUnknown", alertstate="firing"})
+        eval_time: 21m
+        exp_samples: [{ labels: "{}", value: 1 }]
+  - name: HeliofsSeparateClusters
+    interval: 1m
+    input_series:
+      - series: heliofs_meta_cluster_id_number{job="heliofs-meta", instance="a"}
+        values: 7x39
+      - series: heliofs_meta_cluster_id_number{job="heliofs-meta", instance="b"}
+        values: 0x9 8x19 7x9
+    alert_rule_test:
+      - { alertname: HeliofsSeparateClusters, eval_time: 9m, exp_alerts: [] }
+      - { alertname: HeliofsSeparateClusters, eval_time: 35m, exp_alerts: [] }
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HeliofsSeparateClusters", alertstate="firing"})
+        eval_time: 12m
+        exp_samples: [{ labels: "{}", value: 1 }]
   - name: HeliofsQuotaNearlyFull
     interval: 1m
     input_series:

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use blockstore::StoreError;
 use heliofs_proto::v1;
+use heliofs_proto::v1::bucket_check::{Outcome, Role};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterOptions, MetaUrl};
@@ -11,6 +11,7 @@ use mirror_sync::fence;
 
 use super::handover::other_side;
 use super::{Options, Reached};
+use crate::health::checker::proves_loss;
 use crate::volume::fencing;
 use crate::volume::guard::{self, Presence};
 
@@ -181,9 +182,9 @@ pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Result<()> {
     match buckets.first().filter(|_| !options.even_if_incomplete) {
         Some(Reached {
             name,
-            whole: Err(error @ (StoreError::NotFound { .. } | StoreError::AlreadyExists { .. })),
+            whole: Err(error),
             ..
-        }) => {
+        }) if proves_loss(error) => {
             let why = format!("the bucket {name} no longer holds the volume: {error}");
             Err(Error::new(why).hint(
                 "nothing was changed; fill it again with `heliofs mirror bucket`, or use \
@@ -192,6 +193,48 @@ pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// A planned promotion gives up a bucket that works, so this host or the mirror's leader must have
+/// read the replica bucket, the first of `buckets`.
+pub(super) async fn replica_works(
+    options: &Options,
+    mirror: &Target,
+    buckets: &[Reached],
+) -> Result<()> {
+    let [
+        Reached {
+            name,
+            whole: Err(error),
+            ..
+        },
+        _source,
+    ] = buckets
+    else {
+        return Ok(());
+    };
+    // `own_bucket` reports a loss.
+    if options.even_if_incomplete || proves_loss(error) {
+        return Ok(());
+    }
+    let checks = mirror
+        .cluster
+        .check_buckets(Some(&mirror.volume), Duration::ZERO)
+        .await?;
+    if checks
+        .iter()
+        .flatten()
+        .any(|it| it.role() == Role::Own && it.outcome() == Outcome::Usable)
+    {
+        return Ok(());
+    }
+    let why = format!(
+        "neither this host nor the mirror's leader could read the replica bucket {name}: {error}"
+    );
+    Err(Error::new(why).hint(
+        "nothing was changed; repair the bucket, run the command on a host that reaches it, or \
+         use --even-if-incomplete",
+    ))
 }
 
 /// Fails if a bucket shows a later epoch than that of the writing source. The promoted mirror would

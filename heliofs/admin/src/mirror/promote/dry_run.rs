@@ -14,6 +14,8 @@ use super::{
     Incomplete, LOOK_WITHIN, Loss, Options, Reached, checks, credentials, incomplete, mirrors,
     reach_buckets, status_of,
 };
+use crate::cluster::nodes;
+use crate::health::{self, Level};
 use crate::volume::Lazy;
 
 /// The forecast for one volume.
@@ -141,7 +143,25 @@ impl Report {
                 .inspect_err(|failure| report.impact.unknown("incomplete files", failure))
                 .ok();
         }
+        report.add_problems(target).await;
         Ok(report)
+    }
+
+    /// Adds the problems of the mirror's cluster that the promoted volume would inherit.
+    async fn add_problems(&mut self, target: &Target) {
+        let answers = nodes::ask_each(&target.cluster).await;
+        let health = health::assess(&target.cluster, Some(&target.volume), &answers).await;
+        for problem in health.problems {
+            // The promotion ends these, or the report counts them already.
+            let is_covered = matches!(
+                problem.kind,
+                "mirror" | "former-source" | "backlog" | "quarantine"
+            );
+            if problem.level >= Level::Warning && !is_covered {
+                let detail = format!("{}. {}", problem.title, problem.detail);
+                self.impact.add("health", problem.kind, detail);
+            }
+        }
     }
 
     /// Everything but the search for incomplete files, which reads all of the volume's extents.
@@ -260,6 +280,9 @@ impl Report {
         };
         let buckets = reach_buckets(chosen.as_ref().unwrap_or(here)).await;
         self.require(checks::own_bucket(options, &buckets));
+        if theirs.is_some() {
+            self.require(checks::replica_works(options, target, &buckets).await);
+        }
         for Reached { name, whole, .. } in &buckets {
             if let Err(error) = whole {
                 self.impact

@@ -25,7 +25,7 @@ pub(super) const SUPERSEDED: &str = "becomes read-only once it learns of the new
 #[non_exhaustive]
 pub struct Finding {
     /// `token`, `mount`, `service`, `proxy-group`, `mirror`, `dump-hold`, `backup`, `writeback`,
-    /// `bucket`, `credentials` or `source`.
+    /// `bucket`, `credentials`, `source` or `health`.
     pub kind: &'static str,
     /// Which one.
     pub name: String,

@@ -5,13 +5,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
+use heliofs_proto::v1::bucket_check::{Outcome, Role};
 
 /// Data is marked with its age once several polls should have replaced it.
 const STALE_AFTER: Duration = Duration::from_secs(20);
 
 /// How the latest poll of a cluster ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Reach {
+pub enum Reach {
     /// The first poll has not ended yet.
     #[default]
     Connecting,
@@ -25,116 +26,143 @@ pub(crate) enum Reach {
 
 /// The latest that is known about a cluster. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Observation {
-    pub(crate) reach: Reach,
+pub struct Observation {
+    pub reach: Reach,
     /// A node has accepted the token, and none has rejected it since.
-    pub(crate) accepted: bool,
+    pub accepted: bool,
     /// Nodes of earlier releases do not describe the token.
-    pub(crate) caller: Option<v1::CallerToken>,
+    pub caller: Option<v1::CallerToken>,
     /// As of the latest poll.
-    pub(crate) nodes: Arc<Vec<Node>>,
+    pub nodes: Arc<Vec<Node>>,
     /// As of the latest poll that reached a leader.
-    pub(crate) contents: Option<Arc<Contents>>,
+    pub contents: Option<Arc<Contents>>,
+    /// The age of `contents`. The assessment reads no clock, so [`Observation::aged`] sets it.
+    pub age: Duration,
 }
 
 impl Observation {
     /// Whether `contents` describe the present.
-    pub(crate) fn is_live(&self) -> bool {
-        let is_recent = |it: &Arc<Contents>| it.at.elapsed() < STALE_AFTER;
-        self.reach == Reach::Live && self.contents.as_ref().is_some_and(is_recent)
+    pub fn is_live(&self) -> bool {
+        self.reach == Reach::Live && self.contents.is_some() && self.age < STALE_AFTER
+    }
+
+    /// The same observation, looked at `now`.
+    pub fn aged(self, now: Instant) -> Self {
+        let age = self.contents.as_ref().map(|it| now.duration_since(it.at));
+        Self {
+            age: age.unwrap_or_default(),
+            ..self
+        }
     }
 }
 
 /// A metadata node.
 #[derive(Clone, Default)]
-pub(crate) struct Node {
-    pub(crate) id: Option<u64>,
-    pub(crate) address: String,
+pub struct Node {
+    pub id: Option<u64>,
+    pub address: String,
     /// Why it does not respond. The remaining fields are then empty.
-    pub(crate) error: Option<String>,
-    pub(crate) role: String,
-    pub(crate) is_leader: bool,
-    pub(crate) build: String,
-    pub(crate) entries_behind: u64,
+    pub error: Option<String>,
+    pub role: String,
+    /// `None` until it has joined a cluster.
+    pub cluster_id: Option<u32>,
+    pub is_leader: bool,
+    pub build: String,
+    pub entries_behind: u64,
     /// How long the leader has not heard from it.
-    pub(crate) silent_ms: u64,
-    pub(crate) fatal: Option<String>,
-    pub(crate) disk_nearly_full: bool,
+    pub silent_ms: u64,
+    pub fatal: Option<String>,
+    pub disk_nearly_full: bool,
     /// The volumes whose records it found corrupt.
-    pub(crate) corrupt: Vec<String>,
+    pub corrupt: Vec<String>,
 }
 
 /// What a cluster's leader reports.
-pub(crate) struct Contents {
-    pub(crate) at: Instant,
-    pub(crate) cluster_id: u32,
-    pub(crate) volumes: Vec<Volume>,
-    pub(crate) clients: Vec<Client>,
-    pub(crate) unmirrored: Vec<v1::Unmirrored>,
-    pub(crate) proxy_groups: Vec<ProxyGroup>,
-    pub(crate) scope: Scope,
+pub struct Contents {
+    pub at: Instant,
+    /// The same moment by the wall clock.
+    pub time: SystemTime,
+    pub cluster_id: u32,
+    pub volumes: Vec<Volume>,
+    pub clients: Vec<Client>,
+    pub unmirrored: Vec<v1::Unmirrored>,
+    pub proxy_groups: Vec<ProxyGroup>,
+    pub scope: Scope,
 }
 
 /// What the cluster let the token ask. It tells "there are none" from "you may not know".
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Scope {
+pub struct Scope {
     /// The token is limited to one directory, so it sees no usage, clients or charts.
-    pub(crate) directory: bool,
-    pub(crate) mirrors: bool,
-    pub(crate) slots: bool,
-    pub(crate) proxy_groups: bool,
-    pub(crate) admin: bool,
+    pub directory: bool,
+    pub mirrors: bool,
+    pub slots: bool,
+    pub proxy_groups: bool,
+    pub admin: bool,
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Volume {
-    pub(crate) id: u32,
-    pub(crate) name: String,
+pub struct Volume {
+    pub id: u32,
+    pub name: String,
     /// With `id`, it identifies the volume in all regions.
-    pub(crate) origin: String,
-    pub(crate) bucket: String,
+    pub origin: String,
+    pub bucket: String,
     /// The other region's bucket, from which objects are copied.
-    pub(crate) second_bucket: Option<String>,
-    pub(crate) position: Position,
-    pub(crate) used_bytes: u64,
-    pub(crate) used_inodes: u64,
+    pub second_bucket: Option<String>,
+    pub position: Position,
+    pub used_bytes: u64,
+    pub used_inodes: u64,
     /// 0 means no limit.
-    pub(crate) bytes_max: u64,
-    pub(crate) inodes_max: u64,
+    pub bytes_max: u64,
+    pub inodes_max: u64,
     /// Objects that proxies have acknowledged and not uploaded.
-    pub(crate) dirty_segments: u64,
-    pub(crate) cipher: Option<String>,
-    pub(crate) trash_days: u32,
-    pub(crate) fence_store: Option<String>,
+    pub dirty_segments: u64,
+    pub cipher: Option<String>,
+    pub trash_days: u32,
+    pub fence_store: Option<String>,
     /// Why the fence store keeps this cluster from writing.
-    pub(crate) fenced: Option<String>,
+    pub fenced: Option<String>,
     /// Set unless this cluster writes the volume.
-    pub(crate) mirror_of: Option<v1::MirrorOf>,
-    pub(crate) replication: Option<v1::MirrorStatus>,
-    pub(crate) slots: Vec<Slot>,
-    pub(crate) extras: Extras,
+    pub mirror_of: Option<v1::MirrorOf>,
+    pub replication: Option<v1::MirrorStatus>,
+    pub slots: Vec<Slot>,
+    /// The latest check of each bucket that it needs.
+    pub buckets: Vec<v1::BucketCheck>,
+    pub extras: Extras,
 }
 
 /// Identifies a volume, also after another one has taken its name or its id.
-pub(crate) type VolumeKey = (u32, String);
+pub type VolumeKey = (u32, String);
 
 impl Volume {
-    pub(crate) fn key(&self) -> VolumeKey {
+    pub fn key(&self) -> VolumeKey {
         (self.id, self.origin.clone())
     }
 
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
+    pub fn is_same(&self, other: &Self) -> bool {
         self.id == other.id && self.origin == other.origin
     }
 
+    /// Whether a check has shown that one of its buckets cannot be read.
+    pub fn cannot_read(&self, role: Role) -> bool {
+        let mut checks = self.buckets.iter().filter(|it| it.role() == role);
+        checks.any(|it| {
+            matches!(
+                it.outcome(),
+                Outcome::Lost | Outcome::Rejected | Outcome::Unreachable
+            )
+        })
+    }
+
     /// The source, if the volume follows one or is meant to.
-    pub(crate) fn follows(&self) -> Option<&v1::MirrorOf> {
+    pub fn follows(&self) -> Option<&v1::MirrorOf> {
         let is_following = |it: &&v1::MirrorOf| !it.drill && !it.was_handed_over();
         self.mirror_of.as_ref().filter(is_following)
     }
 
     /// The former source's bucket, if the volume was promoted before all objects were copied.
-    pub(crate) fn needs_second_bucket(&self) -> Option<&str> {
+    pub fn needs_second_bucket(&self) -> Option<&str> {
         let copies = self.replication.as_ref()?.copies.as_ref()?;
         let is_filling = copies.first_walk || copies.pending_segments > 0;
         let bucket = self.second_bucket.as_deref();
@@ -142,7 +170,7 @@ impl Volume {
     }
 
     /// How old a mirror's metadata is at most. `None` if its leader cannot tell.
-    pub(crate) fn lag(&self) -> Option<Duration> {
+    pub fn lag(&self) -> Option<Duration> {
         let status = self.follows().and(self.replication.as_ref())?;
         let lag = status.lag_ms.max(status.contact_ms?);
         // A leader that has received no changelog yet reports a lag of zero.
@@ -157,18 +185,18 @@ impl Volume {
 
 /// What takes a call for each volume, and is therefore refreshed less often.
 #[derive(Clone, Default)]
-pub(crate) struct Extras {
+pub struct Extras {
     /// `None`: they were not read yet.
-    pub(crate) at: Option<Instant>,
+    pub at: Option<Instant>,
     /// Whether the last attempt to read `quotas` succeeded.
-    pub(crate) has_quotas: bool,
+    pub has_quotas: bool,
     /// The fullest quotas.
-    pub(crate) quotas: Vec<v1::Quota>,
-    pub(crate) backup: BackupState,
+    pub quotas: Vec<v1::Quota>,
+    pub backup: BackupState,
 }
 
 #[derive(Clone, Default)]
-pub(crate) enum BackupState {
+pub enum BackupState {
     #[default]
     NotRead,
     /// Why it cannot be read.
@@ -179,50 +207,52 @@ pub(crate) enum BackupState {
 
 /// The summary of a volume's continuous backup.
 #[derive(Clone)]
-pub(crate) struct Backup {
-    pub(crate) bucket: String,
-    pub(crate) retention: Duration,
+pub struct Backup {
+    pub bucket: String,
+    pub retention: Duration,
     /// The latest moment that can be restored. `None` until the first checkpoint is complete.
-    pub(crate) recovery_point: Option<SystemTime>,
+    pub recovery_point: Option<SystemTime>,
+    /// The age of the recovery point when it was read, by the leader's clock.
+    pub age: Option<Duration>,
     /// The periods that can be restored, from and to, oldest first.
-    pub(crate) windows: Vec<(SystemTime, SystemTime)>,
-    pub(crate) retained_bytes: u64,
+    pub windows: Vec<(SystemTime, SystemTime)>,
+    pub retained_bytes: u64,
     /// When it was last verified, and the error if that failed.
-    pub(crate) verification: Option<(SystemTime, Option<String>)>,
-    pub(crate) problem: Option<String>,
+    pub verification: Option<(SystemTime, Option<String>)>,
+    pub problem: Option<String>,
 }
 
 /// A replication slot, which is how a source knows of a mirror.
 #[derive(Clone, Default)]
-pub(crate) struct Slot {
-    pub(crate) name: String,
+pub struct Slot {
+    pub name: String,
     /// 0 until a mirror has used it.
-    pub(crate) cluster_id: u32,
-    pub(crate) paused: bool,
+    pub cluster_id: u32,
+    pub paused: bool,
     /// Why nothing is retained for it any more.
-    pub(crate) invalid: Option<String>,
-    pub(crate) applied: Position,
-    pub(crate) complete: Position,
-    pub(crate) silent_ms: u64,
+    pub invalid: Option<String>,
+    pub applied: Position,
+    pub complete: Position,
+    pub silent_ms: u64,
 }
 
 #[derive(Clone)]
-pub(crate) struct ProxyGroup {
-    pub(crate) name: String,
-    pub(crate) members: usize,
+pub struct ProxyGroup {
+    pub name: String,
+    pub members: usize,
 }
 
 /// A mount, a service or a command.
 #[derive(Clone, Default)]
-pub(crate) struct Client {
-    pub(crate) status: v1::SessionStatus,
+pub struct Client {
+    pub status: v1::SessionStatus,
     /// Between its last two reports.
-    pub(crate) rates: Option<Rates>,
+    pub rates: Option<Rates>,
 }
 
 impl Client {
     /// `host:/mnt/photos`
-    pub(crate) fn label(&self) -> String {
+    pub fn label(&self) -> String {
         let status = &self.status;
         match (status.host.as_str(), status.mount_point.as_str()) {
             ("", _) => format!("session {:016x}", status.session),
@@ -233,13 +263,13 @@ impl Client {
 
     /// Commands and mirror workers keep none. A session without a host has not reconnected yet,
     /// and may be a mount.
-    pub(crate) fn may_keep_data(&self) -> bool {
+    pub fn may_keep_data(&self) -> bool {
         let is_tool = matches!(self.status.mount_point.as_str(), "" | "(mirror worker)");
         !is_tool || self.status.host.is_empty()
     }
 
     /// The bytes of unflushed data and the age of the oldest, if it has reported any.
-    pub(crate) fn unflushed(&self) -> Option<(u64, Duration)> {
+    pub fn unflushed(&self) -> Option<(u64, Duration)> {
         let report = self.status.activity.filter(|it| it.unflushed_bytes > 0)?;
         let seconds = report.unflushed_seconds;
         let age = Duration::from_secs(seconds.saturating_add(self.status.silent_ms / 1000));
@@ -249,14 +279,14 @@ impl Client {
 
 /// All per second.
 #[derive(Clone, Copy, Default, Debug, PartialEq)]
-pub(crate) struct Rates {
-    pub(crate) read_bytes: f64,
-    pub(crate) written_bytes: f64,
-    pub(crate) operations: f64,
-    pub(crate) operation_us: f64,
+pub struct Rates {
+    pub read_bytes: f64,
+    pub written_bytes: f64,
+    pub operations: f64,
+    pub operation_us: f64,
 }
 
 /// The share of a limit that is used. `None` without a limit.
-pub(crate) fn share(used: u64, limit: u64) -> Option<f64> {
+pub fn share(used: u64, limit: u64) -> Option<f64> {
     (limit > 0).then(|| used as f64 / limit as f64)
 }

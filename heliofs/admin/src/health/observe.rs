@@ -1,25 +1,32 @@
 //! One round of calls to a cluster. None of them opens a session or proposes a command.
 
+mod backup;
+mod buckets;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use futures::future::join_all;
-use heliofs_admin::Target;
-use heliofs_admin::cluster::nodes::{self, NodeAnswer, Nodes};
-use heliofs_admin::cluster::objects::Kind;
-use heliofs_admin::mirror::slots::{self, SlotStatus};
-use heliofs_admin::volume::VolumeInfo;
+use futures::future::{BoxFuture, join_all};
 use heliofs_proto::v1::{self, TokenKind, admin_object::Is};
 use heliofs_sdk::{Error, ErrorKind, Result};
-use meta_client::{Cluster, ClusterError};
+use meta_client::{Cluster, ClusterError, ClusterOptions, MetaUrl};
+use parking_lot::Mutex;
 
-use super::{CALL_WITHIN, Watch, backup};
-use crate::model::{
+use self::buckets::Buckets;
+use crate::Target;
+use crate::cluster::nodes::{self, NodeAnswer, Nodes};
+use crate::cluster::objects::Kind;
+use crate::health::model::{
     BackupState, Client, Contents, Extras, Node, Observation, ProxyGroup, Rates, Reach, Scope,
     Slot, Volume,
 };
-use crate::text;
+use crate::health::text;
+use crate::mirror::slots::{self, SlotStatus};
+use crate::volume::VolumeInfo;
+
+/// A node that takes longer is shown as unreachable.
+pub const CALL_WITHIN: Duration = Duration::from_secs(3);
 
 /// How often a volume's quotas and backup are read, and of how many volumes in one poll.
 const EXTRAS_EVERY: Duration = Duration::from_secs(30);
@@ -27,7 +34,7 @@ const EXTRAS_AT_ONCE: usize = 20;
 
 /// Why the cluster rejects the token, if that is what `error` says. A certificate that the console
 /// does not trust says nothing about the token.
-pub(super) fn rejection(error: &ClusterError) -> Option<String> {
+pub fn rejection(error: &ClusterError) -> Option<String> {
     match error {
         ClusterError::Denied(why) => Some(text::sentence(why)),
         ClusterError::TokenRefused { .. } => Some("The token is wrong or was revoked.".to_owned()),
@@ -46,17 +53,116 @@ fn rejection_by_nodes(answers: &[NodeAnswer]) -> Option<String> {
 }
 
 /// Everything that the token has read is dropped with it.
-pub(super) fn rejected(why: String) -> Observation {
+pub fn rejected(why: String) -> Observation {
     Observation {
         reach: Reach::Rejected(why),
         ..Observation::default()
     }
 }
 
-pub(super) async fn poll(watch: &Watch, before: &Observation) -> Observation {
-    let answers = nodes::ask_each(&watch.cluster).await;
-    let leader = nodes::leader(&answers);
-    if let (None, Some(why)) = (leader, rejection_by_nodes(&answers)) {
+/// Observes one cluster with one token.
+pub struct Observer {
+    url: MetaUrl,
+    cluster: Cluster,
+    /// A client of the leader alone, because a call that tried a frozen follower first would wait.
+    leader: Mutex<Option<(String, Cluster)>>,
+    /// No further poll follows, so this one reads everything and waits for it.
+    is_single: bool,
+    buckets: tokio::sync::Mutex<Buckets>,
+}
+
+impl Observer {
+    /// For repeated polls of the nodes of `url`, with the token and the TLS settings of `cluster`.
+    /// If `url` names a volume, the others are left out.
+    pub fn new(url: MetaUrl, cluster: &Cluster) -> Self {
+        Self {
+            cluster: client(cluster, url.peers.clone(), CALL_WITHIN),
+            url,
+            leader: Mutex::default(),
+            is_single: false,
+            buckets: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// A complete and current observation of a cluster whose nodes have just given `answers`.
+    pub(super) async fn once(
+        url: MetaUrl,
+        cluster: &Cluster,
+        answers: &[NodeAnswer],
+    ) -> Observation {
+        let observer = Self {
+            is_single: true,
+            ..Self::new(url, cluster)
+        };
+        observer
+            .complete(answers, &Observation::default(), &[])
+            .await
+    }
+
+    /// `names` are the volumes that a directory token may be for, if the nodes do not say.
+    pub fn poll<'a>(
+        &'a self,
+        before: &'a Observation,
+        names: &'a [String],
+    ) -> BoxFuture<'a, Observation> {
+        Box::pin(async move {
+            let answers = nodes::ask_each(&self.cluster).await;
+            self.complete(&answers, before, names).await
+        })
+    }
+
+    /// A client of the latest leader.
+    pub fn leader(&self) -> Option<Cluster> {
+        self.leader.lock().clone().map(|(_, cluster)| cluster)
+    }
+
+    pub fn url_of(&self, volume: &str) -> MetaUrl {
+        MetaUrl {
+            volume: Some(volume.to_owned()),
+            ..self.url.clone()
+        }
+    }
+
+    async fn complete(
+        &self,
+        answers: &[NodeAnswer],
+        before: &Observation,
+        names: &[String],
+    ) -> Observation {
+        let mut now = of_nodes(answers, before);
+        let Some(leader) = nodes::leader(answers) else {
+            return now;
+        };
+        // Nodes of separate clusters may have the same id.
+        let mut leaders = now.nodes.iter().filter(|it| it.is_leader);
+        let address = leaders.find(|it| it.cluster_id == Some(leader.cluster_id));
+        let address = address.map_or(&leader.leader_address, |it| &it.address);
+        let before = before.contents.as_deref();
+        let before = before.filter(|it| it.cluster_id == leader.cluster_id);
+        match contents(self, address, leader, before, names).await {
+            Ok(contents) => now.contents = Some(Arc::new(contents)),
+            Err(error) => now.reach = Reach::NoLeader(text::sentence(error.message())),
+        }
+        now
+    }
+}
+
+/// A client of `peers` that gives up after `within`, with the token and TLS settings of `like`.
+fn client(like: &Cluster, peers: Vec<String>, within: Duration) -> Cluster {
+    let options = ClusterOptions {
+        dial: like.options().dial.clone(),
+        deadline: within,
+        unreachable_after: Duration::ZERO,
+        attempt_timeout: within,
+        connect_timeout: within,
+    };
+    Cluster::new(peers, like.token(), options)
+}
+
+/// What the nodes' own responses show.
+pub(super) fn of_nodes(answers: &[NodeAnswer], before: &Observation) -> Observation {
+    let leader = nodes::leader(answers);
+    if let (None, Some(why)) = (leader, rejection_by_nodes(answers)) {
         return rejected(why);
     }
     let first = leader.or_else(|| answers.iter().find_map(|(_, it)| it.as_ref().ok()));
@@ -64,10 +170,11 @@ pub(super) async fn poll(watch: &Watch, before: &Observation) -> Observation {
         reach: Reach::Live,
         accepted: before.accepted || first.is_some(),
         caller: first.map_or(&before.caller, |it| &it.caller).clone(),
-        nodes: Arc::new(node_list(&answers, &before.nodes)),
+        nodes: Arc::new(node_list(answers, &before.nodes)),
         contents: before.contents.clone(),
+        age: Duration::ZERO,
     };
-    let Some(leader) = leader else {
+    if leader.is_none() {
         now.reach = match first {
             Some(_) => Reach::NoLeader("No node that responds is the leader.".to_owned()),
             None => {
@@ -75,18 +182,6 @@ pub(super) async fn poll(watch: &Watch, before: &Observation) -> Observation {
                 Reach::Unreachable(causes.map(text::sentence).next().unwrap_or_default())
             }
         };
-        return now;
-    };
-    let address = now.nodes.iter().find(|it| it.is_leader);
-    let address = address.map_or(&leader.leader_address, |it| &it.address);
-    let before = before.contents.as_deref();
-    let before = before.filter(|it| it.cluster_id == leader.cluster_id);
-    match contents(watch, address, leader, before).await {
-        Ok(contents) => {
-            watch.history.lock().record(before, &contents);
-            now.contents = Some(Arc::new(contents));
-        }
-        Err(error) => now.reach = Reach::NoLeader(text::sentence(error.message())),
     }
     now
 }
@@ -108,6 +203,7 @@ fn node_list(answers: &[NodeAnswer], before: &[Node]) -> Vec<Node> {
                     role => role.to_owned(),
                 },
                 is_leader,
+                cluster_id: state.cluster_id,
                 build: state.build.clone(),
                 entries_behind: state.entries_behind.unwrap_or(0),
                 silent_ms: state.heard_ms_ago.filter(|_| !is_leader).unwrap_or(0),
@@ -134,13 +230,12 @@ fn node_list(answers: &[NodeAnswer], before: &[Node]) -> Vec<Node> {
 }
 
 /// The kept client of the leader at `address`.
-fn leader_client(watch: &Watch, address: &str) -> Cluster {
-    let mut kept = watch.leader.lock();
+fn leader_client(observer: &Observer, address: &str) -> Cluster {
+    let mut kept = observer.leader.lock();
     if let Some((_, cluster)) = kept.as_ref().filter(|(known, _)| known == address) {
         return cluster.clone();
     }
-    let (token, options) = (watch.cluster.token(), watch.cluster.options().clone());
-    let cluster = Cluster::new(vec![address.to_owned()], token, options);
+    let cluster = client(&observer.cluster, vec![address.to_owned()], CALL_WITHIN);
     *kept = Some((address.to_owned(), cluster.clone()));
     cluster
 }
@@ -157,12 +252,13 @@ fn permitted<T>(result: Result<T, impl Into<Error>>) -> Result<Option<T>> {
 }
 
 async fn contents(
-    watch: &Watch,
+    observer: &Observer,
     address: &str,
     status: &v1::StatusResponse,
     before: Option<&Contents>,
+    names: &[String],
 ) -> Result<Contents> {
-    let leader = leader_client(watch, address);
+    let leader = leader_client(observer, address);
     let (listed, mirrors, slots, groups) = tokio::join!(
         leader.list_volumes(),
         leader.mirror_report(None),
@@ -170,8 +266,11 @@ async fn contents(
         leader.list_objects(Kind::ProxyGroup.name(), None),
     );
     let (mirrors, slots) = (permitted(mirrors)?, permitted(slots)?);
-    let (listed, directory) = match listed {
-        Err(ClusterError::Denied(_)) => (volume_of_directory(watch, &leader, status).await?, true),
+    let (mut listed, directory) = match listed {
+        Err(ClusterError::Denied(_)) => (
+            volume_of_directory(&leader, status, before, names).await?,
+            true,
+        ),
         listed => (listed?, false),
     };
     let admin = !matches!(groups, Err(ClusterError::Denied(_)));
@@ -193,21 +292,29 @@ async fn contents(
         slots: slots.is_some(),
         proxy_groups: groups.is_some(),
     };
-    let (mirrors, slots) = (mirrors.unwrap_or_default(), slots.unwrap_or_default());
+    let (mut mirrors, slots) = (mirrors.unwrap_or_default(), slots.unwrap_or_default());
+    let (at, mut clients) = (Instant::now(), clients(status, before));
+    if let Some(wanted) = &observer.url.volume {
+        listed.retain(|it| it.name == *wanted);
+        mirrors.unmirrored.retain(|it| it.name == *wanted);
+        clients.retain(|client| listed.iter().any(|it| it.id == client.status.volume));
+    }
     let each = listed.iter();
     let mut volumes: Vec<Volume> = each
         .map(|it| volume(it, &mirrors.mirrors, &slots, before))
         .collect();
     volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    let (at, clients) = (Instant::now(), clients(status, before));
     if !directory {
         // Nodes of earlier releases report quotas only to a session.
         let kind = status.caller.as_ref().map(v1::CallerToken::kind);
         let with_quotas = matches!(kind, Some(TokenKind::Admin | TokenKind::Volume));
-        refresh_extras(watch, &leader, &mut volumes, with_quotas).await;
+        refresh_extras(observer, &leader, &mut volumes, with_quotas).await;
+        let mut buckets = observer.buckets.lock().await;
+        buckets.refresh(observer, &leader, &mut volumes).await;
     }
     Ok(Contents {
         at,
+        time: SystemTime::now(),
         cluster_id: status.cluster_id,
         volumes,
         clients,
@@ -219,17 +326,17 @@ async fn contents(
 
 /// A token that is limited to a directory may not list volumes, so it must know its volume's name.
 async fn volume_of_directory(
-    watch: &Watch,
     leader: &Cluster,
     status: &v1::StatusResponse,
+    before: Option<&Contents>,
+    candidates: &[String],
 ) -> Result<Vec<v1::Volume>> {
-    let known = watch.latest().contents;
-    let known = known.iter().flat_map(|it| &it.volumes);
+    let known = before.iter().flat_map(|it| &it.volumes);
     let mut names: Vec<String> = known.map(|it| it.name.clone()).collect();
     names.extend(status.caller.iter().map(|it| it.volume.clone()));
     // Nodes of earlier releases do not tell the name, but they hide all other volumes.
     if names.is_empty() {
-        names = watch.volume_names();
+        names = candidates.to_vec();
     }
     for name in names {
         match leader.get_volume(&name).await {
@@ -293,6 +400,7 @@ fn volume(
         fenced: info.read_only_because,
         mirror_of: record.mirror.clone(),
         replication: mirrors.iter().find(|it| it.volume == info.id).cloned(),
+        buckets: Vec::new(),
         extras: Extras::default(),
     };
     let mut earlier = before.iter().flat_map(|it| &it.volumes);
@@ -303,20 +411,31 @@ fn volume(
 }
 
 /// Reads the quotas and backups of the volumes whose turn it is.
-async fn refresh_extras(watch: &Watch, leader: &Cluster, all: &mut [Volume], with_quotas: bool) {
+async fn refresh_extras(
+    observer: &Observer,
+    leader: &Cluster,
+    all: &mut [Volume],
+    with_quotas: bool,
+) {
     let is_due = |it: &&mut Volume| {
         it.mirror_of.is_none() && it.extras.at.is_none_or(|at| at.elapsed() > EXTRAS_EVERY)
     };
     let due = all.iter_mut().filter(is_due).enumerate();
     let due: BTreeMap<_, _> = due.map(|(place, it)| ((it.extras.at, place), it)).collect();
     let mut each = Vec::new();
-    for volume in due.into_values().take(EXTRAS_AT_ONCE) {
+    for volume in due.into_values() {
         let target = Target {
             cluster: leader.clone(),
-            url: watch.url_of(&volume.name),
+            url: observer.url_of(&volume.name),
             volume: volume.name.clone(),
         };
         each.push(read_extras(target, &mut volume.extras, with_quotas));
+        if each.len() == EXTRAS_AT_ONCE {
+            join_all(std::mem::take(&mut each)).await;
+            if !observer.is_single {
+                break;
+            }
+        }
     }
     join_all(each).await;
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use heliofs_admin::Target;
-use heliofs_admin::backup::{self, BackupInfo, State};
-
-use crate::model::{Backup, BackupState};
-use crate::text;
+use crate::Target;
+use crate::backup::{self, BackupInfo, State};
+use crate::health::model::{Backup, BackupState};
+use crate::health::text;
 
 /// Called about twice a minute for each volume that the cluster writes. `target` has the viewer's
 /// token. An error becomes [`BackupState::Unknown`], and never [`BackupState::None`].
 pub(super) async fn read(target: &Target) -> BackupState {
     match backup::status_of(target).await {
-        Ok(info) if matches!(info.state, State::Off | State::Removing) => BackupState::None,
+        Ok(info) if info.state == State::Off => BackupState::None,
+        Ok(info) if info.state == State::Removing && info.problem.is_none() => BackupState::None,
         Ok(info) => BackupState::Some(summary(info)),
         Err(error) => BackupState::Unknown(text::sentence(error.message())),
     }
@@ -31,12 +31,13 @@ fn summary(info: BackupInfo) -> Backup {
         *end = point.max(*end);
     }
     Backup {
+        problem: info.failure(),
+        age: info.age_seconds.map(Duration::from_secs_f64),
         bucket: info.bucket,
         retention: Duration::from_secs(info.retention_seconds),
         recovery_point,
         windows,
         retained_bytes: info.retained_bytes,
         verification: info.verification.map(|it| (time(it.time), it.error)),
-        problem: info.problem,
     }
 }
