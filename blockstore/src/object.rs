@@ -8,6 +8,7 @@
 //! - `storage_class`: the storage class of segments
 //! - [`register`]: [`Register`], an object that is changed by conditional puts only
 //! - [`plain`]: [`PlainBucket`], objects under their own keys, whoever wrote them; [`listing`]: their names in order
+//! - `foreign`: responses that are not the store's own
 //! - `body`: collects a response
 //! - `link`: how much the way to it holds; `flow`: what passes on it; `lanes`: how many requests
 //! - [`fault`]: what an error of `object_store` means; [`attempts`]: when it is tried again; [`rate`]: limits
@@ -19,6 +20,7 @@ pub(crate) mod body;
 pub mod bucket;
 pub mod fault;
 mod flow;
+mod foreign;
 mod http;
 mod lanes;
 mod link;

@@ -15,11 +15,13 @@ use http_body::{Body, Frame, SizeHint};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-    HttpResponseBody, HttpService, ReqwestConnector,
+    HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
 
 use super::backend::checksums::{CRC_HEADER, CrcReturned};
+use super::foreign::Asked;
+use super::http::ShuffledAddresses;
 use super::trust::{Trust, untrusted};
 
 /// Bytes of an upload that are handed to the connection at once. Shorter ones are not counted.
@@ -178,38 +180,44 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
     pub(super) connect_timeout: Duration,
-    /// Connections that are kept for the next upload, at most.
-    pub(super) uploads_max: usize,
+    /// The most idle connections that are kept.
+    pub(super) idle_max: usize,
     pub(super) trust: Trust,
 }
 
 impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let uploads = self
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        let client = self
             .trust
             .for_reqwest()
             .http1_only()
+            // A redirect can turn a PUT into a GET, whose success says nothing about the object.
+            .redirect(reqwest::redirect::Policy::none())
+            .user_agent(concat!("heliofs/", env!("CARGO_PKG_VERSION")))
+            .dns_resolver(Arc::new(ShuffledAddresses))
+            // An object with a `Content-Encoding` must arrive as it is stored.
+            .no_gzip()
+            .no_brotli()
+            .no_zstd()
+            .no_deflate()
             .connect_timeout(self.connect_timeout)
             .pool_idle_timeout(Duration::from_secs(60))
-            .pool_max_idle_per_host(self.uploads_max)
+            .pool_max_idle_per_host(self.idle_max)
             .build()
             .map_err(|error| object_store::Error::Generic {
                 store: "S3",
                 source: Box::new(error),
             })?;
-        let others = ReqwestConnector::default().connect(options)?;
-        Ok(HttpClient::new(Client { uploads, others }))
+        Ok(HttpClient::new(Client(client)))
     }
 }
 
+/// It has no timeout: the retry loop sees whether any bytes move, and sets one.
 #[derive(Debug)]
-struct Client {
-    /// For bodies of more than [`PIECE`]: the other one sends them as one.
-    uploads: reqwest::Client,
-    others: HttpClient,
-}
+struct Client(reqwest::Client);
 
 impl Client {
+    /// Sends a body in counted pieces, where `object_store` would send it as one.
     async fn upload(&self, request: HttpRequest, flow: Flow) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
         let url = reqwest::Url::parse(&parts.uri.to_string())
@@ -217,7 +225,7 @@ impl Client {
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;
         *request.body_mut() = Some(reqwest::Body::wrap(Counted::new(body, Way::Out, flow)));
-        let answer = self.uploads.execute(request).await.map_err(failed)?;
+        let answer = self.0.execute(request).await.map_err(failed)?;
         let (status, headers) = (answer.status(), answer.headers().clone());
         // A few lines at most.
         let text = answer.bytes().await.map_err(failed)?;
@@ -240,7 +248,8 @@ fn failed(error: reqwest::Error) -> HttpError {
 impl HttpService for Client {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let crc = request.headers().get(CRC_HEADER).cloned();
-        let mut sent = self.send(request).await;
+        let asked = Asked::by(&request);
+        let mut sent = async { asked.check(self.send(request).await?).await }.await;
         if let (Ok(response), Some(crc)) = (&mut sent, crc)
             && response.headers().get(CRC_HEADER) == Some(&crc)
         {
@@ -256,12 +265,12 @@ impl HttpService for Client {
 impl Client {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let Ok(flow) = FLOW.try_with(Flow::clone) else {
-            return self.others.execute(request).await;
+            return self.0.call(request).await;
         };
         if request.body().content_length() > PIECE {
             return self.upload(request, flow).await;
         }
-        let response = self.others.execute(request).await?;
+        let response = self.0.call(request).await?;
         Ok(response.map(|body| HttpResponseBody::new(Counted::new(body, Way::In, flow))))
     }
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{BackoffConfig, ClientOptions, RetryConfig};
+use rand::seq::SliceRandom;
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 use super::flow::Connector;
 use super::trust::Trust;
@@ -44,6 +46,19 @@ impl HttpConnector for Shared {
     }
 }
 
+/// Spreads connections over all servers of a store, because each has a limited bandwidth.
+pub(super) struct ShuffledAddresses;
+
+impl Resolve for ShuffledAddresses {
+    fn resolve(&self, name: Name) -> Resolving {
+        Box::pin(async move {
+            let mut found: Vec<_> = tokio::net::lookup_host((name.as_str(), 0)).await?.collect();
+            found.shuffle(&mut rand::rng());
+            Ok(Box::new(found.into_iter()) as Addrs)
+        })
+    }
+}
+
 /// The settings for `bucket`, whose endpoint has the scheme `https` if `uses_tls` is set.
 ///
 /// Errors: `Invalid` if the bucket uses TLS and no CA certificates are available.
@@ -53,18 +68,11 @@ pub(crate) fn settings(
     options: &StoreOptions,
 ) -> Result<Http, StoreError> {
     let trust = Trust::for_bucket(bucket, uses_tls)?;
-    let client = ClientOptions::new()
-        .with_allow_http(true)
-        .with_connect_timeout(CONNECT_TIMEOUT)
-        // The retry loop of `Bucket` sees whether any bytes move, and sets the timeout.
-        .with_timeout_disabled()
-        .with_pool_idle_timeout(Duration::from_secs(60))
-        .with_pool_max_idle_per_host(options.uploads_max + options.downloads_max);
     Ok(Http {
-        client: trust.for_object_store(client)?,
+        client: ClientOptions::new().with_allow_http(true),
         connector: Connector {
             connect_timeout: CONNECT_TIMEOUT,
-            uploads_max: options.uploads_max,
+            idle_max: options.uploads_max + options.downloads_max,
             trust,
         },
         // Ours is the only retry loop, so that retries are counted and share one deadline.

@@ -176,15 +176,14 @@ impl<P: Pager> Listing<P> {
             if early {
                 continue;
             }
-            if self.last.as_ref().is_some_and(|last| last >= key) {
+            if let Some(last) = self.last.as_ref().filter(|last| *last >= key) {
                 // `d/`, an empty object that stands for a directory, has lost its slash on the way.
-                if object.bytes == 0 {
+                if object.bytes == 0 && last.starts_with(key) {
                     continue;
                 }
                 return Err(StoreError::Invalid(format!(
-                    "the server lists `{key}` after `{}`, which is neither byte order nor \
-                     directory tree order",
-                    self.last.as_deref().unwrap_or_default()
+                    "the server lists `{key}` after `{last}`, which is neither byte order nor \
+                     directory tree order"
                 )));
             }
             self.last = Some(object.key.clone());

@@ -18,6 +18,7 @@ use object_store::{
 use super::attempts::Patience;
 use super::backend::{azure, gcs, layout};
 use super::fault::{Fault, as_error, classify, innermost};
+use super::foreign;
 use super::listing::{From, Listing, Page, Pager};
 use super::s3::{self, S3Place};
 use crate::metrics::Metrics;
@@ -210,10 +211,7 @@ impl PlainBucket {
     pub async fn head(&self, key: &str) -> Result<Option<PlainObject>, StoreError> {
         let path = self.path(key)?;
         let found = self
-            .attempts("head", &path, 0, || async {
-                let found = self.store.head(&path).await;
-                found.map_err(|error| as_error("head", path.as_ref(), error))
-            })
+            .attempts("head", &path, 0, || self.head_once(&path))
             .await;
         match found {
             Ok(meta) => Ok(Some(PlainObject {
@@ -223,6 +221,17 @@ impl PlainBucket {
             Err(error) if error.kind() == Kind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    async fn head_once(&self, path: &Path) -> Result<ObjectMeta, StoreError> {
+        let found = match self.store.head(path).await {
+            // Some stores identify themselves only in the body of a 404, and a HEAD gets no body.
+            Err(error) if foreign::is_cause_of(&error) => {
+                self.store.get(path).await.map(|found| found.meta)
+            }
+            found => found,
+        };
+        found.map_err(|error| as_error("head", path.as_ref(), error))
     }
 
     /// An object, or bytes `range` of it.

@@ -11,7 +11,6 @@ use aws_sdk_s3::config::SharedHttpClient;
 use aws_smithy_http_client::proxy::ProxyConfig;
 use aws_smithy_http_client::tls::rustls_provider::CryptoMode;
 use aws_smithy_http_client::tls::{Provider, TlsContext, TrustStore};
-use object_store::ClientOptions;
 use parking_lot::Mutex;
 
 use super::fault::innermost;
@@ -103,19 +102,6 @@ impl Trust {
             )));
         }
         Ok(Self { system, private })
-    }
-
-    pub(super) fn for_object_store(
-        &self,
-        mut options: ClientOptions,
-    ) -> Result<ClientOptions, StoreError> {
-        for bundle in &self.private {
-            options = object_store::Certificate::from_pem_bundle(&bundle.pem)
-                .map_err(|error| StoreError::Invalid(error.to_string()))?
-                .into_iter()
-                .fold(options, ClientOptions::with_root_certificate);
-        }
-        Ok(options.with_no_system_certificates(!self.system))
     }
 
     pub(super) fn for_reqwest(&self) -> reqwest::ClientBuilder {
