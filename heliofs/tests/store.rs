@@ -18,3 +18,4 @@ mod put_settings;
 mod reclaim;
 mod s3;
 mod shards;
+mod sync_safety;

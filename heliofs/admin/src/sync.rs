@@ -9,6 +9,7 @@ mod checkpoint;
 mod copy;
 mod filter;
 mod local;
+mod overlap;
 mod place;
 mod plan;
 mod preserve;
@@ -29,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 use self::checkpoint::{Checkpoint, State};
 use self::copy::{Copier, Done};
 use self::filter::Filters;
+use self::overlap::Ends;
 use self::place::{Ignored, Listing, Place, Role, Trouble};
 pub use self::plan::Rules;
 use self::plan::{Pair, Progress, Step, first};
@@ -251,13 +253,11 @@ impl Job {
         if single {
             destination = destination.for_single(&source)?;
         }
-        if source.overlaps(&destination) {
-            return Err(Error::usage(format!(
-                "{} and {} overlap: one contains the other",
-                source.shown(),
-                destination.shown()
-            )));
-        }
+        let ends = Ends {
+            source: &source,
+            destination: &destination,
+        };
+        ends.check_addresses()?;
         if !single {
             check_source(&source, &destination, &options).await?;
         }
@@ -265,9 +265,12 @@ impl Job {
         if !options.dry_run && (destination.is_bucket() || !single) {
             destination.create(to, &store_options).await?;
         }
-        let single = match single {
-            true => Some(single_plan(&source, &destination).await?),
-            false => None,
+        let single = if single {
+            ends.check_objects(&options).await?;
+            Some(single_plan(&source, &destination).await?)
+        } else {
+            ends.check_trees(&options, &filters).await?;
+            None
         };
         Ok(Self {
             options,
@@ -316,7 +319,7 @@ impl Job {
             destination,
             limit: RateLimit::new(options.bytes_per_second),
             check_new: options.check_new,
-            delete_src: options.rules.delete_src,
+            rules: options.rules.clone(),
         };
         let work = Work {
             rules: options.rules,
@@ -501,6 +504,7 @@ impl Work {
                         Ok(Some(pair)) => pair,
                     };
                     let step = rules.decide(&pair);
+                    let is_new = matches!(pair, Pair::Source(_));
                     let (object, at_source) = match pair {
                         Pair::Source(object) | Pair::Both(object, _) => (object, true),
                         Pair::Destination(object) => (object, false),
@@ -529,7 +533,11 @@ impl Work {
                         }
                         let number = progress.begin(&object.key);
                         running.push(async move {
-                            let outcome = copier.run(step, &object).await;
+                            let outcome = if is_new {
+                                copier.add(&object).await
+                            } else {
+                                copier.run(step, &object).await
+                            };
                             Ended { number, key: object.key, outcome }
                         });
                     }
@@ -622,5 +630,22 @@ mod tests {
             assert!(prepare(root.path(), options).await.is_err());
             assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
         }
+    }
+
+    #[tokio::test]
+    async fn a_move_keeps_a_file_that_the_destination_only_links_to() {
+        let root = tempfile::tempdir().unwrap();
+        let (from, to) = (root.path().join("from/file"), root.path().join("to"));
+        fs::create_dir(&to).unwrap();
+        std::os::unix::fs::symlink(&from, to.join("file")).unwrap();
+        let mut options = Options::default();
+        options.rules.delete_src = true;
+        let job = prepare(root.path(), options).await.unwrap();
+        let report = job
+            .run(Arc::new(Silent), |_, _| Ok(()), &CancellationToken::new())
+            .await;
+        assert_eq!(report.summary.failed, 1);
+        assert!(from.exists());
+        assert_eq!(fs::read_dir(to).unwrap().count(), 1);
     }
 }

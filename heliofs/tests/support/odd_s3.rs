@@ -40,6 +40,10 @@ pub enum Habit {
     ReturnsCrc,
     /// This access key has expired.
     Expired(&'static str),
+    /// Listings are in descending order.
+    Unordered,
+    /// A proxy responds with this status and a web page to the next request that begins so.
+    Intercepts(&'static str, u16),
 }
 
 #[derive(Default)]
@@ -184,6 +188,21 @@ impl State {
         Ok(())
     }
 
+    fn intercept(&self, request: &Request) -> Option<Answer> {
+        let page = |status| {
+            Answer::new(status, "<p>Back soon</p>")
+                .header("Content-Type", "text/html")
+                .header("ETag", "\"page\"")
+                .header("Location", "/notice.html")
+        };
+        let mut habits = self.habits.lock().unwrap();
+        let is_due = |it: &mut Habit| matches!(it, Habit::Intercepts(start, _) if request.head.starts_with(*start));
+        match habits.extract_if(.., is_due).next() {
+            Some(Habit::Intercepts(_, status)) => Some(page(status)),
+            _ => (request.target == "/notice.html").then(|| page(200)),
+        }
+    }
+
     fn answer(&self, request: &Request) -> Answer {
         let habits = self.habits.lock().unwrap().clone();
         let has = |habit: Habit| habits.contains(&habit);
@@ -202,6 +221,9 @@ impl State {
                 .map(|(_, value)| plain(value))
         };
         self.heads.lock().unwrap().push(request.head.clone());
+        if let Some(page) = self.intercept(request) {
+            return page;
+        }
         for habit in &habits {
             match habit {
                 Habit::RejectsHeader(header, code, message)
@@ -316,6 +338,9 @@ impl State {
             found.push(("a//b".to_owned(), 1));
         }
         found.sort();
+        if habits.contains(&Habit::Unordered) {
+            found.reverse();
+        }
         found.retain(|(key, _)| {
             key.starts_with(&prefix) && after.as_ref().is_none_or(|after| key > after)
         });

@@ -8,7 +8,7 @@ use futures::stream::{self, Stream, StreamExt};
 
 use super::local::Tree;
 use super::place::{PIECE, Place, Reader, Trouble};
-use super::plan::Step;
+use super::plan::{Pair, Rules, Step};
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -50,7 +50,7 @@ pub(crate) struct Copier {
     pub(crate) destination: Place,
     pub(crate) limit: Option<RateLimit>,
     pub(crate) check_new: bool,
-    pub(crate) delete_src: bool,
+    pub(crate) rules: Rules,
 }
 
 /// Where pieces of an object begin, and how long they are.
@@ -60,13 +60,29 @@ fn pieces(bytes: u64) -> impl Iterator<Item = (u64, u64)> {
 }
 
 impl Copier {
+    /// Copies an object that the destination's listing lacks. A listing may turn out to be
+    /// unordered only later, so it does not justify overwriting what the rules protect.
+    pub(crate) async fn add(&self, object: &PlainObject) -> Result<Done, Trouble> {
+        let mut step = Step::Copy;
+        if (self.rules.update || self.rules.ignore_existing)
+            && self.destination.is_bucket()
+            && let Some(existing) = self.destination.find(&object.key).await?
+        {
+            step = self.rules.decide(&Pair::Both(object.clone(), existing));
+        }
+        self.run(step, object).await
+    }
+
     /// Does `step` about `object`, the source's or (to be deleted) the destination's.
     pub(crate) async fn run(&self, step: Step, object: &PlainObject) -> Result<Done, Trouble> {
         let mut done = Done::default();
         match step {
             Step::Skip => return Ok(done),
             Step::DeleteDestination => {
-                done.deleted = u64::from(self.destination.delete(object).await?);
+                // The source's listing may turn out to be unordered or incomplete only later.
+                if self.source.find(&object.key).await?.is_none() {
+                    done.deleted = u64::from(self.destination.delete(object).await?);
+                }
                 return Ok(done);
             }
             Step::Check | Step::Compare => {
@@ -88,7 +104,13 @@ impl Copier {
                 Err(trouble) => return Err(trouble),
             },
         }
-        if self.delete_src {
+        if self.rules.delete_src {
+            if let (Some(source), Some(destination)) = (self.source.tree(), self.destination.tree())
+                && destination.leads_to(source, &object.key).await?
+            {
+                let why = "DST leads to this same file, so it is the only copy";
+                return Err(Trouble::Failed(why.to_owned()));
+            }
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }
         Ok(done)

@@ -201,6 +201,39 @@ impl Tree {
         Ok(keys)
     }
 
+    /// The file with this key. A tree that has itself disappeared is an error.
+    pub(crate) async fn find(&self, key: &str) -> io::Result<Option<PlainObject>> {
+        use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound};
+        let (root, path, key) = (self.root.clone(), self.path(key), key.to_owned());
+        blocking(move || match fs::metadata(path) {
+            Ok(metadata) => Ok(metadata.is_file().then(|| PlainObject {
+                key,
+                bytes: metadata.len(),
+                modified: modified(&metadata),
+            })),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | InvalidFilename) => {
+                fs::metadata(root).map(|_| None)
+            }
+            Err(error) => Err(error),
+        })
+        .await
+    }
+
+    /// Whether symbolic links or a bind mount make this tree's file the very directory entry that
+    /// `other` has under the key. A hard link is an entry of its own.
+    pub(crate) async fn leads_to(&self, other: &Self, key: &str) -> io::Result<bool> {
+        let (ours, theirs) = (self.path(key), other.path(key));
+        let entry = |path: &Path| {
+            let directory = fs::metadata(path.parent().unwrap_or(path))?;
+            io::Result::Ok((
+                directory.dev(),
+                directory.ino(),
+                path.file_name().map(ToOwned::to_owned),
+            ))
+        };
+        blocking(move || Ok(entry(&fs::canonicalize(ours)?)? == entry(&theirs)?)).await
+    }
+
     /// Opens a file.
     pub(crate) async fn open(&self, key: &str) -> io::Result<Reader> {
         let path = self.path(key);

@@ -85,6 +85,12 @@ impl fmt::Display for Trouble {
     }
 }
 
+impl std::convert::From<Error> for Trouble {
+    fn from(error: Error) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
 impl std::convert::From<StoreError> for Trouble {
     fn from(error: StoreError) -> Self {
         match error.kind() {
@@ -182,7 +188,7 @@ impl Place {
     }
 
     /// The local path, or the prefix in the bucket.
-    fn base(&self) -> PathBuf {
+    pub(super) fn base(&self) -> PathBuf {
         match &self.kind {
             Kinds::Local(tree) => {
                 // As much of it as there is, without symbolic links.
@@ -197,10 +203,48 @@ impl Place {
         }
     }
 
-    /// Whether one of them lies in the other.
-    pub(crate) fn overlaps(&self, other: &Self) -> bool {
-        let (a, b) = (self.base(), other.base());
-        self.server() == other.server() && (a.starts_with(&b) || b.starts_with(&a))
+    /// The directory or prefix around a single object.
+    pub(super) fn parent(&self) -> Self {
+        let mut above = self.base();
+        above.pop();
+        let kind = match &self.kind {
+            Kinds::Local(_) => Kinds::Local(Tree::new(above)),
+            Kinds::Bucket(bucket) => Kinds::Bucket(bucket.at(&above.to_string_lossy())),
+        };
+        Self {
+            kind,
+            ..self.clone()
+        }
+    }
+
+    /// Asks for one key. Unlike its absence from a listing, `None` proves that it is missing.
+    pub(super) async fn find(&self, key: &str) -> Result<Option<PlainObject>> {
+        match &self.kind {
+            Kinds::Local(tree) => {
+                let found = tree.find(key).await;
+                found.while_(format_args!("look for {key} in {}", self.shown))
+            }
+            Kinds::Bucket(bucket) => {
+                let found = bucket.head(key).await;
+                found.map_err(|error| self.failure("access", &error))
+            }
+        }
+    }
+
+    /// Stores an empty object.
+    pub(super) async fn touch(&self, key: &str) -> Result<()> {
+        match &self.kind {
+            Kinds::Local(tree) => {
+                let created = async { tree.create(key).await?.commit(0).await };
+                created
+                    .await
+                    .while_(format_args!("create {key} in {}", self.shown))
+            }
+            Kinds::Bucket(bucket) => {
+                let stored = bucket.put(key, Bytes::new()).await;
+                stored.map_err(|error| self.failure("write to", &error))
+            }
+        }
     }
 
     /// A bucket whose prefix is not empty: it exists as long as objects lie below it.

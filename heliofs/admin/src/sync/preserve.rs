@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 use self::links::Links;
 use self::node::Node;
 use super::filter::Filters;
+use super::overlap::Ends;
 use super::place::{Place, Role};
 use super::summary::Tally;
 use super::{End, Endpoint, Options, Report, store_options};
@@ -113,12 +114,11 @@ impl PreservingJob {
         let settings = store_options(&options);
         let source_place = Place::parse(Role::Source, from, &settings)?;
         let destination_place = Place::parse(Role::Destination, to, &settings)?;
-        if source_place.overlaps(&destination_place) {
-            return Err(Error::usage(format!(
-                "{} and {} overlap: one contains the other",
-                from.url, to.url
-            )));
-        }
+        let ends = Ends {
+            source: &source_place,
+            destination: &destination_place,
+        };
+        ends.check_addresses()?;
         if !Path::new(node::DESCRIPTORS).is_dir() {
             return Err(Error::new("--preserve needs /proc").hint("mount -t proc proc /proc"));
         }
@@ -146,6 +146,7 @@ impl PreservingJob {
             Err(error) if error.kind() == io::ErrorKind::NotFound && options.dry_run => None,
             opened => Some(opened.while_(format_args!("open the directory {}", to.url))?),
         };
+        ends.check_trees(&options, &filters).await?;
         Ok(Self {
             options,
             preserve,

@@ -1,0 +1,75 @@
+//! `heliofs sync` loses nothing to proxies, unordered listings or two addresses of one bucket.
+
+use std::process::Command;
+
+use crate::support::Ran;
+use crate::support::cluster::{HELIOFS, run};
+use crate::support::odd_s3::{Habit, OddS3};
+
+fn sync(from: &str, to: &str, flag: &str) -> Ran {
+    let mut command = Command::new(HELIOFS);
+    for name in ["ACCESS_KEY", "SECRET_KEY", "ACCESS_KEY2", "SECRET_KEY2"] {
+        command.env(format!("HELIOFS_{name}"), "key");
+    }
+    run(command.args(["sync", from, to, flag, "--threads", "1"]))
+}
+
+fn store(habits: &[Habit], keys: &[&str]) -> OddS3 {
+    let s3 = OddS3::start(habits);
+    keys.iter().for_each(|key| s3.put(key, b"content"));
+    s3
+}
+
+#[test]
+fn the_response_of_a_proxy_means_neither_stored_nor_deleted_nor_missing() {
+    for (request, statuses) in [
+        ("PUT /to/", &[200, 302, 303, 307, 404][..]),
+        ("DELETE /from/", &[200, 303, 404]),
+        ("GET /from?", &[200, 302, 404]),
+        ("GET /from/", &[200, 302, 404]),
+        ("HEAD /from/", &[302, 404]),
+    ] {
+        for status in statuses {
+            let s3 = store(&vec![Habit::Intercepts(request, *status); 2], &["from/a"]);
+            sync(&s3.url("from/"), &s3.url("to/"), "--delete-src").success();
+            assert_eq!(s3.keys(""), ["to/a"], "{request} {status}");
+            assert_eq!(s3.get("to/a").unwrap(), b"content");
+        }
+    }
+}
+
+#[test]
+fn ends_that_overlap_under_different_addresses_are_rejected() {
+    let keys = ["b/a", "b/d/e/a", "c/a"];
+    let s3 = store(&[], &keys);
+    let alias = |path| s3.url(path).replace("127.0.0.1", "localhost");
+    for (from, to, flag) in [
+        ("b/", "b/", "--delete-src"),
+        ("b/", "b/d/e/", "--delete-src"),
+        ("b/d/e/a", "b/d/e/", "--delete-src"),
+        ("b/d/e/", "b/", "--delete-dst"),
+        ("b/d/e/", "b/d/", "--delete-dst"),
+    ] {
+        sync(&s3.url(from), &alias(to), flag).failure(2, "overlap");
+        assert_eq!(s3.keys(""), keys);
+    }
+    sync(&s3.url("b/"), &alias("c/"), "--delete-src").success();
+    assert_eq!(s3.keys(""), ["c/a", "c/d/e/a"]);
+}
+
+#[test]
+fn an_unordered_listing_causes_no_deletion_and_no_overwrite() {
+    let keys = ["b/a", "b/z"];
+    let (unordered, ordered) = (store(&[Habit::Unordered], &keys), store(&[], &keys));
+    // An empty object must not pass for a directory marker.
+    unordered.put("b/a", b"");
+    sync(&unordered.url("b/"), &ordered.url("b/"), "--delete-dst").failure(1, "order");
+    assert_eq!(ordered.keys(""), keys);
+    sync(
+        &ordered.url("b/"),
+        &unordered.url("b/"),
+        "--ignore-existing",
+    )
+    .failure(1, "order");
+    assert_eq!(unordered.get("b/a").unwrap(), b"");
+}
