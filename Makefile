@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -149,6 +149,9 @@ bench-copy: ## How fast objects are copied into a mirror's own bucket by one wor
 
 bench-backup: ## What a backup costs of the create rate, and the time and memory that recovering a million files takes
 	@benches/backup
+
+bench-restore: ## restore --at beside cp -a from mount --at, for small and large files
+	@benches/restore
 
 fill: ## A volume of 10 GiB is copied into a mirror's own bucket by two workers, and every byte compared
 	@HELIOFS_BENCH_MIB=10240 HELIOFS_BENCH_RTT=50 HELIOFS_BENCH_THREADS=8 HELIOFS_BENCH_WORKERS=2 benches/copy

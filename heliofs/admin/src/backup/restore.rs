@@ -1,28 +1,21 @@
 //! Copies a file or a tree from an earlier moment back into the volume.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+mod copier;
 
-use heliofs_proto::v1::Attr;
-use heliofs_sdk::internal::{Client, KeySource, Role, Setup, Target, attach, regions};
-use heliofs_sdk::{Config, Error, ErrorKind, Result};
-use heliofs_vfs::fs::Caller;
-use heliofs_vfs::fs::data::{Seek, WriteHow};
-use heliofs_vfs::fs::file::{FileHandle, OpenHow};
-use heliofs_vfs::{Errno, Fs};
-use meta_client::Session;
+use std::path::{Path, PathBuf};
+
+use heliofs_sdk::internal::Target;
+use heliofs_sdk::{Error, ErrorKind, Result};
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::copier::Copier;
 use super::past::Past;
 use super::time::show_local;
 use super::{At, Origin, ReadOptions};
 use crate::progress::Progress;
 use crate::volume::clone::cloner::{Cloner, Kind};
-use crate::volume::{guard, lookup, paths, required_key, serialize};
-
-/// The size of a read and a write, as the kernel would choose it.
-const PIECE_BYTES: u64 = 1 << 20;
+use crate::volume::{guard, lookup, paths, serialize};
 
 /// What [`restore`] brought back.
 #[derive(Clone, Debug, Serialize)]
@@ -76,7 +69,8 @@ pub async fn restore(
         let past =
             until_cancelled(&options.cancel, Past::open(&origin, at, options, progress)).await?;
         let copied = async {
-            let copier = Copier::open(&past.target, target, options).await?;
+            let segment_bytes = volume.storage.as_ref().map_or(0, |it| it.segment_bytes);
+            let copier = Copier::open(&past.target, target, segment_bytes, options).await?;
             let cloner = Cloner::new(&session, Kind::Restore(&copier), progress);
             let copied = copy(&cloner, &copier, path, to, past.time).await;
             let (entries, bytes) = cloner.copied();
@@ -133,125 +127,4 @@ async fn copy(
             .hint("the copy needs space of its own: raise the limit, or choose another place with --to"),
         _ => error,
     })
-}
-
-/// Copies the content of files from the past into the volume.
-pub(crate) struct Copier {
-    from: Client,
-    to: Client,
-    /// The session of `from`, in which the originals are read.
-    pub(crate) source: Session,
-    pub(crate) cancel: CancellationToken,
-}
-
-impl Copier {
-    async fn open(past: &Target, live: &Target, options: &ReadOptions) -> Result<Self> {
-        let from = client(past, true, options).await?;
-        match client(live, false, options).await {
-            Ok(to) => Ok(Self {
-                source: from.fs.session(),
-                cancel: options.cancel.clone(),
-                from,
-                to,
-            }),
-            Err(error) => {
-                stop(&from).await;
-                Err(error)
-            }
-        }
-    }
-
-    /// Writes the data of `source` into the empty file `target`, and flushes it. Holes are skipped,
-    /// so the caller sets the size.
-    pub(crate) async fn copy(&self, source: &Attr, target: u64) -> Result<()> {
-        if source.size == 0 {
-            return Ok(());
-        }
-        let (from, to) = (&self.from.fs, &self.to.fs);
-        let (reading, reader) = open(from, source.ino, false).await.map_err(errno)?;
-        let copied = async {
-            let (writing, writer) = open(to, target, true).await.map_err(errno)?;
-            let written = self.pieces(&reader, &writer, source.size).await;
-            let released = to.release(writing).await.map_err(errno);
-            written.and(released)
-        };
-        let copied = copied.await;
-        copied.and(from.release(reading).await.map_err(errno))
-    }
-
-    async fn pieces(&self, reader: &FileHandle, writer: &FileHandle, size: u64) -> Result<()> {
-        let (from, to) = (&self.from.fs, &self.to.fs);
-        let (mut offset, mut end) = (0, 0);
-        while offset < size {
-            if offset >= end {
-                offset = match from.seek(reader, offset, Seek::Data).await {
-                    Err(Errno::NXIO) => break,
-                    found => found.map_err(errno)?,
-                };
-                end = from.seek(reader, offset, Seek::Hole).await.map_err(errno)?;
-            }
-            let data = from
-                .read(reader, offset, (end - offset).min(PIECE_BYTES))
-                .await;
-            let data = data.map_err(|failed| {
-                let cause = from.read_failure(reader);
-                let error = cause.map_or_else(|| errno(failed), Error::from);
-                error.context("read the earlier data")
-            })?;
-            if data.is_empty() {
-                return Err(Error::damaged("a file is shorter than its recorded size"));
-            }
-            let how = WriteHow {
-                offset,
-                ..WriteHow::default()
-            };
-            offset += u64::from(to.write(writer, how, data, root()).await.map_err(errno)?);
-        }
-        to.sync(writer).await.map_err(errno)
-    }
-
-    /// Every file was flushed or has failed the restore, so nothing is left to store.
-    async fn close(self) {
-        stop(&self.from).await;
-        stop(&self.to).await;
-    }
-}
-
-fn root() -> Caller {
-    Caller {
-        pid: std::process::id(),
-        ..Caller::default()
-    }
-}
-
-fn errno(errno: Errno) -> Error {
-    Error::from_errno(errno.number())
-}
-
-async fn open(fs: &Fs, ino: u64, write: bool) -> Result<(u64, Arc<FileHandle>), Errno> {
-    let how = OpenHow {
-        write,
-        ..OpenHow::default()
-    };
-    let handle = fs.open(ino, how, root()).await?.handle;
-    Ok((handle, fs.file(handle)?))
-}
-
-async fn client(target: &Target, read_only: bool, options: &ReadOptions) -> Result<Client> {
-    let mut config = Config::default();
-    (config.read_only, config.background_jobs) = (read_only, false);
-    let key = options.key.clone();
-    let setup = Setup {
-        key: KeySource::new(move || required_key(key.as_ref())),
-        ..Setup::new(config)
-    };
-    let regions = regions::collect([target.region()]);
-    let attached = attach(setup, regions, Role::Library, String::new()).await?;
-    attached.start().await
-}
-
-async fn stop(client: &Client) {
-    client.fs.stop();
-    client.fs.session().detach().await;
-    client.stop();
 }

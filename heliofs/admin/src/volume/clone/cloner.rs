@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
+use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::{self, Attr, AttrFlag, FileKind, FsError, set_time};
@@ -13,6 +13,7 @@ use heliofs_sdk::internal::units;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::backup::restore::{Copier, until_cancelled};
 use crate::progress::{Progress, Stage, Unit};
@@ -26,8 +27,14 @@ const ENTRIES: u32 = 1024;
 /// How often one name may be replaced while it is being copied.
 const REPLACED_MAX: usize = 100;
 
-/// Entries copied at once.
+/// Entries copied at once. Each command may share many extents, which delays other clients.
 const AT_ONCE: usize = 32;
+
+/// Entries restored at once. They wait for the bucket, and share segments and Raft entries.
+const RESTORED_AT_ONCE: usize = 256;
+
+/// Directories filled at once. Most have too few entries to keep the copy busy by themselves.
+const DIRECTORIES_AT_ONCE: usize = 64;
 
 /// A copy is closed to others until it is complete. It gets its own mode at the end.
 const UNFINISHED_MODE: u32 = 0o700;
@@ -55,8 +62,12 @@ pub(crate) struct Cloner<'a> {
     kind: Kind<'a>,
     /// Copies of files with several names.
     linked: Mutex<HashMap<u64, u64>>,
-    /// Files with several names are copied one at a time: the second name must find the first one's copy.
-    linking: tokio::sync::Mutex<()>,
+    /// The names of one file are copied one at a time, because the second must find the copy of the
+    /// first. The inode number selects the lock.
+    linking: Vec<tokio::sync::Mutex<()>>,
+    at_once: usize,
+    /// Has `at_once` permits for the entries of all directories.
+    turns: Semaphore,
     bar: Box<dyn Stage>,
     copied: AtomicU64,
     bytes: AtomicU64,
@@ -82,17 +93,21 @@ struct Pair {
 impl<'a> Cloner<'a> {
     /// Copies for `kind`, through a session that may write.
     pub(crate) fn new(session: &'a Session, kind: Kind<'a>, progress: &dyn Progress) -> Self {
-        let (what, source) = match kind {
-            Kind::Clone => ("clone", session),
-            Kind::Snapshot { .. } => ("snapshot", session),
-            Kind::Restore(copier) => ("restore", &copier.source),
+        let (what, source, at_once) = match kind {
+            Kind::Clone => ("clone", session, AT_ONCE),
+            Kind::Snapshot { .. } => ("snapshot", session, AT_ONCE),
+            Kind::Restore(copier) => ("restore", &copier.source, RESTORED_AT_ONCE),
         };
         Self {
             session,
             source,
             kind,
             linked: Mutex::default(),
-            linking: tokio::sync::Mutex::default(),
+            linking: (0..at_once)
+                .map(|_| tokio::sync::Mutex::default())
+                .collect(),
+            at_once,
+            turns: Semaphore::new(at_once),
             bar: progress.stage(what, 0, Unit::Items),
             copied: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
@@ -267,60 +282,88 @@ impl<'a> Cloner<'a> {
         let top = match self.entry(&source.attr, parent, name).await? {
             Copied::Directory(top) => top,
             Copied::Whole => return Ok(None),
-            Copied::Gone => {
-                return Err(Error::new("the source was removed during the copy")
-                    .with_kind(ErrorKind::Stale));
-            }
+            Copied::Gone => return Err(source_removed()),
         };
-        // Directories get their own times when nothing is added to them any more.
-        let mut directories = vec![top];
-        let mut next = 0;
-        while let Some(pair) = directories.get(next).copied() {
-            next += 1;
-            let mut after = 0;
-            loop {
-                let (page, _) = self
-                    .source
-                    .read_dir(Ino(pair.source.ino), after, ENTRIES, true)
-                    .await?;
-                self.bar.extend(page.entries.len() as u64);
-                let last = page.entries.last().map(|entry| entry.cookie);
-                let made: Vec<Option<Pair>> = futures::stream::iter(page.entries)
-                    // The hidden copy itself, if it lies in what is copied.
-                    .filter(|entry| {
-                        let own = pair.source.ino == parent && entry.name == *name;
-                        std::future::ready(!own && !self.left_out(pair.source.ino, &entry.name))
-                    })
-                    .map(|entry| async move {
-                        let attr = match entry.attr {
-                            Some(attr) => attr,
-                            // A mount holds data of it back: asked for by itself, it is told to store them first.
-                            None => match self.source.get_attr(Ino(entry.ino)).await {
-                                Ok((attr, _)) => attr,
-                                // Gone between listing and look.
-                                Err(ClientError::Verdict(FsError::Stale)) => return Ok(None),
-                                Err(error) => return Err(Error::from(error)),
-                            },
-                        };
-                        self.named(attr, pair, &entry.name).await
-                    })
-                    .buffered(AT_ONCE)
-                    .try_collect()
-                    .await?;
-                directories.extend(made.into_iter().flatten());
-                match last {
-                    Some(last) if !page.end => after = last,
-                    _ => break,
-                }
+        let (mut directories, mut begun) = (vec![top], 0);
+        let mut filling = FuturesUnordered::new();
+        loop {
+            while begun < directories.len() && filling.len() < DIRECTORIES_AT_ONCE {
+                filling.push(self.fill(directories[begun], top.target));
+                begun += 1;
+            }
+            match filling.try_next().await? {
+                Some(below) => directories.extend(below),
+                None => break,
             }
         }
-        for pair in directories.iter().rev() {
-            let instead_of_acl = source.instead_of_acl.as_ref();
-            let instead_of_acl = instead_of_acl.filter(|_| pair.target == top.target);
-            self.dress(&pair.source, pair.target, instead_of_acl)
-                .await?;
-        }
+        self.check_in_place(&source.attr).await?;
+        // Directories get their own times when nothing is added to them any more. The top is last,
+        // because its mode opens the copy to others.
+        stream::iter(directories)
+            .skip(1)
+            .map(|pair| async move { self.dress(&pair.source, pair.target, None).await })
+            .buffer_unordered(self.at_once)
+            .try_collect::<()>()
+            .await?;
+        self.dress(&top.source, top.target, source.instead_of_acl.as_ref())
+            .await?;
         Ok(Some(top.target))
+    }
+
+    /// Fails if the top directory was removed, because its entries then looked as if they had been
+    /// deleted one by one. `rmr` detaches a directory before it removes anything below it, and the
+    /// trash gives it another parent.
+    async fn check_in_place(&self, top: &Attr) -> Result<()> {
+        match self.source.get_attr(Ino(top.ino)).await {
+            Ok((now, _)) if now.nlink > 0 && now.parent == top.parent => Ok(()),
+            Ok(_) | Err(ClientError::Verdict(FsError::Stale)) => Err(source_removed()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Copies the entries of a directory, and returns the directories among them. It leaves out
+    /// `hidden`, the top of the copy, which may be inside the source.
+    async fn fill(&self, pair: Pair, hidden: u64) -> Result<Vec<Pair>> {
+        let (mut directories, mut after) = (Vec::new(), 0);
+        loop {
+            let (mut page, _) = self
+                .source
+                .read_dir(Ino(pair.source.ino), after, ENTRIES, true)
+                .await?;
+            let last = page.entries.last().map(|entry| entry.cookie);
+            // The past has inode numbers of its own.
+            let is_copy = |ino| ino == hidden && !matches!(self.kind, Kind::Restore(_));
+            page.entries
+                .retain(|it| !is_copy(it.ino) && !self.left_out(pair.source.ino, &it.name));
+            self.bar.extend(page.entries.len() as u64);
+            let made: Vec<Option<Pair>> = stream::iter(page.entries)
+                .map(|entry| async move {
+                    let _turn = self.turns.acquire().await.expect("it is never closed");
+                    // An entry that only waits for its turn stays small.
+                    Box::pin(self.listed(entry, pair)).await
+                })
+                .buffer_unordered(self.at_once)
+                .try_collect()
+                .await?;
+            directories.extend(made.into_iter().flatten());
+            match last {
+                Some(last) if !page.end => after = last,
+                _ => return Ok(directories),
+            }
+        }
+    }
+
+    async fn listed(&self, entry: v1::DirEntry, pair: Pair) -> Result<Option<Pair>> {
+        let attr = match entry.attr {
+            Some(attr) => attr,
+            // A mount has unflushed data of it, and this request makes it flush.
+            None => match self.source.get_attr(Ino(entry.ino)).await {
+                Ok((attr, _)) => attr,
+                Err(ClientError::Verdict(FsError::Stale)) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            },
+        };
+        self.named(attr, pair, &entry.name).await
     }
 
     /// A snapshot or a restore of the root holds neither the snapshots nor the trash.
@@ -357,7 +400,11 @@ impl<'a> Cloner<'a> {
     async fn entry(&self, source: &Attr, parent: u64, name: &Bytes) -> Result<Copied> {
         let several = source.nlink > 1 && source.kind() != FileKind::Directory;
         let _turn = match several {
-            true => Some(self.linking.lock().await),
+            true => Some(
+                self.linking[source.ino as usize % self.at_once]
+                    .lock()
+                    .await,
+            ),
             false => None,
         };
         let known = self.linked.lock().get(&source.ino).copied();
@@ -468,12 +515,6 @@ impl<'a> Cloner<'a> {
         if let Kind::Restore(copier) = self.kind {
             let target = self.create(source, parent, name, Bytes::new()).await?;
             copier.copy(source, target).await?;
-            let resize = Op::SetAttr(v1::SetAttr {
-                ino: target,
-                size: Some(source.size),
-                ..v1::SetAttr::default()
-            });
-            self.change(self.root(), resize).await?;
             return self.finish(source, target, source.size).await;
         }
         let opened = match self.session.open(Ino(source.ino), 0, false).await {
@@ -556,4 +597,8 @@ impl<'a> Cloner<'a> {
         self.change(self.root(), set).await?;
         Ok(())
     }
+}
+
+fn source_removed() -> Error {
+    Error::new("the source was removed or moved during the copy").with_kind(ErrorKind::Stale)
 }
