@@ -178,12 +178,16 @@ impl Controller for Service {
             .transpose()?;
         let credentials = self.credentials(request.secrets)?;
         let volume_id = id.to_string();
+        let source_id = source.as_ref().map(VolumeId::to_string);
         let work = async move {
             let backend = Backend::open(&credentials, &id.volume).await?;
             let created = provisioned::create(&backend, &id, capacity, source.as_ref()).await;
             backend.close(created).await
         };
-        let bytes = self.turns.run(&volume_id, work).await?;
+        let bytes = self
+            .turns
+            .run_reading(&volume_id, source_id.as_deref(), work)
+            .await?;
         tracing::info!(volume = volume_id, bytes, "created a volume");
         let volume = Some(csi::Volume {
             capacity_bytes: bytes.try_into().unwrap_or(i64::MAX),

@@ -248,6 +248,48 @@ fn a_clone_has_its_sources_files_and_a_quota_of_its_own_and_outlives_its_source(
 }
 
 #[test]
+fn a_clone_whose_source_is_deleted_meanwhile_is_never_partial() {
+    let (cluster, controller) = (cluster(&[]), Controller::start());
+    let admin = secrets(&cluster, &cluster.token_file);
+    // A chain of directories is copied one at a time, and its removal soon overtakes the copy.
+    let deep = "d/".repeat(150);
+    // The other controller stands for any removal that does not wait, such as `rmr`.
+    for (name, deleter) in [("waits", &controller), ("overtakes", &Controller::start())] {
+        let source = controller
+            .create(creation("source", MIB, &admin))
+            .unwrap()
+            .volume_id;
+        with_files(&cluster, async |files| {
+            files
+                .create_dir_all(format!("kubernetes/source/data/{deep}"))
+                .await
+                .unwrap();
+        });
+        let cloned = std::thread::scope(|scope| {
+            let cloning =
+                scope.spawn(|| controller.create(clone_of(&source, creation(name, MIB, &admin))));
+            with_files(&cluster, async |files| {
+                let outer = format!("kubernetes/{name}");
+                while !cloning.is_finished()
+                    && !files.metadata(&outer).await.is_ok_and(|it| it.len() > 0)
+                {
+                    tokio::task::yield_now().await;
+                }
+            });
+            deleter.delete(&source, &admin).unwrap();
+            cloning.join().unwrap()
+        });
+        assert!(cloned.is_ok() || name == "overtakes", "{cloned:?}");
+        with_files(&cluster, async |files| {
+            let last = files
+                .metadata(format!("kubernetes/{name}/data/{deep}"))
+                .await;
+            assert_eq!(last.is_ok(), cloned.is_ok(), "{name}: {cloned:?}");
+        });
+    }
+}
+
+#[test]
 fn no_name_or_id_reaches_the_root_or_the_data_of_others() {
     let (cluster, controller) = (cluster(&[]), Controller::start());
     let admin = secrets(&cluster, &cluster.token_file);
