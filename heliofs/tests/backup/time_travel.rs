@@ -118,6 +118,11 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
         }
         fs::hard_link(project.join("src/7"), project.join("linked")).unwrap();
         std::os::unix::fs::symlink("src/1", project.join("link")).unwrap();
+        store(&project.join("large"), &noise(9 << 20, 2));
+        fs::File::create(project.join("hole"))
+            .unwrap()
+            .set_len(5000)
+            .unwrap();
         let sparse = fs::File::create(project.join("sparse")).unwrap();
         sparse.write_all_at(&noise(3 << 20, 1), 5 << 20).unwrap();
         sparse.set_len(20 << 20).unwrap();
@@ -144,6 +149,7 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
                 .sync_all()
                 .unwrap();
         }
+        store(&project.join("log"), b"a program is still running");
         fs::remove_dir_all(&project).unwrap();
     }
     fs::remove_dir(mount.join("home")).unwrap();
@@ -182,6 +188,22 @@ fn history_names_who_removed_a_tree_and_restore_brings_all_of_it_back() {
     cluster
         .run(&["restore", path, "--at", "nonesuch"])
         .failure(1, "no mark");
+    cluster
+        .run(&["restore", path])
+        .failure(1, "the backup keeps deleted files for 1h");
+    // This machine's zone decides what an abbreviation means, also in the hour that repeats.
+    for (zone, meant) in [
+        ("CDT", "01:30:00-05:00"),
+        ("CST", "01:30:00-06:00"),
+        ("IST", "time zone"),
+    ] {
+        let at = format!("Sun Nov  1 01:30:00 {zone} 2099");
+        cluster
+            .run_with(&["restore", path, "--at", &at], |command| {
+                command.env("TZ", "CST6CDT,M3.2.0,M11.1.0");
+            })
+            .failure(2, meant);
+    }
     cluster.run(&["restore", path, "--at", at]).success();
     assert_eq!(tree(&project), before);
     let meta = |name: &str| fs::metadata(project.join(name)).unwrap();

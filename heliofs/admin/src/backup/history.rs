@@ -1,6 +1,7 @@
 //! Tells when a path appeared and disappeared, and who did it. The log has only inode numbers, so
 //! this replays it and watches the names that lead to the path.
 
+mod runs;
 mod watcher;
 
 use std::path::Path;

@@ -1,5 +1,8 @@
 //! Reads a moment as people type it. A text that could mean two moments is an error.
 
+mod date;
+mod zone;
+
 use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, SecondsFormat};
 use chrono::{MappedLocalTime, TimeDelta, TimeZone};
 pub use heliofs_backup::show_time as show_exact;
@@ -10,6 +13,11 @@ use super::At;
 
 const EXAMPLES: &str = "write a time such as `14:30`, `yesterday 14:30`, `2026-11-22 14:30:05`, \
     `2026-11-22T13:30:05Z` or `20m ago`, or the name of a mark";
+
+const NO_TIME: &str = "is neither a time nor the name of a mark";
+
+const UNKNOWN_ZONE: &str =
+    "has an ambiguous or unknown time zone: use `UTC`, or an offset such as `+01:00`";
 
 /// Words that are times, and therefore not names of marks.
 const KEYWORDS: [&str; 6] = ["now", "latest", "today", "yesterday", "noon", "midnight"];
@@ -59,13 +67,14 @@ fn parse_in<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<At> {
     if check_mark_name(text).is_ok() {
         return Ok(At::Mark(text.to_owned()));
     }
-    let words: Vec<_> = text.split_whitespace().collect();
+    // Many logs put the time in brackets.
+    let words: Vec<_> = text.trim_matches(['[', ']']).split_whitespace().collect();
     let lower = words.join(" ").to_ascii_lowercase();
     if matches!(lower.as_str(), "now" | "latest") {
         return Ok(At::Latest);
     }
     let wrong = |why: &str| Error::usage(format!("`{text:.80}` {why}")).hint(EXAMPLES);
-    let time = match complete(&words.join(" "), now) {
+    let time = match complete(&lower, now) {
         Some(time) => time,
         None => on_the_clock(&lower, now).map_err(|why| wrong(&why))?,
     };
@@ -77,7 +86,7 @@ fn parse_in<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<At> {
     nanos.map(At::Time).ok_or_else(|| wrong("is too long ago"))
 }
 
-/// The forms that need no zone: a duration, Unix time, and what `date` prints in UTC or with `-R`.
+/// The forms that need no zone: a duration and Unix time.
 fn complete<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Option<DateTime<FixedOffset>> {
     if let Some(seconds) = text.strip_prefix('@') {
         return DateTime::parse_from_str(&format!("{seconds} +0000"), "%s%.f %z").ok();
@@ -85,15 +94,35 @@ fn complete<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Option<DateTime<Fix
     let ago = text.strip_suffix("ago").or(text.strip_prefix('-'));
     let ago = ago.unwrap_or(text).trim();
     // A bare number could be seconds, an hour of the day or a year.
-    if let (Ok(ago), false) = (
-        parse_duration(ago),
-        ago.bytes().all(|it| it.is_ascii_digit()),
-    ) {
-        return (now.fixed_offset()).checked_sub_signed(TimeDelta::from_std(ago).ok()?);
+    if ago.bytes().all(|it| it.is_ascii_digit()) {
+        return None;
     }
-    let numeric = text.replace(" UTC", " +0000").replace(" GMT", " +0000");
-    let formats = ["%a %b %e %T %z %Y", "%a, %e %b %Y %T %z"].into_iter();
-    { formats }.find_map(|format| DateTime::parse_from_str(&numeric, format).ok())
+    let ago = ago.replace("half an hour", "30m");
+    let words = ago.split(' ').filter(|it| *it != "and").map(in_digits);
+    let words: Vec<_> = words.collect();
+    // The parser would read `1 2 hours` as 12 hours.
+    if words
+        .windows(2)
+        .any(|two| two.iter().all(|it| it.parse::<u64>().is_ok()))
+    {
+        return None;
+    }
+    let ago = parse_duration(&words.join(" ")).ok()?;
+    now.fixed_offset()
+        .checked_sub_signed(TimeDelta::from_std(ago).ok()?)
+}
+
+fn in_digits(word: &str) -> String {
+    let word = if matches!(word, "a" | "an") {
+        "one"
+    } else {
+        word
+    };
+    let mut numbers =
+        "zero one two three four five six seven eight nine ten eleven twelve".split(' ');
+    numbers
+        .position(|it| it == word)
+        .map_or_else(|| word.to_owned(), |it| it.to_string())
 }
 
 /// `[DAY] TIME [ZONE]` in lower case. The error completes a sentence about the text.
@@ -101,15 +130,13 @@ fn on_the_clock<Tz: TimeZone>(
     text: &str,
     now: &DateTime<Tz>,
 ) -> Result<DateTime<FixedOffset>, String> {
-    let (date, days_ago, rest) = match NaiveDate::parse_and_remainder(text, "%Y-%m-%d") {
-        // A year of two digits could be a day.
-        Ok((date, rest)) if text.find('-') == Some(4) => {
-            (Some(date), 0, rest.trim_start_matches(['t', ' ']))
-        }
-        _ => match (text.strip_prefix("today"), text.strip_prefix("yesterday")) {
-            (_, Some(rest)) => (None, 1, rest),
-            (rest, _) => (None, 0, rest.unwrap_or(text)),
-        },
+    let (date, rest) = date::split(text, now.date_naive())?;
+    // Python's logging and `date -Ins` put a comma before the fraction of a second.
+    let rest = rest.replace(", ", " ").replace(',', ".");
+    let (days_ago, rest) = match (date, rest.strip_prefix("yesterday")) {
+        (Some(_), _) => (0, rest.as_str()),
+        (None, Some(rest)) => (1, rest),
+        (None, None) => (0, rest.strip_prefix("today").unwrap_or(&rest)),
     };
     let rest = rest.trim_start().trim_start_matches("at ");
     if rest.is_empty() && !text.is_empty() {
@@ -118,22 +145,35 @@ fn on_the_clock<Tz: TimeZone>(
     let Some((time, zone)) = time_of_day(rest) else {
         let first = text.split(' ').next().unwrap_or_default();
         let is_date = first.matches(['/', '.', '-']).count() == 2;
-        return Err(match is_date && first.find('-') != Some(4) {
+        return Err(match is_date && first.find(['/', '.', '-']) != Some(4) {
             true => "is ambiguous, because its date is not written as YEAR-MONTH-DAY".to_owned(),
-            false => "is neither a time nor the name of a mark".to_owned(),
+            false => NO_TIME.to_owned(),
         });
     };
-    let offset = match zone.trim() {
-        "" => return resolve(now, date, days_ago, time),
-        "z" | "utc" | "gmt" => "+00:00".parse(),
-        zone if zone.len() == 3 => format!("{zone}:00").parse(),
-        zone if zone.len() <= 6 => zone.parse(),
-        _ => "".parse(),
+    let zone = zone.trim();
+    let found = match zone::offset(zone) {
+        Some(offset) => resolve(&now.with_timezone(&offset), date, days_ago, time),
+        None if zone.is_empty() => resolve(now, date, days_ago, time),
+        None => {
+            let local = resolve(now, date, days_ago, time);
+            let mut named: Vec<_> = local.earliest().into_iter().chain(local.latest()).collect();
+            named.retain(|it| zone::is_local_name(zone, it.timestamp()));
+            match named[..] {
+                [] => return Err(UNKNOWN_ZONE.to_owned()),
+                [one] => return Ok(one),
+                _ => local,
+            }
+        }
     };
-    let offset: FixedOffset = offset.map_err(|_| {
-        "has an ambiguous or unknown time zone: use `UTC`, or an offset such as `+01:00`".to_owned()
-    })?;
-    resolve(&now.with_timezone(&offset), date, days_ago, time)
+    match found {
+        MappedLocalTime::Single(time) => Ok(time),
+        MappedLocalTime::Ambiguous(one, other) => Err(format!(
+            "is ambiguous, because the clocks were set back: add `{}` or `{}`",
+            one.offset(),
+            other.offset()
+        )),
+        MappedLocalTime::None => Err("does not exist, because the clocks were set forward".into()),
+    }
 }
 
 /// A time of day at the start of `text`, and the rest.
@@ -161,17 +201,10 @@ fn resolve<Tz: TimeZone>(
     date: Option<NaiveDate>,
     days_ago: u64,
     time: NaiveTime,
-) -> Result<DateTime<FixedOffset>, String> {
+) -> MappedLocalTime<DateTime<FixedOffset>> {
     let date = date.unwrap_or(now.date_naive() - Days::new(days_ago));
-    match now.timezone().from_local_datetime(&date.and_time(time)) {
-        MappedLocalTime::Single(time) => Ok(time.fixed_offset()),
-        MappedLocalTime::Ambiguous(one, other) => Err(format!(
-            "is ambiguous, because the clocks were set back: add `{}` or `{}`",
-            one.fixed_offset().offset(),
-            other.fixed_offset().offset()
-        )),
-        MappedLocalTime::None => Err("does not exist, because the clocks were set forward".into()),
-    }
+    let local = now.timezone().from_local_datetime(&date.and_time(time));
+    local.map(|it| it.fixed_offset())
 }
 
 #[cfg(test)]
@@ -211,11 +244,30 @@ mod tests {
             ("@1795000000.25", "2026-11-18T11:06:40.250Z"),
             ("Mon Nov  2 13:06:15 UTC 2026", "2026-11-02T13:06:15Z"),
             ("Mon, 02 Nov 2026 13:06:15 +0100", "2026-11-02T12:06:15Z"),
+            ("Mon Nov  2 13:06:15 CET 2026", "2026-11-02T12:06:15Z"),
+            ("Mon Nov  2 01:06:15 PM CET 2026", "2026-11-02T12:06:15Z"),
+            ("Mon 02 Nov 2026 07:06:15 AM EST", "2026-11-02T12:06:15Z"),
+            ("Mon  2 Nov 16:06:15 +04 2026", "2026-11-02T12:06:15Z"),
+            ("Mon Nov  2 13:06:15 2026", "2026-11-02T12:06:15Z"),
+            ("Mon 2026-11-02 12:06:15 UTC", "2026-11-02T12:06:15Z"),
+            ("Nov  2 13:06:15", "2026-11-02T12:06:15Z"),
+            ("[02/Nov/2026 13:06:15]", "2026-11-02T12:06:15Z"),
+            ("Dec 30 14:00:00", "2025-12-30T13:00:00Z"),
+            ("November 3, 2026 at 2 pm", "2026-11-03T13:00:00Z"),
+            ("2 pm Nov 3", "2026-11-03T13:00:00Z"),
+            ("2026-11-20 14:30:05,123", "2026-11-20T13:30:05.123Z"),
+            ("2026/11/20 14:00", "2026-11-20T13:00:00Z"),
+            ("an hour ago", "2026-11-22T13:00:00Z"),
+            ("half an hour ago", "2026-11-22T13:30:00Z"),
+            ("two hours and a minute ago", "2026-11-22T11:59:00Z"),
         ] {
             let Ok(At::Time(time)) = parse_in(typed, &now()) else {
                 panic!("{typed}: {:?}", parse_in(typed, &now()));
             };
             assert_eq!(show_exact(time), meant, "{typed}");
+            for typed in [typed.to_uppercase(), typed.to_lowercase()] {
+                assert_eq!(parse_in(&typed, &now()).unwrap(), At::Time(time), "{typed}");
+            }
         }
         assert_eq!(parse_in("Now", &now()).unwrap(), At::Latest);
         let mark = At::Mark("before-v2.1".to_owned());
@@ -230,7 +282,14 @@ mod tests {
             ("11/12/2026 10:00", "ambiguous"),
             ("11.12.2026 10:00", "ambiguous"),
             ("11-12-26 10:00", "ambiguous"),
-            ("10:00 IST", "time zone"),
+            ("10:00 XST", "time zone"),
+            ("Tue Nov 2 13:06:15 2026", "is a Monday"),
+            ("Nov 2", "whole day"),
+            ("Nov 23 01:00:00", "future"),
+            ("Nov 31 10:00", "neither"),
+            ("2 Nov 26 10:00", "neither"),
+            ("2026/02/30 10:00", "neither"),
+            ("one two hours ago", "neither"),
             ("10:00 +01:00 and more", "time zone"),
             ("16:00", "future"),
             ("2026-11-23 10:00", "future"),

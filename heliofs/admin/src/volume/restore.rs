@@ -6,6 +6,8 @@ mod back;
 mod choice;
 mod trash;
 
+use std::time::Duration;
+
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Session;
@@ -13,6 +15,7 @@ use serde::Serialize;
 
 use self::back::{Plan, Stays};
 use self::trash::{Removal, text};
+use crate::backup::{State, status_of};
 use crate::progress::{Progress, Unit};
 use crate::volume::serialize;
 
@@ -148,7 +151,7 @@ pub async fn preview(target: &Target, choice: &Choice) -> Result<Vec<Previewed>>
     let session = target.session(true).await?;
     let planned = async {
         let (removals, paths) = read(&session, true).await?;
-        let plan = plan(&session, &removals, &paths, choice).await?;
+        let plan = plan(target, &session, &removals, &paths, choice).await?;
         Ok::<_, Error>((removals, paths, plan))
     };
     let outcome = planned.await;
@@ -179,14 +182,19 @@ pub async fn restore(
     progress: &dyn Progress,
 ) -> Result<Restored> {
     let session = target.session(false).await?;
-    let outcome = put_back(&session, choice, progress).await;
+    let outcome = put_back(target, &session, choice, progress).await;
     session.detach().await;
     outcome
 }
 
-async fn put_back(session: &Session, choice: &Choice, progress: &dyn Progress) -> Result<Restored> {
+async fn put_back(
+    target: &Target,
+    session: &Session,
+    choice: &Choice,
+    progress: &dyn Progress,
+) -> Result<Restored> {
     let (removals, paths) = read(session, choice.names_things()).await?;
-    let mut plan = plan(session, &removals, &paths, choice).await?;
+    let mut plan = plan(target, session, &removals, &paths, choice).await?;
     let bar = progress.stage("restore", plan.steps.len() as u64, Unit::Items);
     let restored = back::carry_out(session, &removals, &mut plan, &*bar).await?;
     let left = plan.stays.iter().map(|(at, why)| Left {
@@ -214,6 +222,7 @@ async fn read(session: &Session, with_paths: bool) -> Result<(Vec<Removal>, Vec<
 }
 
 async fn plan(
+    target: &Target,
     session: &Session,
     removals: &[Removal],
     paths: &[Option<String>],
@@ -228,10 +237,30 @@ async fn plan(
                 "it may be in a tree that was removed as a whole: restore {0}, or copy it from .trash/{0}, as root",
                 tree.id()
             )),
-            None => missing.hint("`heliofs restore META-URL HOUR` lists what was removed in an hour"),
+            None => missing.hint(elsewhere(target, !removals.is_empty()).await),
         });
     }
     Ok(plan)
+}
+
+/// Where else to look for something that is not in the trash.
+async fn elsewhere(target: &Target, has_removals: bool) -> String {
+    let how = "`heliofs backup history` with the same path prints the `restore --at` command";
+    let mut hint = match status_of(target).await {
+        Ok(backup) if matches!(backup.state, State::Off | State::Removing) => {
+            "the volume has no backup either, so look in /.snapshots".to_owned()
+        }
+        Ok(backup) => {
+            let retention =
+                humantime::format_duration(Duration::from_secs(backup.retention_seconds));
+            format!("the backup keeps deleted files for {retention}: {how}")
+        }
+        Err(error) => format!("a backup may have it, but its state is unknown ({error}): {how}"),
+    };
+    if has_removals {
+        hint.push_str(". `heliofs restore META-URL HOUR` lists what was removed in an hour");
+    }
+    hint
 }
 
 #[cfg(test)]

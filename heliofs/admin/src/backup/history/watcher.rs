@@ -11,10 +11,8 @@ use meta_core::keys::{self, Tag};
 use meta_core::records::{InodeRecord, NameRecord, Record};
 use meta_core::{Applied, Corruption, View};
 
+use super::runs::{Actor, Runs};
 use super::{Change, Event};
-
-/// Deletions by one client with no longer pause than this, in nanoseconds, are one `rm -r`.
-const RUN_PAUSE: i64 = 10_000_000_000;
 
 pub(super) struct Watcher {
     volume: VolumeId,
@@ -25,8 +23,7 @@ pub(super) struct Watcher {
     found: Option<NameRecord>,
     /// Whether the command that is being applied changes one of `keys`.
     is_touched: bool,
-    /// For each session that is deleting below the path: the first and the last time it did.
-    runs: HashMap<u64, (i64, i64)>,
+    runs: Runs,
     clients: HashMap<u64, v1::SessionEnd>,
     events: Vec<Event>,
 }
@@ -40,7 +37,7 @@ impl Watcher {
             keys: Vec::new(),
             found: None,
             is_touched: false,
-            runs: HashMap::new(),
+            runs: Runs::default(),
             clients: HashMap::new(),
             events: Vec::new(),
         }
@@ -149,25 +146,40 @@ impl Observer for Watcher {
         let Some(top) = top.map(|it| it.ino) else {
             return Ok(());
         };
-        let (mut adds, mut removes, mut known) = (false, false, None);
+        let (session, mut within) = (command.session, HashMap::new());
+        let mut removed = 0;
         for name in names {
-            let parent = Ino(keys::number(&name.key, 0).unwrap_or_default());
-            let is_within = match known {
-                Some((directory, is_within)) if directory == parent => is_within,
-                _ => self.is_within(before, parent, top)?,
+            let parent = keys::number(&name.key, 0).unwrap_or_default();
+            let is_within = match within.get(&parent) {
+                Some(is_within) => *is_within,
+                None => self.is_within(before, Ino(parent), top)?,
             };
-            known = Some((parent, is_within));
-            adds |= is_within && name.new.is_some();
-            removes |= is_within && name.new.is_none();
+            within.insert(parent, is_within);
+            if is_within {
+                removed += i64::from(name.old.is_some()) - i64::from(name.new.is_some());
+            }
         }
-        // A client that still adds files has not begun to delete the tree.
-        let is_over = |(_, last): &(i64, i64)| adds || entry.time - last > RUN_PAUSE;
-        if self.runs.get(&command.session).is_some_and(is_over) {
-            self.runs.remove(&command.session);
-        }
-        if removes {
-            let run = self.runs.entry(command.session);
-            run.or_insert((entry.time, entry.time)).1 = entry.time;
+        self.runs
+            .record(Actor::Session(session), entry.time, removed);
+        let mut record = |caller: Option<v1::Caller>, removed| {
+            let pid = caller.unwrap_or_default().pid;
+            self.runs
+                .record(Actor::Process { session, pid }, entry.time, removed);
+        };
+        let Some(Op::Batch(batch)) = &command.op else {
+            record(command.caller, removed);
+            return Ok(());
+        };
+        let count = |parent| i64::from(within.get(&parent) == Some(&true));
+        for change in &batch.changes {
+            let removed = match &change.op {
+                Some(change::Op::Unlink(it)) => count(it.parent),
+                Some(change::Op::Create(it)) => -count(it.parent),
+                Some(change::Op::Link(it)) => -count(it.parent),
+                Some(change::Op::Rename(it)) => count(it.parent) - count(it.new_parent),
+                Some(change::Op::SetAttr(_)) | None => continue,
+            };
+            record(change.caller, removed);
         }
         Ok(())
     }
@@ -186,10 +198,12 @@ impl Observer for Watcher {
             (_, None) if is_rename => Change::Renamed,
             (_, None) => Change::Removed,
         };
-        let run = std::mem::take(&mut self.runs).remove(&command.session);
-        let began = run
-            .filter(|_| !is_rename)
-            .map_or(entry.time, |(first, _)| first);
+        let runs = std::mem::take(&mut self.runs);
+        let began = if is_rename {
+            entry.time
+        } else {
+            runs.began(command.session, caller.unwrap_or_default().pid, entry.time)
+        };
         self.events.push(Event {
             time: entry.time,
             change,
