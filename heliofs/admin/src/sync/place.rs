@@ -397,6 +397,9 @@ impl Place {
             Kind::Unavailable | Kind::Retry => {
                 failure.hint("check that the object store is running and that its address is correct")
             }
+            Kind::Invalid if doing == "list" => {
+                failure.hint("sync the directories that can be listed one at a time")
+            }
             _ => failure,
         }
     }
