@@ -43,7 +43,7 @@ def check(model: Model, step: Step, outcome: Outcome, seen: Observation) -> list
         *_one_writer(model, seen),
         *_files(model, seen),
         *_moments(model, seen),
-        *_tokens(model, seen),
+        *_tokens(model, step, seen),
         *_health(model, seen),
         *_announcements(model, step, outcome, seen),
         *_progress(model, step, outcome, seen),
@@ -84,11 +84,12 @@ def _moments(model: Model, seen: Observation) -> Iterator[Violation]:
         yield from _compare(rule, f"the backup at {moment}", tree, model.trees_at(moment), command)
 
 
-def _tokens(model: Model, seen: Observation) -> Iterator[Violation]:
+def _tokens(model: Model, step: Step, seen: Observation) -> Iterator[Violation]:
+    grace = LINEAGE_DELAY if step.kind == "roll-disk-back" else 0
     for name, visit in seen.visits.items():
         for token in sorted(visit.accepted_tokens & model.sites[name].disk.revoked):
             message = f"{name} accepts the revoked {token}"
-            yield Violation("tokens", message, f"! accepts {name} {token}")
+            yield Violation("tokens", message, f"! accepts {name} {token}", grace)
 
 
 def _health(model: Model, seen: Observation) -> Iterator[Violation]:
@@ -118,14 +119,13 @@ def _announcements(
         yield Violation("fence", message, f"grep 'fence store' said || {kept}")
     took_over = outcome.ok and step.kind in ("force", "recover", "recover-in-place")
     dropped = visit.tree in model.trees and visit.tree not in model.trees[model.backup.disk.shown :]
-    if (
-        took_over
-        and dropped
-        and not model.bucket_is_down
-        and not re.search(COUNTED_LOSS, outcome.output)
-    ):
+    told = COUNTED_LOSS
+    if step.kind == "force":
+        # A promotion is not given the credentials of another region's buckets.
+        told += f"|/{model.backup_bucket} cannot be read"
+    if took_over and dropped and not model.bucket_is_down and not re.search(told, outcome.output):
         message = f"`{step}` dropped commits that the backup has without saying how many"
-        yield Violation("loss-count", message, f"grep -E '{COUNTED_LOSS}' said")
+        yield Violation("loss-count", message, f"grep -E '{told}' said")
 
 
 def _progress(model: Model, step: Step, outcome: Outcome, seen: Observation) -> Iterator[Violation]:

@@ -122,6 +122,8 @@ def _on_cluster(model: Model, name: str) -> Iterator[str]:
         yield f"force {name} sure"
         if model.fenced or role is Role.SOURCE:
             yield f"force {name} plain"
+        if role is Role.SOURCE:
+            yield f"force {name} take-back"
     sources = [it for it in model.sites.values() if it.up and it.disk.role is Role.SOURCE]
     if role is Role.MIRROR and sources:
         yield f"promote {name}"

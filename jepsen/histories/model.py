@@ -34,12 +34,18 @@ class Disk:
     tokens: list[str] = field(default_factory=list)
     revoked: set[str] = field(default_factory=set)
 
+    def revoke(self, tokens: set[str]) -> None:
+        self.revoked |= tokens
+        self.tokens = [it for it in self.tokens if it not in tokens]
+
 
 @dataclass
 class Site:
     up: bool = False
     disk: Disk = field(default_factory=Disk)
     saved: Disk | None = None
+    # Where the backup was when the disk was saved.
+    saved_backup: str | None = None
     # The saved disk is from a cluster of two nodes, so it needs `raft recover`.
     saved_as_member: bool = False
     # It was succeeded while neither its bucket nor a fence store could record that.
@@ -90,6 +96,10 @@ class Model:
     def bucket_is_down(self) -> bool:
         return self.outage not in (None, "fence")
 
+    @property
+    def backup_bucket(self) -> str:
+        return self.backup.bucket or self.bucket
+
     def trees_at(self, moment: str) -> list[Tree]:
         if moment == "latest":
             return [*self.allowed, self.trees[self.backup.disk.shown]]
@@ -114,6 +124,9 @@ class Model:
         informed = [name for name in seen.writers if not self.sites[name].uninformed]
         if self.owner is None and informed and seen.backed_up:
             self._take_over(informed[0])
+        elif self.owner is None and not informed:
+            # A loss that was announced has not happened, so a recovery must still avoid it.
+            self.allowed = [self.trees[-1], self.trees[self.backup.disk.shown]]
         if self.owner and self.owner in seen.visits:
             visit = seen.visits[self.owner]
             self.fenced = visit.fenced
@@ -147,7 +160,7 @@ class Model:
             case "revoke":
                 assert self.owner
                 disk = self.sites[self.owner].disk
-                disk.revoked.add(disk.tokens.pop())
+                disk.revoke({disk.tokens[-1]})
             case "move-backup":
                 # Earlier moments stay in the former bucket.
                 self.backup.promised.clear()
@@ -172,9 +185,14 @@ class Model:
                 self.sites[name] = Site()
             case "save-disk":
                 site.saved, site.saved_as_member = deepcopy(site.disk), "member" in step.arguments
+                site.saved_backup = self.backup_bucket
             case "roll-disk-back":
                 assert site.saved
                 site.up, site.disk = True, deepcopy(site.saved)
+                # An old disk has no credentials for a bucket to which the backup has moved since.
+                knows_backup = site.saved_backup == self.backup_bucket
+                if self.owner == name and site.disk.role is Role.SOURCE and knows_backup:
+                    site.disk.revoke(self.backup.disk.revoked)
                 if outcome.ok and self.owner in (name, None):
                     self._accept_announced_loss(site, outcome)
         if step.kind in ("wipe", "roll-disk-back") and self.owner == name:
@@ -205,10 +223,7 @@ class Model:
                 if step.kind == "recover":
                     site.disk = deepcopy(self.backup.disk)
                 else:
-                    site.disk.revoked |= self.backup.disk.revoked
-                    site.disk.tokens = [
-                        it for it in site.disk.tokens if it not in site.disk.revoked
-                    ]
+                    site.disk.revoke(self.backup.disk.revoked)
                 if moment != "latest":
                     order = list(self.backup.marks)
                     self.backup.promised &= set(order[: order.index(moment.lstrip("@"))])

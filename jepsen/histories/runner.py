@@ -9,7 +9,7 @@ from pathlib import Path
 from threading import Event
 
 from . import shell
-from .checker import Violation, check
+from .checker import LINEAGE_DELAY, Violation, check
 from .facts import Outcome
 from .generator import Generator, possible
 from .model import Model
@@ -95,13 +95,16 @@ class Runner:
             violations = [
                 it for it in check(model, step, outcome, seen) if it.rule not in self.ignored
             ]
-            if not violations:
+            urgent = min(violations, key=lambda it: it.grace, default=None)
+            # A writer becomes the owner only once it has had the time to notice that it is not.
+            is_claimed = model.owner is None and seen.writers
+            grace = urgent.grace if urgent else LINEAGE_DELAY if is_claimed else 0
+            if waited >= grace:
+                if urgent:
+                    return urgent
                 break
-            urgent = min(violations, key=lambda it: it.grace)
-            if waited >= urgent.grace:
-                return urgent
             first_round = first_round or len(world.script)
-            self._pause(min(1 + waited / 2, ended + urgent.grace - time.monotonic()))
+            self._pause(min(1 + waited / 2, ended + grace - time.monotonic()))
         model.learn(seen)
         if model.running_owner and seen.backed_up:
             model.bucket, model.backup.bucket = world.buckets(model.running_owner)

@@ -19,9 +19,15 @@ def commands(model: Model, step: Step) -> list[str]:
         case "format":
             create = f"heliofs format $a/vol --storage file --bucket ~/{FIRST_BUCKET} --deletion-grace 1s"
             if step.subject == "unfenced":
-                return ["start a", create, _grant(model, "a")]
+                return ["start a", create, _grant(model, "a"), _save_tokens(model, "a")]
             create += " --fence-store $FENCE --fence-lease 5s"
-            return ["start_fence_store", "start a", create, _grant(model, "a")]
+            return [
+                "start_fence_store",
+                "start a",
+                create,
+                _grant(model, "a"),
+                _save_tokens(model, "a"),
+            ]
         case "write":
             return [f"try change {owner} store {step.subject} {number}"]
         case "remove":
@@ -33,7 +39,8 @@ def commands(model: Model, step: Step) -> list[str]:
             ]
         case "revoke":
             assert owner
-            return [f"try heliofs admin delete token ${owner} {model.sites[owner].disk.tokens[-1]}"]
+            token = model.sites[owner].disk.tokens[-1]
+            return [f"try heliofs admin delete token ${owner} {token}", _save_tokens(model, owner)]
         case "move-bucket":
             return [f"try heliofs config ${owner}/vol --bucket ~/bucket{number}"]
         case "move-backup":
@@ -73,6 +80,8 @@ def _on_site(model: Model, step: Step) -> list[str]:
             return lines
         case "promote":
             return [f"try heliofs mirror promote {volume} --timeout 20s"]
+        case "force" if "take-back" in step.arguments:
+            return [f"try heliofs mirror promote {volume} --force{SURE} --even-if-superseded"]
         case "force":
             return [f"try heliofs mirror promote {volume} --force{sure}"]
         case "rejoin":
@@ -128,6 +137,11 @@ def _grant(model: Model, site: str) -> str:
     return f"heliofs admin create token ${site} --for admin --name {token} >{token}"
 
 
+def _save_tokens(model: Model, site: str) -> str:
+    """The recovery point does not cover tokens, but a mark waits for the file that has them."""
+    return f"await 45 heliofs backup mark ${site}/vol tokens{model.number}"
+
+
 def _buckets(model: Model, step: Step) -> str:
     if "first-bucket" in step.arguments:
         return f"~/{FIRST_BUCKET}"
@@ -144,7 +158,7 @@ def backup(model: Model) -> str:
     """The arguments that name the backup: the owner if it runs, and otherwise the bucket."""
     if owner := model.running_owner:
         return f"${owner}/vol"
-    return f"~/{model.backup.bucket or model.bucket} vol"
+    return f"~/{model.backup_bucket} vol"
 
 
 def past(model: Model, moment: str) -> str:

@@ -24,7 +24,7 @@ GRAMMAR = {
     "move-backup": "",
     "mirror": f"{SITE} (shared|replica)",
     "promote": SITE,
-    "force": f"{SITE} (plain|sure)",
+    "force": f"{SITE} (plain|sure|take-back)",
     "rejoin": SITE,
     "stop": SITE,
     "boot": SITE,

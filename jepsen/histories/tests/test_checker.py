@@ -106,6 +106,8 @@ class Files(unittest.TestCase):
         for said, rules in (
             (COUNTED, []),
             ("lost: at least 0 entries", ["loss-count"]),
+            ("lost: not known; the backup in /bucket1 cannot be read", []),
+            ("lost: not known; the backup in /bucket4 cannot be read", ["loss-count"]),
             ("lost: nothing", ["files", "loss-count"]),
             ("0 commits that the backup has", ["files", "loss-count"]),
         ):
@@ -122,6 +124,10 @@ class Files(unittest.TestCase):
         old_disk().good("roll-disk-back a", a=Visit(OLD))
         old_disk().good("roll-disk-back a", said=COUNTED, a=writes(OLD))
         self.assertEqual(old_disk().broken("roll-disk-back a", a=writes(OLD)), ["files"])
+
+    def test_a_warning_does_not_excuse_a_later_recovery(self):
+        history = old_disk().good("roll-disk-back a", said=COUNTED, a=Visit(OLD))
+        self.assertIn("files", history.broken("recover-in-place a latest", a=writes(OLD)))
 
     def test_the_backup_keeps_the_files_while_there_is_no_owner(self):
         history = old_disk().good("roll-disk-back a", a=Visit(OLD), moments={"latest": NEW})
@@ -145,6 +151,10 @@ class MarksAndTokens(unittest.TestCase):
         visit = writes(OLD, accepted_tokens=frozenset({"token1"}))
         history = old_disk().good("wipe a")
         self.assertEqual(history.broken("recover b m1 plain", said=COUNTED, b=visit), ["tokens"])
+
+    def test_a_revoked_token_stays_revoked_on_an_old_disk(self):
+        visit = Visit(OLD, accepted_tokens=frozenset({"token1"}))
+        self.assertEqual(old_disk().broken("roll-disk-back a", a=visit), ["tokens"])
 
 
 class Reports(unittest.TestCase):
