@@ -170,7 +170,7 @@ fn fsx(directory: &Path, until: Instant) -> u64 {
     let program = tools().join("cargo/bin/fsx");
     assert!(
         program.exists(),
-        "{} is missing: run scripts/setup suites",
+        "{} is missing: run scripts/setup test",
         program.display()
     );
     let mut rounds = 0;

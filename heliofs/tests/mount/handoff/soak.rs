@@ -92,7 +92,7 @@ fn upgrades_under_fsx_git_sqlite_and_lock_holders_cause_no_error() {
         cluster.directory.join("stop"),
         tools().join("cargo/bin/fsx"),
     );
-    assert!(fsx.exists(), "fsx is missing: run scripts/setup suites");
+    assert!(fsx.exists(), "fsx is missing: run scripts/setup test");
     let mut programs = [
         ("fsx", &mount, FSX, "bash -e"),
         ("git", &mount, GIT, "bash -e"),
