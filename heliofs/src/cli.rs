@@ -174,7 +174,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         // These set up logging and threads by themselves.
         Command::Up(options) => return commands::up::run(&options, json, verbose),
         Command::Meta(options) => return commands::meta::run(options, json, verbose),
-        Command::Mount(options) => return commands::mount::run(options, bucket_ca, json, verbose),
+        Command::Mount(options) => return commands::mount::run(options, json, verbose),
         Command::MountWorker { socket, .. } => return commands::mount::worker::run(socket),
         Command::Proxy(options) => return commands::proxy::run(options, json, verbose),
         Command::Gateway(options) => return commands::gateway::run(options, json, verbose),

@@ -4,6 +4,7 @@
 
 mod commands;
 mod environment;
+mod mount_options;
 mod pages;
 
 use clap::{Arg, Command, CommandFactory};

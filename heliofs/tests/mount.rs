@@ -14,6 +14,7 @@ mod locks;
 mod lost_data;
 mod migration;
 mod million;
+mod options;
 mod page_cache;
 mod path_coherence;
 mod posix;

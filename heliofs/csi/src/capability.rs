@@ -2,25 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use heliofs_sdk::internal::units;
+use heliofs_sdk::internal::mount_options::{Given, Item, Scope, Settings, definitions, split};
 use tonic::Status;
 
 use crate::status::Outcome;
 use crate::wire::csi::VolumeCapability;
 use crate::wire::csi::volume_capability::AccessType;
 use crate::wire::csi::volume_capability::access_mode::Mode;
-
-/// The mount options that a volume may set. The others name files or ports of the node, choose
-/// another directory, or keep synced data on a node that Kubernetes may remove at any time.
-#[rustfmt::skip]
-const OPTIONS: &[&str] = &[
-    "ro", "rw", "suid", "nosuid", "dev", "nodev", "exec", "noexec", "symfollow", "nosymfollow",
-    "noatime", "relatime", "strictatime", "sync", "dirsync", "dir-sync", "close-sync",
-    "cache-size", "cache-large-writes", "free-space-ratio", "buffer-size", "max-readahead",
-    "max-uploads", "max-downloads", "segment-size", "upload-limit", "download-limit", "io-timeout",
-    "flush-age", "threads", "no-bgjob", "proxy-group", "no-proxy-group", "follow-promotion",
-    "mirror-read", "sync-interval",
-];
 
 /// What a mount needs beside its two buffers; see the production checklist.
 const OVERHEAD_BYTES: u64 = 100 << 20;
@@ -60,8 +48,8 @@ impl Usage {
             },
         };
         let mut options = split_options(&mount.mount_flags)?;
-        let read_only = read_only || options.iter().any(|option| option == "ro");
-        options.retain(|option| option != "ro" && option != "rw");
+        let modes: Vec<_> = options.extract_if(.., |it| is_access_mode(it)).collect();
+        let read_only = read_only || settings(&modes)?.config.read_only;
         Ok(Self {
             read_only,
             options,
@@ -70,33 +58,46 @@ impl Usage {
     }
 }
 
-/// Splits comma-separated lists into options, and rejects those that a volume may not set.
+/// Whether this option is `ro` or `rw`, in any spelling.
+pub(crate) fn is_access_mode(option: &str) -> bool {
+    split(option).any(|item| matches!(item.for_kernel(), Some("ro" | "rw")))
+}
+
+/// Splits comma-separated lists into options. Rejects invalid values, and the options that a volume
+/// may not set.
 pub(crate) fn split_options(lists: &[String]) -> Outcome<Vec<String>> {
-    let options = lists.iter().flat_map(|list| list.split(','));
-    let check = |option: &str| {
-        // The value is not quoted, because somebody may have put a secret there.
-        let name = option.split_once('=').map_or(option, |(name, _)| name);
-        match OPTIONS.contains(&name) {
-            true => Ok(option.to_owned()),
-            false => Err(Status::invalid_argument(format!(
-                "the mount option `{name:.40}` is not allowed; these are: {}",
-                OPTIONS.join(", ")
-            ))),
+    let check = |item: Item<'_>| {
+        if !item.is_for_pods() {
+            let allowed = definitions().filter(|it| it.is_for_pods);
+            // The value is not quoted, because somebody may have put a secret there.
+            return Err(Status::invalid_argument(format!(
+                "the mount option `{:.40}` is not allowed; these are: {}",
+                item.name,
+                allowed.map(|it| it.name).collect::<Vec<_>>().join(", ")
+            )));
         }
+        item.check().map_err(invalid_option)?;
+        Ok(item.text.to_owned())
     };
-    options.filter(|it| !it.is_empty()).map(check).collect()
+    lists.iter().flat_map(|it| split(it)).map(check).collect()
+}
+
+/// What a mount makes of these options.
+pub(crate) fn settings(options: &[String]) -> Outcome<Settings> {
+    let mut given = Given::default();
+    let added = given.add_list(&options.join(","), Scope::Mount);
+    added
+        .and_then(|()| given.settings())
+        .map_err(invalid_option)
+}
+
+fn invalid_option(error: heliofs_sdk::Error) -> Status {
+    Status::invalid_argument(format!("invalid mount options: {}", error.message()))
 }
 
 /// The memory that a mount with these options may need.
 pub(crate) fn memory_bytes(options: &[String]) -> Outcome<u64> {
-    let mut sizes = options
-        .iter()
-        .filter_map(|it| it.strip_prefix("buffer-size="));
-    let buffer = match sizes.next_back() {
-        Some(size) => units::parse_large_size(size)
-            .map_err(|why| Status::invalid_argument(format!("buffer-size: {why}")))?,
-        None => heliofs_sdk::Config::default().buffer_size,
-    };
+    let buffer = settings(options)?.config.buffer_size;
     Ok(buffer.saturating_mul(2).saturating_add(OVERHEAD_BYTES))
 }
 
@@ -122,5 +123,55 @@ pub(crate) fn check_attributes(attributes: &BTreeMap<String, String>) -> Outcome
              VOLUME/PATH, and put options in mountOptions"
         ))),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::csi::volume_capability::{AccessMode, MountVolume};
+
+    fn usage(mode: Mode, list: &str) -> Outcome<Usage> {
+        let mount = MountVolume {
+            mount_flags: vec![list.to_owned()],
+            ..MountVolume::default()
+        };
+        Usage::of(&VolumeCapability {
+            access_type: Some(AccessType::Mount(mount)),
+            access_mode: Some(AccessMode { mode: mode.into() }),
+        })
+    }
+
+    #[test]
+    fn every_spelling_of_read_only_counts_and_none_lifts_the_access_mode() {
+        for (list, read_only) in [
+            ("ro,rw", true),
+            ("read-only", true),
+            ("ro=true", true),
+            ("ro=false", false),
+            ("rw", false),
+        ] {
+            let writer = usage(Mode::SingleNodeWriter, list).unwrap();
+            assert_eq!(writer.read_only, read_only, "{list}");
+            let reader = usage(Mode::MultiNodeReaderOnly, list).unwrap();
+            assert!(reader.read_only && reader.options.is_empty(), "{list}");
+        }
+    }
+
+    #[test]
+    fn a_volume_gets_valid_values_and_no_access_to_the_node() {
+        let usage = |list| usage(Mode::SingleNodeWriter, list);
+        usage("sync,no-close-sync,bgjob,suid,atime=relatime,writeback=false,_netdev").unwrap();
+        for list in ["cache-size=much", "close-sync=maybe", "threads"] {
+            assert!(usage(list).unwrap_err().message().contains(list));
+        }
+        let forbidden = "writeback no-writeback=false cache-dir=/hush log-file=/hush subdir=/hush \
+            encrypt-rsa-key=/hush bucket=/hush at=hush token=hush metrics=127.0.0.1:1 keeper=0 \
+            background=false remount colour=hush";
+        for list in forbidden.split(' ') {
+            let error = usage(list).unwrap_err();
+            assert!(error.message().contains("not allowed"), "{list}");
+            assert!(!error.message().contains("hush"), "{list}");
+        }
     }
 }

@@ -18,7 +18,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::publish::{Publication, Publisher, from_mounter};
 use self::registration::Registrar;
-use crate::capability::{Usage, check_attributes, split_options};
+use crate::capability::{Usage, check_attributes, is_access_mode, split_options};
 use crate::credentials::Credentials;
 use crate::identity::Plugin;
 use crate::mount_table::{self, MountTable};
@@ -70,7 +70,7 @@ pub async fn run(
     cancel: CancellationToken,
 ) -> heliofs_sdk::Result {
     let options = split_options(&config.mount_options).map_err(|it| Error::usage(it.message()))?;
-    if options.iter().any(|it| it == "ro" || it == "rw") {
+    if options.iter().any(|it| is_access_mode(it)) {
         return Err(Error::usage(
             "`ro` and `rw` are options of a volume, not of the plugin",
         ));

@@ -8,6 +8,7 @@ mod client;
 pub mod copying;
 pub mod health;
 mod key;
+pub mod mount_options;
 pub mod readdress;
 pub mod regions;
 mod target;

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::keys::OfTokens;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, LogFile, Role};
-use crate::service::mount::options::Serving;
+use crate::service::mount::options::{Scope, Serving};
 use crate::service::serve_metrics::Door;
 use crate::service::service_manager;
 use crate::service::signals::Stop;
@@ -115,8 +115,8 @@ pub(crate) fn run(options: Options, json: bool, verbose: u8) -> Outcome {
 async fn serve(options: Options, json: bool) -> Outcome {
     let mut signals = Stop::catch()?;
     let mut access = options.access.clone();
-    let mut serving = Serving::with_options(options.options);
-    serving.take_options(&mut access)?;
+    let mut serving = Serving::with_options(options.options, options.buckets);
+    serving.take_options(&mut access, Scope::Common, &[])?;
     if options.passphrase.is_given() {
         if serving.passphrase.is_given() {
             return Err(Failure::usage(
@@ -126,23 +126,24 @@ async fn serve(options: Options, json: bool) -> Outcome {
         }
         serving.passphrase = options.passphrase;
     }
+    let config = &mut serving.settings.config;
     // One setting bounds the gateway: transfers get one half, and the block cache the other.
-    let transfer_memory = serving.buffer_size / 2;
-    serving.buffer_size -= transfer_memory;
-    if serving.segment_size.is_some() {
+    let transfer_memory = config.buffer_size / 2;
+    config.buffer_size -= transfer_memory;
+    if config.segment_size.is_some() {
         return Err(Failure::usage(
             "-o segment-size: a gateway always writes the volume's block size",
         )
         .hint("leave the option out"));
     }
-    if serving.max_readahead != heliofs_sdk::Config::default().max_readahead {
+    if config.max_readahead != heliofs_sdk::Config::default().max_readahead {
         return Err(
             Failure::usage("-o max-readahead: a gateway has a fixed read-ahead")
                 .hint("leave the option out"),
         );
     }
-    serving.buckets = options.buckets.or_saved(&options.url)?;
-    serving.read_only |= options.read_only;
+    serving.buckets = serving.buckets.or_saved(&options.url)?;
+    config.read_only |= options.read_only;
     let regions = regions::locate(&access, &options.url, None).await?;
     log::name_volume(&regions.first().volume);
     let tls = options.https.load()?;

@@ -1,6 +1,8 @@
 //! `heliofs mount`: serves a volume at a directory until it is unmounted.
 
 mod past;
+#[cfg(test)]
+mod tests;
 pub(crate) mod worker;
 
 use std::ffi::OsString;
@@ -9,14 +11,16 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::future::join_all;
+use heliofs_admin::backup::time;
+use heliofs_sdk::internal::mount_options::Settings;
 use meta_client::url::show_list;
 use meta_client::{ClusterError, MetaUrl, Region};
 use serde_json::json;
 
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
-use crate::service::mount::options::{self, Serving, check_mount_point};
-use crate::service::mount::{finish, keeper, program, subdir};
+use crate::service::mount::options::{self, Scope, Serving, check_mount_point, mount_only_flags};
+use crate::service::mount::{finish, keeper, program};
 use crate::service::signals::Stop;
 use crate::service::{background, service_manager};
 use crate::show::failure::{Failure, Outcome, While};
@@ -26,8 +30,29 @@ use crate::target::control::Control;
 use crate::target::mounts::MountNote;
 use crate::target::saved;
 
+const EXAMPLES: &str = "\
+Examples:
+  # Mount a volume in the background.
+  heliofs mount helio://10.0.0.1,10.0.0.2,10.0.0.3/photos /mnt/photos -d
+
+  # Mount one directory read-only with a larger cache, first with flags and then with -o.
+  heliofs mount helio://10.0.0.1/photos /mnt/2024 --subdir /2024 --read-only --cache-size 100G
+  heliofs mount helio://10.0.0.1/photos /mnt/2024 -o subdir=/2024,ro,cache-size=100G
+
+  # Look at the volume as it was 20 minutes ago.
+  heliofs mount helio://10.0.0.1/photos /mnt/before --at '20m ago'
+
+  # Add the volume to fstab, and change an option of a running mount.
+  heliofs init fstab helio://10.0.0.1/photos /mnt/photos -o cache-size=100G --write
+  heliofs upgrade /mnt/photos -o close-sync";
+
+/// Tells a background mount of a saved name which bucket options were typed, as JSON. They override
+/// the saved ones, which HELIOFS_BUCKET and the like do not.
+const TYPED_BUCKETS: &str = "HELIOFS_BACKGROUND_BUCKETS";
+
 /// What to mount where, and how.
 #[derive(Args, Clone, Debug)]
+#[command(args = mount_only_flags(), after_help = EXAMPLES)]
 pub(crate) struct Options {
     #[command(flatten)]
     access: Access,
@@ -42,86 +67,43 @@ pub(crate) struct Options {
     /// The directory to mount on.
     #[arg(value_name = "MOUNTPOINT")]
     third: Option<String>,
-    /// Run in the background, and return once the volume is mounted.
-    #[arg(short = 'd', long)]
-    background: bool,
-    /// Mount the volume read-only, as its backup has it at this time or mark. Examples: `14:30`,
-    /// `yesterday 14:30`, `2026-11-22T13:30:05Z`, `20m ago`, `latest`.
-    #[arg(long, value_name = "TIME|MARK", allow_hyphen_values = true)]
-    at: Option<String>,
     #[command(flatten)]
     serving: Serving,
-    #[command(flatten)]
-    own: Own,
-    /// Log to this file [default with -d: /var/log/heliofs.log, or ~/.local/state/heliofs/mount.log
-    /// for other users than root].
-    #[arg(long, value_name = "FILE")]
-    log_file: Option<PathBuf>,
-}
-
-/// The options that `up` and `gateway` do not share.
-#[derive(Args, Clone, Debug)]
-struct Own {
-    /// Mount only this directory of the volume. It must exist. This limits what the mount shows,
-    /// but not what its access token can reach.
-    #[arg(long, value_name = "PATH", value_parser = subdir::parse)]
-    subdir: Option<PathBuf>,
-    /// Upgrade the mount, as `heliofs upgrade` does, whenever its program file is replaced.
-    #[arg(long)]
-    auto_upgrade: bool,
-    /// Serve the mount in a single process. It can then neither be upgraded nor recover from a crash.
-    #[arg(long)]
-    no_keeper: bool,
     /// The path by which the parent of a background mount was started.
     #[arg(long, hide = true)]
     installed_as: Option<PathBuf>,
 }
 
-impl Own {
-    fn take(&mut self, name: &str, value: Option<&str>) -> Option<Result<(), String>> {
-        match name {
-            "subdir" => {
-                return Some(
-                    subdir::parse(value.unwrap_or_default()).map(|it| self.subdir = Some(it)),
-                );
-            }
-            "auto-upgrade" | "no-auto-upgrade" => self.auto_upgrade = name == "auto-upgrade",
-            "no-keeper" => self.no_keeper = true,
-            _ => return None,
-        }
-        Some(Ok(()))
-    }
-}
-
 impl Options {
+    fn settings(&self) -> &Settings {
+        &self.serving.settings
+    }
+
     /// Why the mount runs without a keeper, which is also why it cannot be upgraded.
     fn without_keeper(&self) -> Option<&'static str> {
-        if self.at.is_some() {
+        if self.settings().at.is_some() {
             return Some("it shows a backup, which is served from inside its process");
         }
-        self.own
+        self.settings()
             .no_keeper
             .then_some("it was mounted with --no-keeper")
     }
 
-    /// Takes what `-o` says.
+    /// Applies the flags, `-o`, and the `-o` lists of the mount's `upgrades`.
     ///
     /// Errors: an option that no mount has, or options that contradict each other.
-    pub(crate) fn take_options(&mut self) -> Outcome {
-        let own = &mut |name: &str, value: Option<&str>| self.own.take(name, value);
-        self.serving.take_options_with(&mut self.access, own)?;
+    pub(crate) fn take_options(&mut self, upgrades: &[String]) -> Outcome {
+        self.serving
+            .take_options(&mut self.access, Scope::Mount, upgrades)?;
+        if let Some(at) = &self.settings().at {
+            time::parse(at)?;
+        }
         match self.without_keeper() {
-            Some(why) if self.own.auto_upgrade => Err(Failure::usage(format!(
+            Some(why) if self.settings().auto_upgrade => Err(Failure::usage(format!(
                 "--auto-upgrade does not work for this mount: {why}"
             ))),
             _ => Ok(()),
         }
-    }
-
-    /// Applies the `-o` list of an upgrade.
-    fn change(&mut self, list: &str) -> Outcome {
-        self.serving.change(list, &mut self.access);
-        self.take_options()
     }
 
     fn mount_point(&self) -> &str {
@@ -134,6 +116,10 @@ impl Options {
         let Some(saved) = saved::find(&self.first)?.filter(|_| self.third.is_none()) else {
             return Ok(false);
         };
+        if let Ok(typed) = std::env::var(TYPED_BUCKETS) {
+            self.serving.buckets = serde_json::from_str(&typed)
+                .map_err(|error| Failure::usage(format!("{TYPED_BUCKETS} is invalid: {error}")))?;
+        }
         self.serving.buckets = self.serving.buckets.clone().or_saved(&self.first)?;
         self.access = self
             .access
@@ -149,7 +135,7 @@ impl Options {
 
     fn log_file(&self) -> Option<PathBuf> {
         let default = || background::is_child().then(options::default_log_file);
-        self.log_file.clone().or_else(default)
+        self.settings().log_file.clone().or_else(default)
     }
 
     /// The mount's note, without what is only known once it is mounted.
@@ -160,28 +146,26 @@ impl Options {
             token_file: self.access.token_file.clone().map(absolute).transpose()?,
             tls_ca: self.access.tls_ca.clone().map(absolute).transpose()?,
             log_file: self.log_file(),
-            subdir: self.own.subdir.clone().filter(|it| it.parent().is_some()),
+            subdir: self
+                .settings()
+                .subdir
+                .clone()
+                .filter(|it| it.parent().is_some()),
             ..MountNote::default()
         })
     }
 }
 
-pub(crate) fn run(
-    mut options: Options,
-    bucket_ca: Option<PathBuf>,
-    json: bool,
-    verbose: u8,
-) -> Outcome {
-    options.take_options()?;
+pub(crate) fn run(mut options: Options, json: bool, verbose: u8) -> Outcome {
+    options.take_options(&[])?;
     let child = background::is_child();
     if child {
         background::leave_directory()?;
     }
-    if options.without_keeper().is_none() && (child || !options.background) {
+    if options.without_keeper().is_none() && (child || !options.settings().background) {
         // The worker reads the secrets, which may come from a pipe, and reports what is wrong.
         log::start(Role::Service, verbose, options.log_file().as_deref())?;
         let program = options
-            .own
             .installed_as
             .clone()
             .map_or_else(program::installed, Ok)?;
@@ -192,26 +176,25 @@ pub(crate) fn run(
                 .into(),
         );
     }
+    let typed_buckets = json!(options.serving.buckets).to_string();
     // The background process finds it for itself, so that no secret is in its arguments.
     let typed = options.use_saved()?.then(|| options.first.clone());
     // What is wrong here is said before anything runs.
-    let targets = match options.at {
+    let targets = match options.settings().at {
         Some(_) => Vec::new(),
         None => options.targets()?,
     };
     let mount_point = check_mount_point(options.mount_point())?;
-    if options.background && !child {
-        let place = match &options.at {
+    if options.settings().background && !child {
+        let place = match &options.settings().at {
             Some(at) => past::child_arguments(&options, at)?,
             None => vec![typed.unwrap_or_else(|| show_urls(&targets)).into()],
         };
-        let mut arguments = child_arguments(&options, place, &mount_point, verbose);
+        let mut arguments = child_arguments(&options, place, &mount_point, verbose)?;
         arguments.extend(["--installed-as".into(), program::installed()?.into()]);
         let mut environment = options.serving.buckets.to_environment();
         environment.extend(absolute_cloud_files()?);
-        if let Some(file) = bucket_ca {
-            environment.push(("HELIOFS_BUCKET_CA", absolute(file)?.into()));
-        }
+        environment.push((TYPED_BUCKETS, typed_buckets.into()));
         let token = options.access.token.clone();
         environment.extend(token.map(|token| ("HELIOFS_BACKGROUND_TOKEN", token.into())));
         let (pid, ready) = background::spawn(&arguments, environment)?;
@@ -223,7 +206,7 @@ pub(crate) fn run(
     log::start(Role::Service, verbose, options.log_file().as_deref())?;
     let note = options.note(mount_point)?;
     let runtime = runtime(service_threads())?;
-    if let Some(at) = &options.at {
+    if let Some(at) = &options.settings().at {
         return runtime.block_on(past::mount(&options, at, note, json));
     }
     log::name_volume(&targets[0].volume);
@@ -273,30 +256,25 @@ fn child_arguments(
     place: Vec<OsString>,
     mount_point: &std::path::Path,
     verbose: u8,
-) -> Vec<OsString> {
-    let mut arguments: Vec<OsString> = vec!["mount".into(), "-d".into()];
+) -> Outcome<Vec<OsString>> {
+    let (mut given, access) = (options.serving.given.clone(), &options.access);
+    // These may come from a saved name.
+    given.set(
+        "token-file",
+        access
+            .token_file
+            .as_ref()
+            .filter(|_| access.token.is_none()),
+    );
+    given.set("tls-ca", &access.tls_ca);
+    // `place` has the time.
+    given.remove("at");
+    let mut arguments: Vec<OsString> = vec!["mount".into()];
     arguments.extend((0..verbose).map(|_| "-v".into()));
-    let path = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-    if let Some(file) = &options.access.token_file
-        && options.access.token.is_none()
-    {
-        arguments.extend(["--token-file".into(), path(file).into()]);
-    }
-    if let Some(file) = &options.access.tls_ca {
-        arguments.extend(["--tls-ca".into(), path(file).into()]);
-    }
-    if let Some(file) = &options.log_file {
-        arguments.extend(["--log-file".into(), path(file).into()]);
-    }
-    if let Some(path) = &options.own.subdir {
-        arguments.extend(["--subdir".into(), path.into()]);
-    }
-    arguments.extend(options.own.auto_upgrade.then(|| "--auto-upgrade".into()));
-    arguments.extend(options.own.no_keeper.then(|| "--no-keeper".into()));
-    arguments.extend(options.serving.to_arguments());
+    arguments.extend(given.to_flags()?);
     arguments.extend(place);
     arguments.push(mount_point.into());
-    arguments
+    Ok(arguments)
 }
 
 /// Serves a mount that has no keeper.
@@ -330,7 +308,7 @@ async fn locate(
     stop: &mut Stop,
 ) -> Outcome<Vec<Region>> {
     let located = async {
-        let (within, begun) = (options.serving.wait_for_cluster, Instant::now());
+        let (within, begun) = (options.settings().wait_for_cluster, Instant::now());
         wait_for_leaders(&targets, within).await;
         let targets = join_all(targets.into_iter().map(Target::located)).await;
         wait_for_leaders(&targets, within.saturating_sub(begun.elapsed())).await;

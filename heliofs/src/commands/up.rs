@@ -18,7 +18,7 @@ use crate::service::console::{self, Bound, Served};
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::mount::finish;
-use crate::service::mount::options::{Serving, check_mount_point};
+use crate::service::mount::options::{Scope, Serving, check_mount_point};
 use crate::service::node;
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome, While};
@@ -135,9 +135,9 @@ async fn serve(options: &Options, data_dir: &Path, log_file: PathBuf, json: bool
             ..MountNote::default()
         };
         let mut serving = options.serving.clone();
-        serving.take_options(&mut Access::default())?;
-        if serving.cache_dir.is_empty() {
-            serving.cache_dir.push(data_dir.join("cache"));
+        serving.take_options(&mut Access::default(), Scope::Common, &[])?;
+        if serving.settings.config.cache_dirs.is_empty() {
+            serving.settings.config.cache_dirs.push(data_dir.join("cache"));
         }
         let volume = VOLUME.to_owned();
         let (mounted, counts) = serving.mount(vec![Region { cluster, volume }], &note).await?;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use heliofs_sdk::internal::mount_options::{Item, split};
 use serde_json::json;
 
-use crate::service::mount::options::{FILE_OPTIONS, is_fixed};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::control::{self, Question, UpgradeRequest, Upgraded};
@@ -99,31 +99,21 @@ pub(crate) fn run(options: &Options, json: bool) -> Outcome {
     }
 }
 
-/// Rejects the options that cannot change. Makes paths absolute, since the mount has another
-/// working directory.
+/// Rejects the options that cannot change, and spells the others for the mount's next worker.
 fn prepare(list: &str) -> Outcome<String> {
-    let each = |option: &str| {
-        if is_fixed(option) {
-            return Err(Failure::usage(format!("-o {option}: an upgrade cannot change this option")).hint(format!(
-                "`mount -o remount` changes ro, nosuid, nodev, noexec and nosymfollow; for the others, {REMOUNT}"
-            )));
+    let each = |item: Item<'_>| {
+        if item.is_fixed() {
+            let hint = if item.for_kernel().is_some() {
+                "use `mount -o remount`"
+            } else {
+                REMOUNT
+            };
+            let why = format!("-o {}: an upgrade cannot change this option", item.name);
+            return Err(Failure::usage(why).hint(hint));
         }
-        let Some((name, value)) = option
-            .split_once('=')
-            .filter(|it| FILE_OPTIONS.contains(&it.0))
-        else {
-            return Ok(option.to_owned());
-        };
-        let paths = value.split(|it| it == ':' && name == "cache-dir");
-        let paths = paths.map(|it| Ok(std::path::absolute(it)?.to_string_lossy().into_owned()));
-        let paths = paths.collect::<std::io::Result<Vec<_>>>();
-        Ok(format!(
-            "{name}={}",
-            paths.while_(format_args!("resolve -o {option}"))?.join(":")
-        ))
+        item.for_worker()
     };
-    Ok(list
-        .split(',')
+    Ok(split(list)
         .map(each)
         .collect::<Outcome<Vec<_>>>()?
         .join(","))

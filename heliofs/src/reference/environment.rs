@@ -216,7 +216,7 @@ const SECTIONS: &[(&str, &[(&str, &str)])] = &[
                 "Where a mount that was started as `heliofs` finds its program for an upgrade.",
             ),
             (
-                "HELIOFS_BACKGROUND_CHILD HELIOFS_BACKGROUND_TOKEN",
+                "HELIOFS_BACKGROUND_BUCKETS HELIOFS_BACKGROUND_CHILD HELIOFS_BACKGROUND_TOKEN",
                 "A mount passes these to its background process. Do not set them.",
             ),
         ],

@@ -9,9 +9,9 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
+use heliofs_sdk::internal::mount_options::split;
 use meta_client::url;
 
-use crate::service::mount::options::is_fixed;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::{mounts, saved};
 
@@ -26,24 +26,6 @@ const WAIT_AT_BOOT: &str = "60s";
 
 /// systemd knows by this option alone that a type which it has never heard of needs the network. Source: systemd.mount(5), "FSTAB".
 const NETWORK: &str = "_netdev";
-
-/// What the kernel alone goes by, and can change for a volume that is mounted. mount(8) names those that stay as well.
-const OF_THE_KERNEL: [&str; 14] = [
-    "ro",
-    "rw",
-    "exec",
-    "noexec",
-    "suid",
-    "nosuid",
-    "dev",
-    "nodev",
-    "symfollow",
-    "nosymfollow",
-    "noatime",
-    "nodiratime",
-    "relatime",
-    "strictatime",
-];
 
 /// Arguments as they came, or, when called as a helper, those of `heliofs mount -d` or `heliofs umount`. `None`: there is nothing to
 /// do.
@@ -93,7 +75,7 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
             .into();
     let mut places = Vec::new();
     let mut remount = None;
-    let mut needs_network = false;
+    let (mut needs_network, mut is_past) = (false, false);
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match argument.to_str() {
@@ -101,9 +83,15 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
                 let options = rest
                     .next()
                     .ok_or_else(|| Failure::usage("-o needs options"))?;
+                let list = options.to_string_lossy();
+                // A remount would pass over an invalid one.
+                split(&list)
+                    .filter(|it| it.is_fixed())
+                    .try_for_each(|it| it.check())?;
                 remount = remount.or_else(|| remount_options(options));
                 let mut words = options.as_bytes().split(|byte| *byte == b',');
                 needs_network |= words.any(|word| word == NETWORK.as_bytes());
+                is_past |= split(&list).any(|it| it.name == "at");
                 if options.as_bytes().ends_with(b"\r") {
                     eprintln!(
                         "warning: fstab has Windows line ends, by which systemd misreads the last option of a line; save it with Unix line ends"
@@ -147,7 +135,7 @@ fn helper(arguments: &[OsString]) -> Outcome<Option<Vec<OsString>>> {
             }
         }
         // `mount -a` can't tell: the kernel knows the volume by another name than fstab.
-        ([volume, directory], None) if is_mounted(volume, directory)? => Ok(None),
+        ([volume, directory], None) if is_mounted(volume, directory, is_past)? => Ok(None),
         ([_, _], None) => {
             if !needs_network {
                 eprintln!(
@@ -176,15 +164,9 @@ fn is_reload() -> bool {
 fn upgrade_arguments(directory: &OsStr, arguments: &[OsString]) -> Vec<OsString> {
     let lists = arguments.windows(2).filter(|pair| pair[0] == "-o");
     let lists = lists.filter_map(|pair| pair[1].to_str());
-    let options = lists.flat_map(|list| list.trim_end_matches('\r').split(','));
-    // mount(8) adds the kernel's own options from the mount table.
-    let is_of_fuse = |option: &str| {
-        ["remount", "default_permissions", "user_id", "group_id"]
-            .contains(&option.split('=').next().unwrap_or_default())
-    };
-    let options: Vec<&str> = options
-        .filter(|it| !is_fixed(it) && !is_of_fuse(it))
-        .collect();
+    let items = lists.flat_map(split);
+    let changed = items.filter(|it| !it.is_fixed() && !it.is_added_by_remount());
+    let options: Vec<&str> = changed.map(|it| it.text).collect();
     vec![
         "heliofs".into(),
         "upgrade".into(),
@@ -194,11 +176,18 @@ fn upgrade_arguments(directory: &OsStr, arguments: &[OsString]) -> Vec<OsString>
     ]
 }
 
-fn is_mounted(volume: &OsStr, directory: &OsStr) -> Outcome<bool> {
+fn is_mounted(volume: &OsStr, directory: &OsStr, is_past: bool) -> Outcome<bool> {
     let (Ok(directory), Some(volume)) = (mounts::resolve(directory.as_ref()), volume.to_str())
     else {
         return Ok(false);
     };
+    // The note of a mount of a backup has the address of a temporary node.
+    if is_past {
+        let notes = mounts::all()?;
+        return Ok(notes
+            .iter()
+            .any(|note| note.is_there(&directory) && note.at.is_some()));
+    }
     let volume = saved::find(volume)?.map_or_else(|| volume.to_owned(), |saved| saved.meta);
     let Ok(urls) = url::parse_list(&volume) else {
         return Ok(false);
@@ -211,12 +200,9 @@ fn is_mounted(volume: &OsStr, directory: &OsStr) -> Outcome<bool> {
 /// The options of a remount, without those that mount(8) has added from fstab and that only a new mount can change. `None`: it is
 /// a first mount.
 fn remount_options(options: &OsStr) -> Option<String> {
-    let options = options.to_str()?.trim_end_matches('\r');
-    let words: Vec<_> = options.split(',').collect();
-    let kept = |word: &&str| *word == "remount" || OF_THE_KERNEL.contains(word);
-    words
-        .contains(&"remount")
-        .then(|| words.into_iter().filter(kept).collect::<Vec<_>>().join(","))
+    let options = options.to_str()?;
+    let kept: Vec<_> = split(options).filter_map(|it| it.for_kernel()).collect();
+    kept.contains(&"remount").then(|| kept.join(","))
 }
 
 #[cfg(test)]
@@ -263,6 +249,17 @@ mod tests {
             "remount,nosuid,ro"
         );
         assert_eq!(options("remount,ro\r").unwrap(), "remount,ro");
+        assert_eq!(
+            options("remount,read-only,nodev=off,exec=0,atime=relatime,sync").unwrap(),
+            "remount,ro,dev,noexec,relatime"
+        );
+    }
+
+    #[test]
+    fn a_reload_upgrades_with_the_options_that_can_change() {
+        let list = "remount,rw,nosuid=1,user_id=0,log-file=/l,bucket=/b,writeback=false,relatime";
+        let arguments = upgrade_arguments("/mnt".as_ref(), &["-o".into(), list.into()]);
+        assert_eq!(arguments[4], "writeback=false,relatime");
     }
 
     #[test]
@@ -270,5 +267,6 @@ mod tests {
         assert!(translated("mount.heliofs helio://a/v").is_err());
         assert!(translated("mount.heliofs helio://a/v /mnt -x").is_err());
         assert!(translated("mount.heliofs helio://a/v /mnt -o").is_err());
+        assert!(translated("mount.heliofs helio://a/v /mnt -o ro=maybe").is_err());
     }
 }

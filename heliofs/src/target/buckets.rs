@@ -20,21 +20,21 @@ pub(crate) struct BucketAccess {
     /// Address of the volume's bucket from this machine [default: the address that the metadata
     /// cluster has].
     #[arg(long, value_name = "BUCKET")]
-    bucket: Option<String>,
+    pub(crate) bucket: Option<String>,
     /// The bucket's access key, or set HELIOFS_ACCESS_KEY.
     #[arg(long, value_name = "KEY")]
-    access_key: Option<String>,
+    pub(crate) access_key: Option<String>,
     /// The bucket's secret key. Prefer HELIOFS_SECRET_KEY, because every user of this machine can
     /// read the process list.
     #[arg(long, value_name = "KEY")]
     secret_key: Option<String>,
     /// At a mirror with a replica bucket: the address of the source bucket from this machine.
     #[arg(long, value_name = "BUCKET")]
-    bucket2: Option<String>,
+    pub(crate) bucket2: Option<String>,
     /// The source bucket's access key, or set HELIOFS_ACCESS_KEY2. Read-only credentials are
     /// enough.
     #[arg(long, value_name = "KEY")]
-    access_key2: Option<String>,
+    pub(crate) access_key2: Option<String>,
     /// The source bucket's secret key. Prefer HELIOFS_SECRET_KEY2.
     #[arg(long, value_name = "KEY")]
     secret_key2: Option<String>,

@@ -1,6 +1,5 @@
 //! Where the passphrase or the key of an encrypted volume comes from: no secret from argv.
 
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -87,20 +86,6 @@ impl PassphraseSource {
     pub(crate) fn source(&self) -> KeySource {
         let flags = self.clone();
         KeySource::new(move || flags.required())
-    }
-
-    /// As a flag, for the background process. The path is made absolute; the variable is inherited.
-    pub(crate) fn to_arguments(&self) -> Vec<OsString> {
-        let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
-        let files = [
-            ("--passphrase-file", &self.passphrase_file),
-            ("--encrypt-key", &self.encrypt_key),
-        ];
-        files
-            .into_iter()
-            .filter_map(|(flag, path)| Some((flag, path.as_ref()?)))
-            .flat_map(|(flag, path)| [flag.into(), absolute(path).into()])
-            .collect()
     }
 }
 

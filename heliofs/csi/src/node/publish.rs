@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 
 use super::fs_group;
 use crate::backend::Backend;
-use crate::capability::{Usage, memory_bytes};
+use crate::capability::{Usage, memory_bytes, settings};
 use crate::credentials::Credentials;
 use crate::mount_table::{self, MountTable, is_dead};
 use crate::serve::ignore_missing;
@@ -97,9 +97,9 @@ impl Publisher {
                  readOnly on the pod's volume"
             )));
         }
-        let mut options = self.options.iter().chain(&usage.options);
+        let config = settings(&[&self.options[..], &usage.options[..]].concat())?.config;
         match (backend.read_only_reason(), usage.group) {
-            (Some(_), _) if options.any(|it| it == "follow-promotion") => Ok(root),
+            (Some(_), _) if config.follow_promotion => Ok(root),
             (Some(why), _) => Err(Status::failed_precondition(format!(
                 "cannot mount {id} read-write: {why}; set readOnly on the pod's volume, or add the \
                  mount option follow-promotion to let it become writable after a promotion"

@@ -48,7 +48,7 @@ pub enum Role {
 }
 
 /// What a mount may acknowledge before it commits. The fields are the flags of the same names.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Deferral {
     pub close_sync: bool,
     pub dir_sync: bool,

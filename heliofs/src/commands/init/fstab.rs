@@ -64,7 +64,7 @@ impl Options {
             &options,
         ];
         match Cli::try_parse_from(typed).map(|cli| cli.command) {
-            Ok(Command::Mount(mut mount)) => mount.take_options(),
+            Ok(Command::Mount(mut mount)) => mount.take_options(&[]),
             _ => Err(Failure::usage(format!(
                 "`{options}` is not a valid mount option"
             ))),

@@ -159,7 +159,12 @@ impl Starting {
         if is_first {
             announce(&mounted.fs().session().regions()[0].volume, &note, json)?;
         }
-        let upgrader = Upgrader::new(self.link, identity, self.start, options.own.auto_upgrade);
+        let upgrader = Upgrader::new(
+            self.link,
+            identity,
+            self.start,
+            options.settings().auto_upgrade,
+        );
         tokio::select! {
             ended = finish(&mounted, &control, &mut self.stop) => ended.inspect_err(|failure| note.leave_end(failure)),
             never = upgrader.run(&mounted, requests) => match never {},
@@ -180,22 +185,7 @@ impl Starting {
         let Command::Mount(mut options) = cli.command else {
             return Err(Failure::usage("only `heliofs mount` starts this command"));
         };
-        // The file of a CA that an upgrade has replaced may be gone.
-        let is_ca = |option: &&str| option.starts_with("bucket-ca=");
-        let lists = &self.start.options;
-        let last_ca = lists
-            .iter()
-            .rposition(|list| list.split(',').any(|it| is_ca(&it)));
-        if let Some(file) = cli.bucket_ca.as_ref().filter(|_| last_ca.is_none()) {
-            heliofs_sdk::trust_bucket_ca(file)?;
-        }
-        options.take_options()?;
-        for (index, list) in lists.iter().enumerate() {
-            let current = list
-                .split(',')
-                .filter(|it| Some(index) == last_ca || !is_ca(it));
-            options.change(&current.collect::<Vec<_>>().join(","))?;
-        }
+        options.take_options(&self.start.options)?;
         options.use_saved()?;
         log::start(Role::Service, cli.verbose, options.log_file().as_deref())?;
         Ok((options, cli.json))
@@ -354,7 +344,7 @@ impl Starting {
         let regions = identity.regions(typed, &options.access.options()?)?;
         log::name_volume(&regions[0].volume);
         if let Some(address) = options
-            .serving
+            .settings()
             .metrics
             .filter(|it| it.to_string() != identity.metrics)
         {
@@ -438,7 +428,7 @@ impl Starting {
             .into_os_string()
             .into_vec();
         identity.metrics = options
-            .serving
+            .settings()
             .metrics
             .map(|it| it.to_string())
             .unwrap_or_default();

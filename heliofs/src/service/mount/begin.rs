@@ -69,9 +69,9 @@ impl Serving {
     /// The restrictions of the options and of the token together.
     pub(crate) fn flags(&self, attached: &Attached) -> MountFlags {
         let mut flags = attached.session.welcome().flags.unwrap_or_default();
-        flags.no_dev |= self.no_dev;
-        flags.no_suid |= self.no_suid;
-        flags.no_exec |= self.no_exec;
+        flags.no_dev |= self.settings.no_dev;
+        flags.no_suid |= self.settings.no_suid;
+        flags.no_exec |= self.settings.no_exec;
         flags
     }
 
@@ -94,12 +94,12 @@ impl Serving {
         let options = MountOptions {
             volume: attached.volume.clone(),
             fs: attached.options.clone(),
-            allow_other: self.allow_other || nix::unistd::geteuid().is_root(),
-            threads: self.threads.unwrap_or(0),
+            allow_other: self.settings.allow_other || nix::unistd::geteuid().is_root(),
+            threads: self.settings.threads.unwrap_or(0),
             dev: !flags.no_dev,
             suid: !flags.no_suid,
             exec: !flags.no_exec,
-            symfollow: !self.no_symfollow,
+            symfollow: !self.settings.no_symfollow,
             registry: Some(attached.registry.clone()),
             flush_marker: Some(note.flush_marker()),
             guard: guard.transpose().while_("find this program")?,
@@ -138,7 +138,7 @@ impl Serving {
             served => served?,
         };
         let counts = Box::new(client.metrics_source());
-        match self.metrics {
+        match self.settings.metrics {
             Some(listen) if is_successor => drop(tokio::spawn(monitor_when_free(listen, client))),
             Some(listen) => monitor(listen, &client).await?,
             None => {}
@@ -150,7 +150,7 @@ impl Serving {
     pub(crate) async fn open(&self, regions: RegionSet, place: String) -> Outcome<Client> {
         let attached = attach(self.setup(), regions, Role::Gateway, place).await?;
         let client = attached.start().await?;
-        if let Some(listen) = self.metrics {
+        if let Some(listen) = self.settings.metrics {
             monitor(listen, &client).await?;
         }
         Ok(client)

@@ -1,7 +1,7 @@
 //! `--subdir`: finds the directory that becomes the root of a mount.
 
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
@@ -9,19 +9,6 @@ use heliofs_proto::v1::FileKind;
 use meta_client::Session;
 
 use crate::show::failure::{Failure, Outcome};
-
-/// The path with one leading slash and without empty or `.` components.
-pub(crate) fn parse(text: &str) -> Result<PathBuf, String> {
-    // An unset shell variable must not expose the whole volume.
-    if text.is_empty() {
-        return Err("the path is empty; / is the whole volume".to_owned());
-    }
-    let path = Path::new("/").join(text);
-    if path.components().any(|it| it == Component::ParentDir) {
-        return Err("the path must not contain `..`".to_owned());
-    }
-    Ok(path.components().collect())
-}
 
 /// The inode of a directory. Symbolic links are not followed, because whoever can write to the
 /// volume could point one anywhere.

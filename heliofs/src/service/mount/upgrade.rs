@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fuse_client::Mounted;
+use heliofs_sdk::internal::mount_options::split;
 use nix::sys::stat::{major, minor};
 use prost::Message as _;
 use tokio::sync::mpsc;
@@ -16,7 +17,6 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::identity::{Identity, Saved};
 use super::link::Link;
 use super::messages::{Message, Nothing, Start, Upgrade};
-use super::options::FILE_OPTIONS;
 use super::program::stamp;
 use crate::show::failure::{Failure, Outcome, While};
 use crate::target::control::{PendingUpgrade, UpgradeRequest, Upgraded};
@@ -211,13 +211,8 @@ impl Upgrader {
 
 /// The paths that lists of options name.
 fn files_in(lists: &[String]) -> Vec<PathBuf> {
-    let options = lists.iter().flat_map(|list| list.split(','));
-    let options = options.filter_map(|option| option.split_once('='));
-    let options = options.filter(|(name, _)| FILE_OPTIONS.contains(name));
-    options
-        .flat_map(|(name, value)| value.split(move |it| it == ':' && name == "cache-dir"))
-        .map(PathBuf::from)
-        .collect()
+    let items = lists.iter().flat_map(|list| split(list));
+    items.flat_map(|item| item.paths()).collect()
 }
 
 /// A worker that needs a file on its own mount would wait for itself.
