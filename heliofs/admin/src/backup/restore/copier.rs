@@ -4,12 +4,13 @@
 //! them. That saves the commands of a write delegation for each file.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{TryStreamExt, stream};
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 use heliofs_proto::v1::{self, Attr, FsError, command::Op};
-use heliofs_sdk::internal::{Client, KeySource, Role, Setup, Target, attach, regions};
+use heliofs_sdk::internal::{Client, KeySource, Role, Setup, Target, While, attach, regions};
 use heliofs_sdk::{Config, Error, Result};
 use heliofs_vfs::Errno;
 use heliofs_vfs::fs::Caller;
@@ -17,6 +18,7 @@ use heliofs_vfs::fs::data::Seek;
 use heliofs_vfs::fs::file::{FileHandle, OpenHow};
 use meta_client::{ClientError, Session};
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::ReadOptions;
@@ -163,7 +165,12 @@ impl Copier {
         }
         let mut uploads = 1;
         loop {
-            let placed = to.place(offset, vec![bytes.clone()]).await.map_err(errno)?;
+            // A task of its own lets checksums and signatures use all cores. The set aborts it if
+            // the restore is interrupted.
+            let (mut upload, fs, frame) = (JoinSet::new(), Arc::clone(to), vec![bytes.clone()]);
+            upload.spawn(async move { fs.place(offset, frame).await });
+            let placed = upload.join_next().await.expect("the set has a task");
+            let placed = placed.while_("upload the data")?.map_err(errno)?;
             let (segment, extent) = placed.name();
             let committed = commit(vec![segment], extent).await;
             // A commit to a file that is gone takes effect, and frees the segment.
