@@ -1,6 +1,7 @@
 //! Continuous backups: disaster recovery, time travel, damage and retention.
 
 mod damage;
+mod lineage;
 mod recovery;
 mod retention;
 mod time_travel;

@@ -6,8 +6,8 @@
 //!   goes on without one; [`report`]: how far it is, said to the source
 //! - `wanted`: which volumes the source has; `sources`: connections to other clusters
 //! - `upstream`: which cluster a mirror follows; `settings`: that cluster's bucket and credentials
-//! - after a promotion: `successor` finds the new source, `switch` moves a mirror there, `former`
-//!   notifies the old source, and `supersede` demotes a source by its bucket's marker
+//! - after a promotion: `successor` finds the new source, `switch` moves a mirror there, and `former`
+//!   notifies the old source
 //! - [`fence`]: the marker that names who may write a volume: kept, and taken over
 //! - [`copy`]: objects into the region's own bucket, in a mount or a worker; `repack`: what compaction wrote, from what it was
 //!   made of
@@ -33,7 +33,6 @@ pub mod report;
 mod settings;
 mod sources;
 mod successor;
-mod supersede;
 pub mod supervise;
 mod switch;
 pub mod target;

@@ -16,7 +16,7 @@ use crate::sources::{FindToken, Sources};
 use crate::target::Target;
 use crate::upstream::Upstream;
 use crate::wanted::{self, Wanted};
-use crate::{former, settings, supersede};
+use crate::{former, settings};
 
 /// How often the local records are checked for a volume that needs a follower.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -114,7 +114,6 @@ impl Supervisor {
             never = list => match never {},
             never = former::notify_all(target, &self.sources) => match never {},
             never = settings::watch_former_buckets(target, &self.sources) => match never {},
-            never = supersede::watch_buckets(target) => match never {},
             () = self.run_followers(wanted) => {}
         }
     }

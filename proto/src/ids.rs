@@ -129,6 +129,20 @@ impl Position {
         seq: 0,
     };
 
+    /// The beginning of the epoch with which a history went on without this position, if it did.
+    /// `epochs` has the first position of each of that history's epochs, the oldest first.
+    pub fn abandoned_at(self, epochs: impl IntoIterator<Item = Self>) -> Option<Self> {
+        let mut parent = self.epoch;
+        for first in epochs {
+            if first.epoch > self.epoch {
+                // A recovery can return to a history that never had this position's epoch.
+                return (parent != self.epoch || first.seq <= self.seq).then_some(first);
+            }
+            parent = first.epoch;
+        }
+        None
+    }
+
     /// The position of the next command of the same epoch.
     #[must_use]
     pub fn next(self) -> Self {
@@ -210,6 +224,14 @@ impl crate::v1::Version {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_position_is_abandoned_past_a_fork_and_in_an_epoch_that_a_history_lacks() {
+        let at = |text: &str| text.parse::<Position>().unwrap();
+        let abandoned = |text| at(text).abandoned_at(["0:1", "6:50"].map(at)).is_some();
+        assert_eq!(["0:49", "6:99", "7:5"].map(abandoned), [false; 3]);
+        assert_eq!(["0:50", "3:20"].map(abandoned), [true; 2]);
+    }
 
     #[test]
     fn a_position_survives_being_printed_and_parsed() {

@@ -5,7 +5,6 @@
 
 pub mod history;
 pub mod list;
-mod location;
 pub mod marks;
 pub(crate) mod origin;
 pub mod past;

@@ -81,6 +81,10 @@ pub(crate) struct Options {
     /// 10m].
     #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
     scrub_interval: Option<Duration>,
+    /// How often the leader checks in a volume's buckets whether another cluster has taken the
+    /// volume over [default: 5s].
+    #[arg(long, value_parser = units::parse_duration, value_name = "TIME")]
+    lineage_interval: Option<Duration>,
     /// Do not raise the feature version of volumes automatically. Nodes can then roll back to the
     /// previous release, and mirrors that run it can be added.
     #[arg(long, env = "HELIOFS_KEEP_CORE_LEVEL")]
@@ -113,6 +117,7 @@ struct Resolved {
     metrics: Option<SocketAddr>,
     mirror: Option<mirror::Source>,
     verify_interval: Duration,
+    lineage_interval: Duration,
 }
 
 impl Options {
@@ -178,6 +183,10 @@ impl Options {
         let verify_interval = self
             .mirror_verify_interval
             .or(file.mirror_verify_interval());
+        let lineage_interval = self.lineage_interval.or(file.lineage_interval());
+        if lineage_interval.is_some_and(|it| it < Duration::from_secs(1)) {
+            return Err(Failure::usage("--lineage-interval must be at least 1s"));
+        }
         file.apply(&mut config)?;
         let raft = &mut config.raft;
         for (flag, setting) in [
@@ -193,6 +202,7 @@ impl Options {
         }
         settings::check(&config)?;
         Ok(Resolved {
+            lineage_interval: lineage_interval.unwrap_or(heliofs_backup::upload::CHECK_EVERY),
             verify_interval: verify_interval.unwrap_or(verify_mirrors::INTERVAL_DEFAULT),
             mirror: mirror.resolve(&token, Dial::new(config.tls.clone()))?,
             config,
@@ -239,9 +249,10 @@ async fn serve(
         metrics,
         mirror,
         verify_interval,
+        lineage_interval,
     } = resolved;
     let (id, tls) = (config.node_id, config.tls.clone());
-    let node = start(config).await?;
+    let node = start(config, lineage_interval).await?;
     let address = node.local_addr();
     let cancel = CancellationToken::new();
     let sources = match mirror {
@@ -343,6 +354,7 @@ mod tests {
             election_max: None,
             session_timeout: Some(Duration::from_secs(7)),
             scrub_interval: None,
+            lineage_interval: None,
             keep_core_level: false,
             stamp_speed: None,
             pretend_core_level: None,

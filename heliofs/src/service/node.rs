@@ -39,7 +39,10 @@ pub(crate) fn hint(why: &str) -> &'static str {
 }
 
 /// Starts a node; what is wrong with its disk is said with what to do.
-pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
+pub(crate) async fn start(
+    config: NodeConfig,
+    lineage_interval: std::time::Duration,
+) -> Outcome<Node> {
     let directory = config.data_dir.clone();
     let listen = config.listen;
     let started = Node::start(config).await.map_err(|error| {
@@ -65,7 +68,8 @@ pub(crate) async fn start(config: NodeConfig) -> Outcome<Node> {
         let context = node.context();
         let keeper = Keeper::new(Arc::new(NodeTarget(Arc::clone(context))));
         context.tasks.spawn(keeper.run(context.cancel.clone()));
-        let backups = heliofs_backup::upload::run(Source::of(node), context.cancel.clone());
+        let (source, cancel) = (Source::of(node), context.cancel.clone());
+        let backups = heliofs_backup::upload::run_checking(source, lineage_interval, cancel);
         context.tasks.spawn(backups);
     }
     started

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use heliofs_admin::volume::storage::{
     Compression, ServerSideEncryption, StorageKind, WriteSettings,
 };
-pub(crate) use heliofs_admin::volume::storage::{block_store, place, store_options};
+pub(crate) use heliofs_admin::volume::storage::{block_store, place};
 use heliofs_admin::volume::{Lazy, LazyCredentials};
 use heliofs_proto::v1::BucketCredentials;
 

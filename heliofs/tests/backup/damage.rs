@@ -1,9 +1,6 @@
 //! Damage to any file of a backup is detected, and the error names what can still be restored.
 
-use std::process::Command;
-
 use super::*;
-use crate::support::cluster::run;
 use crate::support::health::Monitor;
 use crate::support::noise;
 
@@ -160,45 +157,5 @@ fn the_scheduled_verification_reports_damage_and_a_new_checkpoint_protects_later
     assert_eq!(
         fs::read(mount_at(&cluster, "later").join("later")).unwrap(),
         b"later"
-    );
-}
-
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_history_that_was_rolled_back_is_never_joined_to_the_backup() {
-    let mut cluster = one_node();
-    cluster.format_file(VOLUME, &[BACKUP]);
-    let (disk, copy) = (
-        cluster.nodes[0].data_dir.clone(),
-        cluster.directory.join("copy"),
-    );
-    cluster.stop_node(0);
-    run(Command::new("cp").arg("-a").args([&disk, &copy])).success();
-    cluster.start_node(0);
-    let mount = cluster.mount(VOLUME);
-    store(&mount.join("lost"), b"lost");
-    let before = mark(&cluster, "before");
-    mount.unmount();
-    cluster.stop_node(0);
-    fs::remove_dir_all(&disk).unwrap();
-    fs::rename(&copy, &disk).unwrap();
-    cluster.start_node(0);
-    let problem = |it: &Value| {
-        it["problem"]
-            .as_str()
-            .is_some_and(|it| it.contains("rolled back"))
-    };
-    wait_for_status(&cluster, "the warning", problem);
-
-    let mount = cluster.mount(VOLUME);
-    (0..30).for_each(|number| store(&mount.join(number.to_string()), b"new"));
-    wait_for_status(&cluster, "a new checkpoint", |it| {
-        it["state"] == "running" && it["windows"].as_array().unwrap().len() == 2
-    });
-    mark(&cluster, "after");
-    assert_eq!(files(&mount_at(&cluster, "after").path).len(), 30);
-    assert_eq!(
-        fs::read(mount_at(&cluster, &before).join("lost")).unwrap(),
-        b"lost"
     );
 }

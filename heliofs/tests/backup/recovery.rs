@@ -8,7 +8,7 @@ use crate::support::s3::SECRET_KEY;
 use crate::support::token::{keep, token};
 use crate::support::{Load, S3, noise};
 
-fn recover(cluster: &Cluster, bucket: &str, more: &[&str]) -> Ran {
+pub(super) fn recover(cluster: &Cluster, bucket: &str, more: &[&str]) -> Ran {
     cluster.run(&[&["backup", "recover", &cluster.url(), bucket], more].concat())
 }
 
@@ -151,9 +151,7 @@ fn a_live_volume_is_not_taken_over_and_an_earlier_moment_can_be_chosen() {
 
     // The lost cluster comes back, and must leave the backup and the objects alone.
     lost.start_node(0);
-    wait_for_status(&lost, "the lost cluster's refusal", |it| {
-        it["state"] == "failing"
-    });
+    lineage::wait_read_only(&lost, "another cluster has continued the volume in epoch 3");
     mark(&new, "new");
     backup(&new, "verify", &[]).success();
 }

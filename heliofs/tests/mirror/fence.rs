@@ -476,7 +476,8 @@ fn a_planned_promotion_that_came_to_nothing_is_undone_with_or_without_the_marker
 #[test]
 #[ignore = "needs root and FUSE"]
 fn without_a_fence_store_each_divergent_change_is_exported_and_none_is_merged() {
-    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    // As if its nodes could not reach the bucket.
+    let source = Cluster::with_dirs(1, |_, _| None, &["--lineage-interval", "1h"]);
     source.format_file("parts", &[]);
     let link = Relay::start(&source.nodes[0].address(), Duration::ZERO);
     let through = format!("helio://{}", link.address());

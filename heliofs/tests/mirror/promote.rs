@@ -350,7 +350,8 @@ fn a_mirror_that_does_not_get_there_is_not_promoted_and_the_source_is_written_ag
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_source_that_lives_on_deletes_nothing_that_the_later_epoch_refers_to() {
-    let source = Cluster::with_dirs(1, |_, _| None, &[]);
+    // As if its nodes could not reach the bucket.
+    let source = Cluster::with_dirs(1, |_, _| None, &["--lineage-interval", "1h"]);
     source.format_file("shared", &["--deletion-grace", "0s", "--trash-days", "0"]);
     let mount = source.mount("shared");
     let content = vec![7; 300_000];

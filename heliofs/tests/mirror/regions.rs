@@ -357,13 +357,9 @@ fn rivals(is_c_ahead: bool, same_epoch: bool) -> [Cluster; 3] {
         region.stop_node(0);
         if same_epoch {
             // As if the promotion had not reached the old bucket.
-            fs::remove_file(
-                a.directory
-                    .join("bucket")
-                    .join(VOLUME)
-                    .join(".heliofs-epoch"),
-            )
-            .unwrap();
+            for marker in [".heliofs-epoch", ".heliofs-lineage"] {
+                fs::remove_file(a.directory.join("bucket").join(VOLUME).join(marker)).unwrap();
+            }
         }
     }
     b.start_node(0);
@@ -392,6 +388,8 @@ fn a_promoted_region_that_is_superseded_stops_and_exports_its_whole_epoch() {
 #[ignore = "needs root and FUSE"]
 fn the_operator_chooses_between_two_regions_in_the_same_epoch() {
     let [_a, b, c] = rivals(false, true);
+    // Both reach the old bucket again, where the earlier promotion finds the later one.
+    wait_doing(&b, "handed-over");
     rejoin(&b, &b, &["--force"]).failure(1, "no later epoch");
     rejoin(&b, &c, &[]).failure(1, "both regions were promoted");
     rejoin(&b, &c, &["--force"]).success();

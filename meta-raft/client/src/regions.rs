@@ -80,8 +80,7 @@ impl From<v1::Volume> for Standing {
 impl Standing {
     /// Whether what happened up to `position` is a part of the volume's history there, or may become one.
     pub(crate) fn has(&self, position: Position) -> bool {
-        let lost = |begun: &Position| begun.epoch > position.epoch && begun.seq <= position.seq;
-        !self.epochs.iter().any(lost)
+        position.abandoned_at(self.epochs.iter().copied()).is_none()
     }
 }
 

@@ -32,7 +32,8 @@ pub use quota::{quota_room, quotas};
 pub use segments::{Claim, Placed, claim, extents_of, segments};
 pub use space::scope;
 pub use volume::{
-    counters, head, other_epoch, retention, segment, sessions, settings, stat_enclosure, stat_fs,
+    abandoned_at, counters, head, other_epoch, retention, segment, sessions, settings,
+    stat_enclosure, stat_fs,
 };
 pub use work::{Intent, erases, intents, orphans, quota_walks};
 

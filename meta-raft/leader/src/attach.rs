@@ -106,7 +106,7 @@ impl Leader {
     /// Whether a later epoch began without what was there up to `seen`.
     fn has_lost(&self, volume: VolumeId, seen: Position) -> Result<bool, Status> {
         let head = self.read("a volume's epochs", |view| query::head(view, volume))?;
-        Ok(head.is_some_and(|head| query::other_epoch(&head.epochs, seen).is_some()))
+        Ok(head.is_some_and(|head| query::abandoned_at(&head.epochs, seen).is_some()))
     }
 
     /// Without `peers`.
@@ -167,7 +167,10 @@ impl Leader {
             Status::not_found(format!("no volume `{}` in this cluster", hello.volume))
         })?;
         let mirror = record.mirror.as_ref();
-        if mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading) {
+        // Until a recovery has begun its epoch, nothing shows which commits a client has lost.
+        if record.is_left_over()
+            || mirror.is_some_and(|mirror| mirror.state() == v1::MirrorState::Loading)
+        {
             return Err(Status::unavailable(format!(
                 "volume `{}` is a mirror that is being loaded",
                 hello.volume
@@ -238,7 +241,12 @@ impl Leader {
                         "a reconnecting mount saw changes that the volume has lost; it starts a \
                          new session"
                     );
-                    if volume.soft().begin_end(resumed) {
+                    // The volume may have lost this session's beginning too, and given its id to
+                    // another client since.
+                    let user = volume.soft().facts(resumed);
+                    let is_reused =
+                        !user.host.is_empty() && (&user.host, user.pid) != (&hello.host, hello.pid);
+                    if !is_reused && volume.soft().begin_end(resumed) {
                         self.spawn_end(volume, resumed);
                     }
                     return Ok(ended());

@@ -10,6 +10,7 @@ use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, FsError, local_command::Op, log_item::Item, retain::Change};
 use meta_core::{Corruption, query};
 use tokio::sync::watch;
+use tokio_util::sync::DropGuard;
 
 pub(crate) use self::board::Board;
 pub use crate::changelog::cursor::{Batch, Cursor, CursorError};
@@ -110,6 +111,47 @@ impl Source {
         let mut leadership = self.node.leadership.clone();
         // An error means that the node has stopped, which ends the term too.
         drop(leadership.wait_for(|now| now.leading() != Some(term)).await);
+    }
+
+    /// Completes when another node leads.
+    pub async fn follow(&self) {
+        let mut leadership = self.node.leadership.clone();
+        // An error means that the node has stopped.
+        drop(
+            leadership
+                .wait_for(|now| now.other_leader().is_some())
+                .await,
+        );
+    }
+
+    /// Makes sessions wait before they attach, until the guard is dropped or for a few seconds.
+    pub fn delay_sessions(&self) -> DropGuard {
+        self.board.delay.begin()
+    }
+
+    /// Makes the volume read-only for `reason`. `successor` is empty unless clients may trust it.
+    pub async fn demote(
+        &self,
+        volume: VolumeId,
+        successor: String,
+        reason: String,
+    ) -> Result<(), ProposeError> {
+        let demote = Op::VolumeDemote(v1::VolumeDemote {
+            volume: volume.0,
+            successor,
+            reason,
+            ..v1::VolumeDemote::default()
+        });
+        self.node.proposer.propose_local(demote).await.map(drop)
+    }
+
+    /// Deletes the access token of this name, if it exists.
+    pub async fn revoke(&self, name: &str) -> Result<(), ProposeError> {
+        let delete = Op::ObjectDelete(v1::ObjectDelete {
+            kind: crate::store::objects::TOKEN.to_owned(),
+            name: name.to_owned(),
+        });
+        self.node.proposer.propose_local(delete).await.map(drop)
     }
 
     /// Changes whenever an operator waits for a backup, so that its writer does not wait for its

@@ -90,7 +90,8 @@ pub fn start(node: &NodeContext) -> (Routes, metrics::Shown) {
         state: node.state.clone(),
         data_dir: node.config.data_dir.clone(),
     };
-    let sessions = SessionsServer::new(SessionsService::new(ctx.clone()))
+    let delay = shown.metrics.backups().delay.clone();
+    let sessions = SessionsServer::new(SessionsService::new(ctx.clone()).after(delay))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let (raft, authority) = (node.raft.clone(), node.authority.clone());

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use heliofs_proto::ids::{Epoch, NodeId, Position, UnixNanos, VolumeId};
-use heliofs_proto::v1::{self, log_item::Item};
+use heliofs_proto::v1::{self, local_command::Op, log_item::Item};
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, LogIdOptionExt};
 
@@ -83,7 +83,7 @@ pub struct Survived {
     pub position: Position,
     /// When that was made, by the leader's clock.
     pub time: UnixNanos,
-    /// The epoch that it goes on in; `None`: it is a mirror, whose history is its source's.
+    /// The epoch that it goes on in; `None`: it is a mirror, whose history is its source's, or stays read-only.
     pub epoch: Option<Epoch>,
     /// What mirrors of it said last.
     pub slots: Vec<v1::MirrorSlot>,
@@ -98,6 +98,9 @@ pub struct Survivor {
     last: LogId,
     membership: Membership,
     volumes: Vec<Survived>,
+    cluster: Option<u32>,
+    backup_stores: BTreeMap<u32, v1::StorageConfig>,
+    demotions: Vec<v1::VolumeDemote>,
 }
 
 impl Survivor {
@@ -111,6 +114,17 @@ impl Survivor {
         let scratch = StateDirectory::new(data_dir).snapshot_path(SCRATCH);
         let state = beside(data_dir, &scratch, seal)?;
         let read = read(&log, &state, last).await;
+        let cluster = state.cluster_id().map(|it| it.0);
+        let store_of = |it: v1::Volume| {
+            // The record of a backup that was removed still names its bucket.
+            let retention = meta_core::query::retention(&state.view(), VolumeId(it.id));
+            let is_off = retention.is_ok_and(|it| it.backup.is_none());
+            Some((
+                it.id,
+                state.backup(VolumeId(it.id)).store.filter(|_| !is_off)?,
+            ))
+        };
+        let backup_stores = state.volumes().into_iter().filter_map(store_of).collect();
         drop(state);
         std::fs::remove_dir_all(&scratch).map_err(failed("remove the copy of the state"))?;
         let (membership, volumes) = read?;
@@ -123,6 +137,9 @@ impl Survivor {
             last,
             membership,
             volumes,
+            cluster,
+            backup_stores,
+            demotions: Vec::new(),
         })
     }
 
@@ -166,6 +183,28 @@ impl Survivor {
         &self.volumes
     }
 
+    /// The id of the node's cluster.
+    pub fn cluster_id(&self) -> Option<u32> {
+        self.cluster
+    }
+
+    /// The separate bucket of a volume's backup.
+    pub fn backup_store(&self, volume: u32) -> Option<&v1::StorageConfig> {
+        self.backup_stores.get(&volume)
+    }
+
+    /// Has a volume come back read-only for `reason`, instead of in a new epoch.
+    pub fn keep_read_only(&mut self, volume: u32, reason: String) {
+        for survived in self.volumes.iter_mut().filter(|it| it.record.id == volume) {
+            survived.epoch = None;
+        }
+        self.demotions.push(v1::VolumeDemote {
+            volume,
+            reason,
+            ..v1::VolumeDemote::default()
+        });
+    }
+
     /// Makes a cluster of this node alone; it is reached at `address` from now on. Takes effect as a whole or not at all, whenever
     /// the process or the machine ends.
     pub fn found(self, address: String) -> Result<(), RecoveryError> {
@@ -182,14 +221,19 @@ impl Survivor {
         let time = meta_leader::clock::now();
         let begun = self.volumes.iter().filter_map(|volume| {
             let begin = epoch_begin(VolumeId(volume.record.id), volume.epoch?.0, Bytes::new());
-            Some(v1::LogItem {
-                time,
-                item: Some(Item::Command(begin)),
-                ..v1::LogItem::default()
-            })
+            Some(Item::Command(begin))
+        });
+        let demoted = self.demotions.into_iter().map(|demotion| {
+            let op = Some(Op::VolumeDemote(demotion));
+            Item::Local(v1::LocalCommand { op })
+        });
+        let items = begun.chain(demoted).map(|item| v1::LogItem {
+            time,
+            item: Some(item),
+            ..v1::LogItem::default()
         });
         let epochs = v1::LogBatch {
-            items: begun.collect(),
+            items: items.collect(),
         };
         let payloads = [
             EntryPayload::Membership(membership),

@@ -64,12 +64,7 @@ impl Archive {
 
     /// Lists the files.
     pub async fn list(&self) -> Result<Index> {
-        let listed = self.bucket.list(DIRECTORY).await?.into_iter();
-        let files = listed.filter_map(|(key, bytes)| {
-            let file = key.strip_prefix(DIRECTORY)?.strip_prefix("/.")?;
-            Some((Name::parse(file)?, bytes))
-        });
-        Ok(Index(files.collect()))
+        Ok(list(&self.bucket).await?)
     }
 
     /// Reads a file of about `bytes` and verifies its checksum. Returns `None` if it does not exist.
@@ -83,6 +78,14 @@ impl Archive {
             Err(StoreError::NotFound { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Whether the store says that the file does not exist.
+    pub(crate) async fn lacks(&self, name: Name) -> bool {
+        matches!(
+            self.bucket.get_range(&key(name), 0..1).await,
+            Err(StoreError::NotFound { .. })
+        )
     }
 
     /// As [`Archive::read`], for a file that must exist.
@@ -113,6 +116,16 @@ impl Archive {
             .boxed();
         Ok(deletions.try_collect().await?)
     }
+}
+
+/// Lists the files of the backup in `bucket`.
+pub(crate) async fn list(bucket: &Bucket) -> Result<Index, StoreError> {
+    let listed = bucket.list(DIRECTORY).await?.into_iter();
+    let files = listed.filter_map(|(key, bytes)| {
+        let file = key.strip_prefix(DIRECTORY)?.strip_prefix("/.")?;
+        Some((Name::parse(file)?, bytes))
+    });
+    Ok(Index(files.collect()))
 }
 
 /// Below a volume's prefix, only the names of data objects begin without a dot.

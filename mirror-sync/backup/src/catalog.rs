@@ -103,6 +103,27 @@ impl Contents {
         known.chain(self.index.newest()).max()
     }
 
+    /// Whether the backup has the commit `last`, or had it before it expired. A commit that was made
+    /// after the backup had reached its position is of another history.
+    pub fn has_passed(&self, last: Point) -> bool {
+        let ends = self.index.names().filter_map(Name::end);
+        let mut ends = ends
+            .filter(|end| end.position.epoch == last.position.epoch)
+            .chain([self.horizon()]);
+        ends.any(|end| end.position >= last.position && end.time >= last.time)
+    }
+
+    /// The backup without the moments of other epochs.
+    pub(crate) fn only(mut self, epoch: Option<Epoch>) -> Self {
+        let is_kept = |at: Position| epoch.is_none_or(|epoch| at.epoch == epoch);
+        (self.index.0).retain(|name, _| name.end().is_none_or(|end| is_kept(end.position)));
+        (self.catalog.windows).retain(|it| it.first.iter().all(|first| is_kept(first.at())));
+        if let Some(retention) = &mut self.catalog.retention {
+            retention.marks.retain(|mark| is_kept(mark.at()));
+        }
+        self
+    }
+
     /// What the catalog names and the bucket lacks, for people.
     pub(crate) fn lost(&self) -> Vec<String> {
         let (windows, mut lost) = (self.windows(), Vec::new());
@@ -123,10 +144,15 @@ impl Contents {
     /// Decrypts the tokens, the credentials and the nodes' addresses. `token_hash` is the SHA-256 of
     /// a token. Returns `None` unless that was an admin token when the catalog was written.
     pub fn secrets(&self, token_hash: &[u8]) -> Option<BackupSecrets> {
-        let key = AgeKey::derive(token_hash, SECRETS_CONTEXT);
-        let opened = envelope::open(&key, SECRETS_CONTEXT, &self.catalog.secrets)?;
-        BackupSecrets::decode(&opened[..]).ok()
+        unseal(&self.catalog, token_hash)
     }
+}
+
+/// See [`Contents::secrets`].
+pub(crate) fn unseal(catalog: &BackupCatalog, token_hash: &[u8]) -> Option<BackupSecrets> {
+    let key = AgeKey::derive(token_hash, SECRETS_CONTEXT);
+    let opened = envelope::open(&key, SECRETS_CONTEXT, &catalog.secrets)?;
+    BackupSecrets::decode(&opened[..]).ok()
 }
 
 pub(crate) fn lost_after(last: Point) -> String {

@@ -5,6 +5,7 @@
 //!
 //! - [`upload`]: the leader's task that writes backups
 //! - [`index`]: the names of the files, and what can be restored from them; pure
+//! - `lineage`: whether a cluster has the newest history, and which history a moment belongs to
 //! - [`Archive`]: reads and writes the files; [`catalog`]: what a recovery needs beside the records
 //! - [`Replica`]: the records at one moment; [`replay`]: builds one; [`verify`]: checks everything
 
@@ -15,6 +16,9 @@ pub mod catalog;
 mod codec;
 mod error;
 pub mod index;
+// The commands need it, but it is not a stable API.
+#[doc(hidden)]
+pub mod lineage;
 pub mod replay;
 mod replica;
 pub mod upload;

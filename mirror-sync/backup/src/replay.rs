@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use blockstore::AgeKey;
 use futures::StreamExt;
-use heliofs_proto::ids::{Position, VolumeId};
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{BackupLog, BackupManifest, BackupPieces, BackupRecords, CopyEnd};
 use tokio::sync::mpsc;
 
@@ -147,12 +147,18 @@ impl Reader {
     ///
     /// Errors: `Damaged` names the latest moment that can be restored instead.
     pub async fn rewind(&self, at: &At) -> Result<(Replica, Vec<String>)> {
-        let newest = self.contents.newest();
+        self.rewind_in(None, at).await
+    }
+
+    /// As [`Reader::rewind`]. With an `epoch`, only that history counts, and its last state holds
+    /// for all later times.
+    pub async fn rewind_in(&self, epoch: Option<Epoch>, at: &At) -> Result<(Replica, Vec<String>)> {
+        let newest = self.contents.clone().only(epoch).newest();
         if newest.is_none() {
             return Err(self.archive.absent());
         }
         let replay = async |reader: &Self| {
-            let plan = Plan::of(&reader.contents, newest, at)?;
+            let plan = Plan::of(&reader.contents.clone().only(epoch), newest, at)?;
             Ok(reader.run(plan, reader.replica()?, ()).await?.0)
         };
         match replay(self).await {

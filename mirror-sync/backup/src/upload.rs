@@ -1,16 +1,19 @@
-//! Writes the backups of all volumes while this node leads.
+//! Writes the backups of all volumes and watches their lineage while this node leads.
 //!
 //! - `writer`: what the tasks of one backup share
 //! - `ship`: uploads the log; `checkpoint`: uploads all records; `catalog`: keeps the catalog current
 //! - `upkeep`: moves the horizon, and merges and expires files; `steady`: its clock
 //! - `drill`: verifies on a schedule
+//! - `watch`: demotes a volume that is behind or succeeded; `revocations`: repeats forgotten ones
 
 mod catalog;
 mod checkpoint;
 mod drill;
+mod revocations;
 mod ship;
 mod steady;
 mod upkeep;
+mod watch;
 mod writer;
 
 use std::collections::HashMap;
@@ -21,13 +24,19 @@ use std::time::Duration;
 use heliofs_proto::ids::{Epoch, VolumeId};
 use heliofs_proto::v1::{self, StorageConfig, retain::Change};
 use meta_server::backup::Source;
-use tokio::sync::{Semaphore, watch};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::Semaphore;
+use tokio::sync::watch::Receiver;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::writer::Writer;
 use crate::archive::Archive;
 use crate::error::{Error, Result};
+use crate::index::Index;
+use crate::lineage::evidence;
+
+/// How often a leader looks for a successor by default. Each check is one or two GETs per bucket.
+pub const CHECK_EVERY: Duration = Duration::from_secs(5);
 
 /// How often settings are compared with those in use. An operator's request does not wait for it.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -40,21 +49,41 @@ const HANDOVER_GRACE: Duration = Duration::from_secs(2);
 
 /// Runs until `cancel`. Errors are published in each backup's status, and the work is retried.
 pub async fn run(source: Source, cancel: CancellationToken) {
-    let terms = async {
+    run_checking(source, CHECK_EVERY, cancel).await;
+}
+
+/// As [`run`], with this time between two checks for a successor. Call it right after the node's
+/// start: its disk may be an old one, so sessions wait for the first check from then on.
+pub fn run_checking(
+    source: Source,
+    check_every: Duration,
+    cancel: CancellationToken,
+) -> impl Future<Output = ()> + Send {
+    let mut starting = Some(Arc::new(source.delay_sessions()));
+    let terms = async move {
         drill::remove_leftovers(&source).await;
         loop {
-            let term = source.lead().await;
+            let number = tokio::select! {
+                number = source.lead() => number,
+                // That leader checks, and a later failover must not wait for a bucket.
+                () = source.follow(), if starting.is_some() => {
+                    starting = None;
+                    continue;
+                }
+            };
             tokio::select! {
-                () = source.deposed(term) => {}
-                never = supervise(&source, term) => match never {},
+                () = source.deposed(number) => {}
+                never = supervise(&source, number, check_every, starting.take()) => match never {},
             }
         }
     };
-    cancel.run_until_cancelled(terms).await;
+    Box::pin(async move {
+        cancel.run_until_cancelled(terms).await;
+    })
 }
 
 /// Waits for `pause`, or until an operator asks for something. Returns whether one did.
-async fn pause_or_request(pause: Duration, requests: &mut watch::Receiver<()>) -> bool {
+async fn pause_or_request(pause: Duration, requests: &mut Receiver<()>) -> bool {
     matches!(
         tokio::time::timeout(pause, requests.changed()).await,
         Ok(Ok(()))
@@ -70,6 +99,8 @@ struct Job {
     epoch: Epoch,
     /// The volume's own bucket.
     own: StorageConfig,
+    /// The bucket of its former source.
+    second: Option<StorageConfig>,
     /// The backup's bucket, if it is another one.
     separate: Option<StorageConfig>,
     duty: Duty,
@@ -83,6 +114,10 @@ enum Duty {
     Remove,
     /// This is a former source. Delete the files in its own bucket once they have expired.
     Retire,
+    /// The volume has no backup, so only its lineage is watched.
+    Watch,
+    /// It was demoted, perhaps before this node started. Its backup may know of revoked tokens.
+    Revoke,
 }
 
 impl Job {
@@ -94,6 +129,8 @@ impl Job {
         let duty = match (&volume.mirror, retention.backup) {
             (None, Some(settings)) => Duty::Write(settings.recipient),
             (None, None) if retention.removing => Duty::Remove,
+            (None, None) => Duty::Watch,
+            (Some(it), Some(_)) if !it.demotion_reason.is_empty() => Duty::Revoke,
             (Some(it), Some(_)) if !it.drill && volume.second.is_some() && epoch.0 > 0 => {
                 Duty::Retire
             }
@@ -108,7 +145,8 @@ impl Job {
             name: volume.name,
             epoch,
             own: volume.storage?,
-            separate: node.state.backup(id).store,
+            second: volume.second,
+            separate: node.state.backup(id).store.filter(|_| duty != Duty::Watch),
             duty,
         })
     }
@@ -117,25 +155,11 @@ impl Job {
         self.separate.as_ref().unwrap_or(&self.own)
     }
 
-    /// Opens the backup's bucket, and proves that it is this volume's in this epoch.
+    /// Opens the backup's bucket, and proves that it is this volume's.
     async fn open(&self, storage: &StorageConfig) -> Result<Archive> {
         let archive = Archive::open(storage, &self.prefix)?;
-        self.check_owner(&archive).await?;
-        Ok(archive)
-    }
-
-    async fn check_owner(&self, archive: &Archive) -> Result {
         archive.bucket().check_owner().await?;
-        self.check_epoch(Epoch(archive.bucket().epoch().await?))
-    }
-
-    fn check_epoch(&self, found: Epoch) -> Result {
-        match found > self.epoch {
-            true => Err(Error::Local(format!(
-                "another cluster has continued the volume in epoch {found}"
-            ))),
-            false => Ok(()),
-        }
+        Ok(archive)
     }
 }
 
@@ -144,6 +168,8 @@ impl Job {
 struct Term {
     source: Source,
     number: u64,
+    /// The time between two checks for a successor.
+    check_every: Duration,
     /// One verification at a time, because each takes a core and a copy of a volume's records.
     drills: Arc<Semaphore>,
     /// After a promotion, every volume needs a checkpoint. Each takes a core and some buffers.
@@ -178,10 +204,16 @@ impl Drop for Running {
     }
 }
 
-async fn supervise(source: &Source, number: u64) -> Infallible {
+async fn supervise(
+    source: &Source,
+    number: u64,
+    check_every: Duration,
+    mut starting: Option<Arc<DropGuard>>,
+) -> Infallible {
     let term = Term {
         source: source.clone(),
         number,
+        check_every,
         drills: Arc::new(Semaphore::new(1)),
         checkpoints: Arc::new(Semaphore::new(2)),
     };
@@ -194,27 +226,46 @@ async fn supervise(source: &Source, number: u64) -> Infallible {
         running.retain(|volume, it| it.is_wanted(jobs.get(volume)));
         for (volume, job) in jobs {
             running.entry(volume).or_insert_with(|| Running {
-                _task: AbortOnDropHandle::new(tokio::spawn(work(term.clone(), job.clone()))),
+                _task: AbortOnDropHandle::new(tokio::spawn(work(
+                    term.clone(),
+                    job.clone(),
+                    starting.clone(),
+                ))),
                 source: source.clone(),
                 job,
                 ends: None,
             });
         }
+        starting = None;
         pause_or_request(LOOK_EVERY, &mut requests).await;
     }
 }
 
-async fn work(term: Term, job: Job) {
+async fn work(term: Term, job: Job, starting: Option<Arc<DropGuard>>) {
     if job.duty == Duty::Retire {
+        drop(starting);
         return upkeep::retire(&term, &job).await;
     }
-    let progress = writer::Progress::new(&term, &job);
+    if job.duty == Duty::Revoke {
+        return watch::watch_backup(&term, &job, starting).await;
+    }
+    tokio::join!(
+        Box::pin(watch::run(&term, &job, starting)),
+        back_up(&term, &job)
+    );
+}
+
+async fn back_up(term: &Term, job: &Job) {
+    if job.duty == Duty::Watch {
+        return;
+    }
+    let progress = writer::Progress::new(term, job);
     let (mut pause, mut requests) = (RETRY.0, term.source.requests());
     loop {
         let began = tokio::time::Instant::now();
         let attempt = match &job.duty {
-            Duty::Write(recipient) => Writer::run(&term, &job, recipient, &progress).await,
-            _ => remove(&term, &job).await,
+            Duty::Write(recipient) => Writer::run(term, job, recipient, &progress).await,
+            _ => remove(term, job).await,
         };
         let Err(error) = attempt else {
             return;
@@ -238,7 +289,7 @@ async fn remove(term: &Term, job: &Job) -> Result {
             if index.0.is_empty() {
                 return Ok::<_, Error>(());
             }
-            term.may_delete(job, &archive, &index).await?;
+            term.expect_current(job, &archive, &index).await?;
             archive.delete(&index.names().collect::<Vec<_>>()).await?;
         }
     };
@@ -257,19 +308,10 @@ async fn remove(term: &Term, job: &Job) -> Result {
 
 impl Term {
     /// Proves that no later leader or cluster has written any file of `listed`.
-    async fn may_delete(
-        &self,
-        job: &Job,
-        archive: &Archive,
-        listed: &crate::index::Index,
-    ) -> Result {
-        job.check_owner(archive).await?;
-        job.check_epoch(listed.catalogs().next_back().unwrap_or_default().epoch)?;
-        match self.source.leads(self.number).await {
-            true => Ok(()),
-            false => Err(Error::local(
-                "this node cannot confirm that it is the leader",
-            )),
-        }
+    async fn expect_current(&self, job: &Job, archive: &Archive, listed: &Index) -> Result {
+        let bucket = archive.bucket();
+        let mut lineage = evidence::markers(bucket).await?;
+        lineage.merge(evidence::of_backup(listed, bucket.uuid(), ""));
+        Box::pin(watch::enforce(self, job, lineage)).await
     }
 }

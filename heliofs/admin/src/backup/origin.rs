@@ -7,8 +7,10 @@ use std::time::Duration;
 use blockstore::object::backend::layout::{self, Layout, PLACEHOLDER};
 use blockstore::{AgeKey, KeyOpener};
 use heliofs_backup::catalog::Contents;
+use heliofs_backup::lineage::{Holding, Lineage, evidence};
 use heliofs_backup::replay::Reader;
 use heliofs_backup::{Archive, Replica};
+use heliofs_proto::ids::Epoch;
 use heliofs_proto::v1::{self, BackupSecrets, StorageConfig};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -64,6 +66,8 @@ pub(crate) struct Found {
     /// The buckets that may have a part of the backup, the current one first. After a promotion,
     /// earlier epochs are in the former source's.
     places: Vec<StorageConfig>,
+    /// The oldest moment whose objects are retained.
+    horizon: Option<v1::Moment>,
     /// What the cluster said, if it was asked.
     pub(crate) status: Option<v1::BackupStatus>,
     /// Without a cluster: what the token has unlocked.
@@ -75,6 +79,8 @@ pub(crate) struct Part {
     pub(crate) bucket: StorageConfig,
     pub(crate) archive: Archive,
     pub(crate) contents: Contents,
+    /// The uuid in the bucket's marker.
+    pub(crate) uuid: Option<String>,
 }
 
 impl Part {
@@ -83,8 +89,15 @@ impl Part {
         Ok(Self {
             bucket: bucket.clone(),
             contents: archive.contents().await?,
+            uuid: archive.bucket().owner().await?,
             archive,
         })
+    }
+
+    /// What its files say about the volume's lineage.
+    pub(super) fn lineage(&self) -> Lineage {
+        let uuid = self.uuid.as_deref().unwrap_or_default();
+        evidence::of_backup(&self.contents.index, uuid, &self.bucket.bucket)
     }
 
     pub(super) fn reader(self, key: Option<Arc<AgeKey>>, workspace: &Workspace) -> Reader {
@@ -126,7 +139,7 @@ impl Found {
         }
     }
 
-    async fn through(target: &Target) -> Result<Self> {
+    pub(super) async fn through(target: &Target) -> Result<Self> {
         let volume = lookup::find(&target.cluster, &target.volume).await?;
         let status = fetch(target, true).await?;
         if !is_on(&status) {
@@ -146,7 +159,12 @@ impl Found {
             ));
         }
         let mut own = [volume.storage.clone(), volume.second.clone()];
-        if volume.mirror.is_some() {
+        if !volume.is_left_over()
+            && volume
+                .mirror
+                .iter()
+                .any(|it| !it.was_handed_over() && !it.drill)
+        {
             own.reverse();
         }
         Ok(Self {
@@ -155,6 +173,7 @@ impl Found {
                 .chain(own.into_iter().flatten())
                 .collect(),
             volume,
+            horizon: status.retention.clone().and_then(|it| it.horizon),
             status: Some(status),
             secrets: None,
         })
@@ -184,9 +203,12 @@ impl Found {
                 storage.secret_key.clone_from(&named.secret_key);
             }
         }
+        let own = volume.storage.clone().filter(|_| !is_own);
+        let places = [Some(named), own, volume.second.clone()];
         Ok(Self {
             volume,
-            places: vec![named],
+            places: places.into_iter().flatten().collect(),
+            horizon: part.contents.retention().horizon,
             status: None,
             secrets,
         })
@@ -204,6 +226,14 @@ impl Found {
     pub(super) fn key(&self, options: &ReadOptions) -> Result<Option<Arc<AgeKey>>> {
         let key = volume_key(&self.storage(), options.key.as_ref())?;
         Ok(key.map(|key| Arc::new(key.backup_key())))
+    }
+
+    /// Also reads earlier moments from the bucket in which `older` was found.
+    pub(super) fn include(&mut self, mut older: Self) {
+        let place = older.places.swap_remove(0);
+        if self.places.iter().all(|it| it.bucket != place.bucket) {
+            self.places.push(place);
+        }
     }
 
     /// The part that is being written.
@@ -225,12 +255,12 @@ impl Found {
             }
         }
         // Only the current catalog knows which objects are still retained.
-        let horizon = (self.status.as_ref()).and_then(|it| it.retention.clone()?.horizon);
+        let horizon = &self.horizon;
         for part in &mut parts {
             let retention = part.contents.catalog.retention.get_or_insert_default();
             if retention.horizon.as_ref().map(v1::Moment::at) < horizon.as_ref().map(v1::Moment::at)
             {
-                retention.horizon.clone_from(&horizon);
+                retention.horizon.clone_from(horizon);
             }
         }
         parts
@@ -244,40 +274,93 @@ impl Found {
         workspace: &Workspace,
         progress: &dyn Progress,
     ) -> Result<(Replica, Contents)> {
-        use heliofs_backup::Error::{Absent, NotCovered};
-        let replay = async |part: Part| {
-            let reader = part.reader(key.clone(), workspace);
-            let (replica, problems) = reader.rewind(at).await?;
-            for problem in problems {
-                progress.note(&format!(
-                    "warning: {problem}; other files were used instead"
-                ));
-            }
-            Ok((replica, reader.contents))
+        let (part, epoch) = Box::pin(self.choose(at, progress)).await.map_err(failure)?;
+        let reader = part.reader(key, workspace);
+        let (replica, problems) = reader.rewind_in(epoch, at).await.map_err(failure)?;
+        for problem in problems {
+            progress.note(&format!(
+                "warning: {problem}; other files were used instead"
+            ));
+        }
+        Ok((replica, reader.contents))
+    }
+
+    /// The part that has the moment `at`, and for a time its epoch. If none has it, the replay of
+    /// the returned part says why.
+    async fn choose(
+        &self,
+        at: &At,
+        progress: &dyn Progress,
+    ) -> heliofs_backup::Result<(Part, Option<Epoch>)> {
+        let (mut parts, absent) = match self.current().await {
+            Ok(part) => (vec![part], None),
+            Err(absent @ heliofs_backup::Error::Absent(_)) => (Vec::new(), Some(absent)),
+            Err(error) => return Err(error),
         };
-        let current = async { replay(self.current().await?).await };
-        let lacking = match current.await {
-            Err(lacking @ (Absent(_) | NotCovered(_))) => lacking,
-            replayed => return replayed.map_err(failure),
-        };
-        for part in self.former(progress).await {
-            // It ends where its bucket was left, and not because the volume has been idle since.
-            let last = part
-                .contents
-                .windows()
-                .last()
-                .map(|window| window.last.time);
-            match at {
-                At::Latest => continue,
-                At::Time(time) if Some(*time) > last => continue,
-                _ => {}
+        let mut lineage = Lineage::default();
+        if !matches!(at, At::Mark(_)) {
+            match async {
+                evidence::markers(&evidence::open(&self.storage(), self.prefix())?).await
             }
-            match replay(part).await {
-                Err(Absent(_) | NotCovered(_)) => {}
-                replayed => return replayed.map_err(failure),
+            .await
+            {
+                Ok(found) => lineage = found,
+                Err(error) => progress.note(&format!(
+                    "warning: cannot tell whether the backup has continued elsewhere: {error}"
+                )),
             }
         }
-        Err(failure(lacking))
+        if let Some(part) = parts
+            .first()
+            .filter(|it| it.uuid.as_ref() != Some(&self.storage().uuid))
+        {
+            // At a mirror, only the source's bucket has the lineage.
+            lineage.merge(evidence::markers(part.archive.bucket()).await?);
+        }
+        let has_mark = |part: &Part, name: &str| {
+            (part.contents.retention().marks.iter()).any(|it| it.name == name)
+        };
+        let find = |lineage: &Lineage, parts: &[Part]| match at {
+            At::Latest => Ok(Some((0, None))),
+            At::Mark(name) => Ok(parts
+                .iter()
+                .position(|it| has_mark(it, name))
+                .map(|it| (it, None))),
+            At::Time(time) => {
+                let holdings = parts
+                    .iter()
+                    .map(|it| Holding::new(it.uuid.clone(), &it.contents));
+                let found = lineage.locate(*time, &holdings.collect::<Vec<_>>());
+                found.map(|it| it.map(|(part, epoch)| (part, Some(epoch))))
+            }
+        };
+        // A former bucket may be dead, so it is read only for a moment that it could have.
+        let mut found = find(&lineage, &parts);
+        let is_settled =
+            |epoch: Option<Epoch>| epoch.is_none_or(|it| it.0 >= lineage.latest_epoch());
+        if !matches!(found, Ok(Some((_, epoch))) if is_settled(epoch)) {
+            for part in self.former(progress).await {
+                lineage.merge(evidence::markers(part.archive.bucket()).await?);
+                parts.push(part);
+            }
+            found = find(&lineage, &parts);
+        }
+        let (index, epoch) = found?.unwrap_or_default();
+        if let Some(absent) = absent.filter(|_| parts.is_empty()) {
+            return Err(absent);
+        }
+        let part = parts.swap_remove(index);
+        let moved = part
+            .uuid
+            .as_deref()
+            .and_then(|uuid| lineage.backup_outside(&[uuid]));
+        if let Some(place) = moved.filter(|_| *at == At::Latest) {
+            progress.note(&format!(
+                "warning: the backup has continued in {}, which has later moments",
+                place.bucket
+            ));
+        }
+        Ok((part, epoch))
     }
 }
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use blockstore::object::create_bucket;
 use blockstore::{Bucket, KeyOpener, StoreError, VolumeKey};
+use heliofs_backup::lineage::evidence;
 use heliofs_proto::v1::{self, StorageConfig, change_backup_request::Change};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 
-use super::location;
 use super::state::{BackupInfo, State, fetch, has_problem, is_on, no_backup, wait_for};
 use crate::volume::format::BucketLocation;
 use crate::volume::storage::store_options;
@@ -76,11 +76,17 @@ pub async fn create(target: &Target, options: &CreateOptions) -> Result<BackupIn
     let bucket = Bucket::open(&own, lookup::prefix(&volume), &store_options())?;
     bucket.check_owner().await?;
     let store = claim(&volume, location).await?;
-    let (epoch, new) = (volume.position.unwrap_or_default().epoch, store.clone());
-    let new = Some(new).filter(|it| !it.bucket.is_empty()).unwrap_or(own);
+    let new = Some(store.clone())
+        .filter(|it| !it.bucket.is_empty())
+        .unwrap_or(own);
     let info = apply(target, settings, Some(store)).await?;
-    let recorded = location::record(&bucket, epoch, &new.uuid, &new.bucket).await;
-    recorded.map(|()| info).map_err(|error| {
+    let recorded = async {
+        let at = lookup::find(&target.cluster, &target.volume)
+            .await?
+            .position;
+        Ok(evidence::relocate_backup(&bucket, at.unwrap_or_default().into(), &new).await?)
+    };
+    recorded.await.map(|()| info).map_err(|error: Error| {
         let error = error.context("record the backup's new bucket in the volume's");
         error.hint("the backup has moved; repeat the command, so that a recovery finds it")
     })
@@ -194,7 +200,8 @@ pub async fn remove(target: &Target) -> Result<BackupInfo> {
                 bucket.check_owner().await?;
                 bucket.delete_all().await?;
             }
-            location::forget(&open(&own)?).await
+            let at = volume.position.unwrap_or_default().into();
+            evidence::relocate_backup(&open(&own)?, at, &own).await
         };
         if let Err(error) = released.await {
             tracing::warn!(%error, "a marker object of the backup stays in its bucket");

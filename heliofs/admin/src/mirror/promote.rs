@@ -13,24 +13,26 @@ mod handover;
 mod impact;
 mod incomplete;
 mod promoted;
+mod succession;
 
 use std::time::{Duration, Instant};
 
 use blockstore::object::backend::layout::Layout;
 use blockstore::{Bucket, StoreError, StoreOptions};
 use futures::future::join_all;
+use heliofs_backup::lineage::Lineage;
 use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterError, MetaUrl};
-use mirror_sync::fence::{self, How, TakeError, marker::Me};
 
 use self::handover::{REPEAT, expect_dead, hand_over, seal, take_back, way_back};
 pub use self::incomplete::Incomplete;
 pub use self::promoted::{Attempt, Begun, Loss, NotPromoted, Promoted, TakenBack};
-use crate::volume::fencing::{self, FenceOptions};
-use crate::volume::{ClusterAccess, Lazy, LazyCredentials, lookup};
+use crate::volume::fencing::FenceOptions;
+use crate::volume::fencing::takeover::{self, Holder};
+use crate::volume::{ClusterAccess, Lazy, LazyCredentials, lineage, lookup};
 
 /// A bucket that does not answer within this time is not told of an epoch.
 const BUCKET_WITHIN: Duration = Duration::from_secs(5);
@@ -48,8 +50,8 @@ pub struct Options {
     pub force: bool,
     /// The fence store, if the mirror does not know it or lacks its credentials.
     pub fence: FenceOptions,
-    /// With `force`: do without a fence store. Nothing then stops a source that is only partitioned
-    /// from accepting writes.
+    /// With `force`: do without a fence store if there is none or it cannot be used. Nothing then
+    /// stops a source that is only partitioned from accepting writes.
     pub i_know_the_source_is_dead: bool,
     /// With `force`: also promote a mirror that stopped because it diverged from the source.
     pub even_if_stopped: bool,
@@ -197,14 +199,15 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let begun = Instant::now();
     let mirror = status.mirror.clone().unwrap_or_default();
     let here = checks::mirror(target).await?;
-    let source = checks::source(options, &status).await?;
+    let source = checks::source(options, target, &status).await?;
     let known = status.applied.map(Position::from).unwrap_or_default();
     let handed_over = mirror.was_handed_over();
     // Who handed over: it can take the volume back if the rest fails.
     let mut giver: Option<Target> = None;
     let forced = options.force;
     let (mut at, mut epoch_min) = (None, 0);
-    let (fence, writable, buckets);
+    let (mut fence, writable, buckets, mut history);
+    let mut warnings = Vec::new();
     if forced {
         fence = checks::forced(options, &here)?;
         checks::opens_fence(&target.cluster, fence.as_ref()).await?;
@@ -216,7 +219,15 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         );
         dead?;
         buckets = reached;
-        epoch_min = checks::free_epoch(options, &here, &status, &buckets, fence.as_ref()).await?;
+        history =
+            succession::forced(options, target, &here, &status, &buckets, fence.as_ref()).await?;
+        warnings.extend(succession::read_backups(&mut history, target, &here, &buckets).await);
+        epoch_min = history.latest_epoch() + 1;
+        if fence.is_none() {
+            let (kept, lost) = succession::overruled_fence(options, target, &here).await;
+            fence = kept;
+            warnings.extend(lost);
+        }
         checks::own_bucket(options, &buckets)?;
         credentials::verify(&here, &writable, &buckets).await?;
     } else if handed_over {
@@ -234,7 +245,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         writable = credentials::choose(options, &here, Some(&theirs))?;
         buckets = reach_buckets(&writable).await;
         checks::own_bucket(options, &buckets)?;
-        checks::not_superseded(&theirs, &buckets).await?;
+        history = succession::planned(&theirs, &buckets).await?;
         checks::no_third_bucket(options, &source, &theirs, &here, &status).await?;
         credentials::verify(&here, &writable, &buckets).await?;
         checks::replica_works(options, target, &buckets).await?;
@@ -261,12 +272,16 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
     let mut epoch = epoch_min.max(last_epoch + if handed_over { 2 } else { 1 });
     let mut waited = Duration::ZERO;
     if let Some(store) = &fence {
-        let how = match options.force {
-            true => How::LeaseOut,
-            false => How::Demoted,
+        let holder = match (forced, options.i_know_the_source_is_dead) {
+            (false, _) => Holder::Demoted,
+            (true, false) => Holder::MayBeAlive,
+            (true, true) => Holder::Overruled,
         };
-        let taken = take_marker(target, &here, store, epoch, how).await;
-        (epoch, waited) = taken.map_err(|failure| or_back(failure, false))?;
+        let taken = takeover::take(&target.cluster, &here, store, epoch, holder).await;
+        let taken = taken.map_err(|failure| or_back(failure, false))?;
+        (epoch, waited) = (taken.epoch, taken.waited);
+        fence = fence.filter(|_| taken.lost.is_none());
+        warnings.extend(taken.lost);
     }
     let mut sealed = false;
     // Somebody may have had it taken back while the mirror was waited for, or be about to.
@@ -291,6 +306,10 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         true => status_of(target).await?,
         false => status,
     };
+    if forced {
+        let claim = lineage::claim(&target.cluster, &target.volume, &history).await?;
+        warnings.extend(history.dropped(claim).map(|it| it.warning()));
+    }
     // Before the promotion, so that the first mounts to arrive can write.
     let stored = credentials::store(target, &here, &writable).await;
     stored.map_err(|failure| or_back(failure, sealed))?;
@@ -324,7 +343,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
             }
             _ => buckets,
         };
-        tell(buckets, epoch).await;
+        tell(target, &buckets, epoch, history.clone()).await;
     }
     let first = first.map_err(|error| or_back(error.into(), sealed))?;
     // Until the promotion, the mirror may have fetched its read-only credentials again.
@@ -361,6 +380,7 @@ async fn promote(options: &Options, target: &Target, status: v1::MirrorStatus) -
         seconds,
         fenced,
         lease_waited_ms: super::millis(waited),
+        warnings,
         incomplete: None,
         search_error: None,
     })))
@@ -421,20 +441,15 @@ async fn reach_buckets(volume: &v1::Volume) -> Vec<Reached> {
 
 /// Tells the buckets that hold the volume's objects of the new epoch, so that nobody of the old one deletes what lives in the new
 /// one. Without it, only a source that is alive in spite of everything could; so a bucket that can't be told is no reason to stop.
-async fn tell(buckets: Vec<Reached>, epoch: u32) {
-    let each = buckets.into_iter().map(|reached| async move {
-        let told = match reached.first_shard {
-            Ok(bucket) => bucket.raise_epoch(epoch).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = told {
-            tracing::warn!(
-                bucket = reached.name, %error,
-                "cannot record the new epoch in the bucket; if the former source is still running, it may delete objects from it"
-            );
+async fn tell(target: &Target, buckets: &[Reached], epoch: u32, known: Lineage) {
+    let mut open = Vec::new();
+    for reached in buckets {
+        match &reached.first_shard {
+            Ok(bucket) => open.push(bucket),
+            Err(error) => tracing::warn!(bucket = reached.name, %error, "{}", lineage::UNANNOUNCED),
         }
-    });
-    join_all(each).await;
+    }
+    lineage::announce(&target.cluster, &target.volume, epoch, known, &open).await;
 }
 
 /// How the mirror is.
@@ -443,42 +458,4 @@ async fn status_of(target: &Target) -> Result<v1::MirrorStatus> {
     all.into_iter()
         .find(|status| status.mirror.is_some())
         .ok_or_else(|| Error::no_mirror(&target.volume))
-}
-
-/// Makes the marker name this cluster at `epoch`, or behind the one that it names, if that is later; that epoch, and how long the
-/// source's lease was waited for.
-async fn take_marker(
-    target: &Target,
-    volume: &v1::Volume,
-    store: &v1::FenceStore,
-    epoch: u32,
-    how: How,
-) -> Result<(u32, Duration)> {
-    let status = target.cluster.status().await?;
-    let register = fence::open(store, fence::prefix(volume))?;
-    // A source that took its volume back may be in an epoch that the mirror has not heard of.
-    let epoch = match (how, fence::holder(&register, volume.id).await) {
-        (How::LeaseOut, Ok(Some(marker))) if marker.cluster == status.cluster_id => {
-            epoch.max(marker.epoch)
-        }
-        (How::LeaseOut, Ok(Some(marker))) => epoch.max(marker.epoch + 1),
-        _ => epoch,
-    };
-    let me = Me {
-        volume: volume.id,
-        cluster: status.cluster_id,
-        epoch,
-    };
-    let lease = fence::lease(store);
-    let taken = fence::take_over(&register, me, &fencing::url_of(&status), lease, how).await;
-    match taken {
-        Ok(taken) => Ok((epoch, taken.waited)),
-        Err(error @ TakeError::Alive(_)) => {
-            Err(Error::new(error).hint("omit --force: a planned promotion loses nothing"))
-        }
-        Err(error @ TakeError::Store(_)) => Err(Error::new(error).hint(
-            "nothing was promoted; try again when the fence store responds, or bypass it with --i-know-the-source-is-dead",
-        )),
-        Err(error) => Err(Error::new(error)),
-    }
 }

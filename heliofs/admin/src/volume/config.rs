@@ -101,6 +101,7 @@ pub async fn configure(
     // Whatever can be refused now is, before anything is copied or changed.
     if let Some(mirror) = volume.mirror.as_ref().filter(|_| settings != before) {
         guard::not_a_drill(&volume)?;
+        super::lookup::not_demoted(&volume)?;
         let name = &volume.name;
         let why = format!("volume `{name}` is a mirror: its settings are changed at the source");
         return Err(Error::new(why).with_kind(ErrorKind::ReadOnly).hint(format!(

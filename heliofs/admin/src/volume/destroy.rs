@@ -7,13 +7,12 @@ use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
-use mirror_sync::fence;
 use serde::Serialize;
 
 use crate::backup::{self, BackupInfo};
 use crate::cluster::nodes;
 use crate::volume::guard::{self, Authority, Ownership, takeover};
-use crate::volume::{ClusterAccess, Lazy, VolumeInfo, deployment, lookup};
+use crate::volume::{ClusterAccess, Lazy, VolumeInfo, deployment, lineage, lookup};
 
 const FORCE_KEEPS: &str = "nothing was changed; --force destroys the volume and keeps its objects";
 
@@ -175,9 +174,14 @@ impl Plan<'_> {
             kind: VolumeKind::OwnBucket,
             needs_reload: volume.mirror.is_some() || epoch > 0,
         };
-        if volume.mirror.is_some() && volume.second.is_none() {
-            // The objects are the source's.
+        if lookup::borrows_bucket(&volume) || lookup::demotion(&volume).is_some() {
+            // The objects are those of the source, or of a later history.
             remove_metadata(options, target, &volume).await?;
+            if lookup::demotion(&volume).is_some() {
+                let why = "the backup or another cluster has a later history of the volume";
+                destroyed.objects_kept = Some(why.to_owned());
+                return Ok(destroyed);
+            }
             destroyed.kind = match volume.is_drill() {
                 true => VolumeKind::Drill,
                 false => VolumeKind::SharedBucket,
@@ -203,6 +207,10 @@ impl Plan<'_> {
                 && let Some(takeover) = takeover::unconfirmed(bucket).await?
             {
                 return Err(takeover.rejection());
+            }
+            if matches!(ownership, Ok(Ownership::Ours(_))) {
+                let current = lineage::expect_current(&target.cluster, &volume).await;
+                current.map_err(|doubt| doubt.hint(FORCE_KEEPS))?;
             }
             expect_unneeded(options, target, &volume).await
         };
@@ -301,20 +309,6 @@ async fn expect_unneeded(
     target: &Target,
     volume: &v1::Volume,
 ) -> Result<()> {
-    if let Some(store) = volume.fence.as_ref().filter(|_| volume.mirror.is_none()) {
-        let register = fence::open(store, fence::prefix(volume))?;
-        let holder = fence::holder(&register, volume.id).await.map_err(|error| {
-            Error::new(format!(
-                "cannot tell whether a mirror was promoted: {error}"
-            ))
-            .hint(FORCE_KEEPS)
-        })?;
-        let epoch = volume.position.unwrap_or_default().epoch;
-        if let Some(marker) = holder.filter(|marker| marker.epoch > epoch) {
-            let why = format!("the cluster at {} has taken the volume over", marker.url);
-            return Err(Error::new(why).hint(FORCE_KEEPS));
-        }
-    }
     let access = options.other_regions.clone();
     let access = access.unwrap_or_else(|| Lazy::new(ClusterAccess::same_as(&target.cluster)));
     regions::expect_independent(&access, target, volume).await

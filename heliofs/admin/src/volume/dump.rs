@@ -206,6 +206,7 @@ async fn write(
     let mut writer = writer.while_(&writing)?;
     let header = Header {
         heliofs_dump: VERSION,
+        fenced: volume.fence.is_some(),
         build: BUILD.to_owned(),
         name: volume.name.clone(),
         id: volume.id,

@@ -172,6 +172,7 @@ impl<'a> Check<'a> {
             guard::ownership(authority, &volume, &bucket)
                 .await?
                 .required()?;
+            super::lineage::expect_current(&target.cluster, &volume).await?;
         }
         if volume.dirty_segments > 0 {
             settle_dirty(&target.region(), &bucket, options.give_up_dirty).await?;

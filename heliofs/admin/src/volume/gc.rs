@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::progress::{Progress, Unit};
 use crate::volume::guard::{self, Authority, Owned, takeover};
-use crate::volume::{lookup, segments};
+use crate::volume::{lineage, lookup, segments};
 
 /// Deletions in flight.
 const DELETES: usize = 16;
@@ -89,6 +89,7 @@ pub async fn gc(target: &Target, options: &GcOptions, progress: &dyn Progress) -
         let owned = guard::ownership(authority, &volume, &bucket)
             .await?
             .required()?;
+        lineage::expect_current(&target.cluster, &volume).await?;
         if options.source_is_dead {
             guard::admin(&target.cluster).await?;
             takeover::confirm(&owned).await?;

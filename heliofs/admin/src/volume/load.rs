@@ -12,6 +12,8 @@ use blockstore::object::backend::layout::without_options;
 use blockstore::object::backend::writing;
 use blockstore::{Bucket, Kind};
 use heliofs_backup::Archive;
+use heliofs_backup::catalog::Contents;
+use heliofs_backup::lineage::evidence::Survey;
 use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1::{self, BucketCredentials};
 use heliofs_sdk::internal::{Target, While};
@@ -23,6 +25,7 @@ use serde::Serialize;
 use self::frames::send;
 use self::source::{Former, Succession};
 use self::transfer::transfer;
+use crate::cluster::tokens::hash;
 use crate::progress::Progress;
 use crate::volume::dump_file::{Header, Reader, Storage};
 use crate::volume::storage::{StorageKind, WriteSettings, store_options};
@@ -133,19 +136,56 @@ pub async fn load(
         nodes: header.nodes.clone(),
         access: Some(options.source_cluster.clone().unwrap_or_else(own)),
     };
-    let succession = Succession::begin(options.mode, former, &bucket, &target.cluster).await?;
     let second = header.second.as_ref().map(|it| second(options, it));
+    let second = reachable_second(second.transpose()?, &header.prefix, progress).await;
+    let contents = async { Archive::open(&storage, &header.prefix)?.contents().await }.await;
+    let fence = match (&contents, &former.access) {
+        _ if drill => None,
+        (Ok(contents), Some(access)) => {
+            let secrets = contents.secrets(&hash(access.get()?.token.secret()));
+            secrets
+                .and_then(|it| it.volume)
+                .unwrap_or_else(|| contents.volume())
+                .fence
+        }
+        _ => None,
+    };
+    let mut dumped = v1::Volume {
+        id: header.id,
+        name: target.volume.clone(),
+        prefix: header.prefix.clone(),
+        storage: Some(storage.clone()),
+        second: second.clone(),
+        fence: fence.clone().filter(|it| it.store.is_some()),
+        ..v1::Volume::default()
+    };
+    let survey = Survey::of(&dumped, None).await;
+    if let Some(place) = survey
+        .lineage
+        .backup_outside(&[&storage.uuid])
+        .filter(|_| !drill)
+    {
+        progress.note(&format!(
+            "warning: the backup in {} may have later commits than the dump; `heliofs backup recover` keeps them",
+            place.bucket
+        ));
+    }
+    let mut succession =
+        Succession::begin(options.mode, former, survey, &bucket, &target.cluster).await?;
+    dumped.fence = fence.or(header.fenced.then(v1::FenceStore::default));
+    succession.take_fence(&dumped, progress).await?;
     let begin = v1::LoadBegin {
         volume: header.id,
         name: target.volume.clone(),
-        second: reachable_second(second.transpose()?, &header.prefix, progress).await,
+        second,
+        fence: succession.fence.clone(),
         storage: Some(storage.clone()),
         prefix: header.prefix.clone(),
         epoch: succession.epoch,
         drill,
         ..v1::LoadBegin::default()
     };
-    let retention = retention(&header, &storage, succession.epoch, progress).await?;
+    let retention = retention(&header, &storage, contents, succession.epoch, progress)?;
     let (epoch, seq) = (Epoch(header.position.0), header.position.1);
     let (volume, position) = (VolumeId(header.id), Position { epoch, seq });
     let mut opened = Some(reader);
@@ -167,7 +207,10 @@ pub async fn load(
         })
     };
     let (inodes, first) = transfer(&target.cluster, &begin, position, file.is_some(), open).await?;
-    succession.complete(authority, header.id, progress).await?;
+    succession.report_dropped(&target.volume, position, progress);
+    succession
+        .complete(authority, &target.volume, progress)
+        .await?;
     Ok(Loaded {
         volume: target.volume.clone(),
         inodes,
@@ -227,17 +270,17 @@ pub(crate) async fn reachable_second(
 }
 
 /// What the loaded volume retains. The backup in its bucket knows about later holds too.
-async fn retention(
+fn retention(
     header: &Header,
     storage: &v1::StorageConfig,
+    contents: heliofs_backup::Result<Contents>,
     epoch: u32,
     progress: &dyn Progress,
 ) -> Result<v1::Retention> {
     let dumped = hex::decode(&header.retention).while_("read the dump's retention")?;
     let dumped = v1::Retention::decode(&dumped[..]).while_("read the dump's retention")?;
     let recipient = dumped.backup.clone().unwrap_or_default().recipient;
-    let contents = async { Archive::open(storage, &header.prefix)?.contents().await };
-    let mut retention = match contents.await {
+    let mut retention = match contents {
         Ok(contents) => retained::merge(dumped, contents.retention(), &recipient),
         Err(heliofs_backup::Error::Absent(_)) => dumped,
         Err(error) => {

@@ -8,6 +8,7 @@ pub mod fencing;
 pub mod guard;
 pub mod holders;
 pub(crate) mod info;
+pub(crate) mod lineage;
 pub mod lookup;
 pub mod paths;
 pub(crate) mod read_only_credentials;

@@ -1,4 +1,4 @@
-//! `heliofs backup recover`: restores volumes from their bucket into an empty cluster.
+//! `heliofs backup recover`: restores volumes from their bucket into an empty cluster, or in place.
 
 use std::path::PathBuf;
 
@@ -27,7 +27,7 @@ pub(crate) struct Options {
     #[arg(value_name = "META-URL")]
     url: String,
     /// The buckets with the backups, without the volumes' names.
-    #[arg(required = true, value_name = "BUCKET")]
+    #[arg(required_unless_present = "in_place", value_name = "BUCKET")]
     buckets: Vec<String>,
     /// Restore this earlier time or mark, such as `yesterday 14:30`.
     #[arg(
@@ -37,6 +37,10 @@ pub(crate) struct Options {
         allow_hyphen_values = true
     )]
     at: String,
+    /// Roll a volume that this cluster has forward or back to that moment. Its present state stays
+    /// in the backup, and if it cannot, --force drops it. With META-URL/VOLUME, no bucket is needed.
+    #[arg(long, conflicts_with = "drill")]
+    in_place: bool,
     #[command(flatten)]
     flags: BucketFlags,
     #[command(flatten)]
@@ -75,7 +79,11 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         },
         without_tokens: options.without_tokens,
     };
-    let mut recovery = recover::recover(&connected.cluster, &wanted, &Bars { json }).await?;
+    let mut recovery = if options.in_place {
+        recover::recover_in_place(&connected.cluster, &wanted, &Bars { json }).await?
+    } else {
+        recover::recover(&connected.cluster, &wanted, &Bars { json }).await?
+    };
     let is_alone = recovery.recovered.is_empty() && recovery.present.is_empty();
     if let (true, [only]) = (is_alone, &recovery.failed[..]) {
         return Err(only
@@ -103,6 +111,14 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         for volume in &recovery.present {
             output::line(format_args!(
                 "{volume} is in this cluster already and was not changed"
+            ))?;
+        }
+        for it in &recovery.skipped {
+            output::line(format_args!(
+                "warning: {} was not recovered: {}. If it was a volume of this cluster, {} before you create a volume, which could take its ID",
+                it.volume,
+                it.error,
+                it.error.hint_text().unwrap_or("recover it")
             ))?;
         }
         for it in &recovery.failed {

@@ -28,6 +28,7 @@ pub(super) struct FileSettings {
     /// `read-index` or `leader-lease`
     reads: Option<String>,
     scrub_interval: Option<Time>,
+    lineage_interval: Option<Time>,
     mirror_verify_interval: Option<Time>,
     pub(super) keep_core_level: bool,
     raft: Raft,
@@ -106,6 +107,10 @@ fn set<T>(target: &mut T, value: Option<T>) {
 }
 
 impl FileSettings {
+    pub(super) fn lineage_interval(&self) -> Option<Duration> {
+        self.lineage_interval.as_ref().map(|time| time.0)
+    }
+
     pub(super) fn mirror_verify_interval(&self) -> Option<Duration> {
         self.mirror_verify_interval.as_ref().map(|time| time.0)
     }

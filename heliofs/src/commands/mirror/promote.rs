@@ -45,7 +45,8 @@ pub(crate) struct Options {
     #[command(flatten)]
     fence: FenceAccess,
     /// Required with --force if there is no fence store. You must then make sure that the source is
-    /// not merely partitioned and still accepting writes. An existing fence store is bypassed.
+    /// not merely partitioned and still accepting writes. An existing fence store is kept if it
+    /// can be reached, and is otherwise removed with a warning.
     #[arg(long, requires = "force")]
     i_know_the_source_is_dead: bool,
     /// With --force, also promote a mirror that stopped because it diverged from the source.
@@ -206,6 +207,9 @@ fn print_promoted(promoted: &Promoted) -> Outcome {
         return Ok(());
     }
     output::line(begun.loss)?;
+    for warning in &begun.warnings {
+        output::line(format_args!("warning: {warning}"))?;
+    }
     if begun.source_only == 0 {
         return Ok(());
     }

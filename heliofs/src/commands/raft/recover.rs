@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use blockstore::Bucket;
 use clap::Args;
 use futures::future::join_all;
 use heliofs_admin::volume::guard;
-use heliofs_admin::volume::lookup;
+use heliofs_backup::lineage::evidence::Survey;
+use heliofs_backup::lineage::{Claim, Standing};
 use heliofs_proto::ids::Position;
 use meta_client::url::parse_peer;
 use meta_client::{Cluster, ClusterError, ClusterOptions, Token};
@@ -21,7 +21,6 @@ use crate::service::node::seal_key::{self, SealKey};
 use crate::show::failure::{Failure, Outcome, While};
 use crate::show::{output, units};
 use crate::target::connect::Access;
-use crate::target::storage::store_options;
 
 /// A member that does not answer within this time is unreachable.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
@@ -46,7 +45,8 @@ pub(crate) struct Options {
     #[arg(long)]
     i_know_the_others_are_dead: bool,
     /// Recover even if other members respond (they must never be started again), this node was not a
-    /// voter, its metadata is damaged, or another cluster has taken a volume over.
+    /// voter, its metadata is damaged, or another cluster has taken a volume over (it stays
+    /// read-only here).
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     keep_private();
     become_owner(&options.from_node)?;
     let survivor = Survivor::look_sealed(&options.from_node, &seal).await;
-    let survivor = survivor.map_err(|error| refusal(error, &options.from_node))?;
+    let mut survivor = survivor.map_err(|error| refusal(error, &options.from_node))?;
     let address = match &options.advertise {
         Some(address) => parse_peer(address)?,
         None => survivor.address(),
@@ -80,8 +80,20 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             )),
         };
     }
+    let (outdated, unread) = ask_lineage(&mut survivor).await;
+    told = as_json(&survivor, &address);
+    let reasons = outdated
+        .iter()
+        .map(|(name, it)| json!({ "volume": name, "reason": it.objection() }));
+    told["read_only"] = reasons.collect();
     if !json {
         show(&survivor)?;
+        for (name, standing) in &outdated {
+            let advice = standing.advice();
+            output::line(format_args!(
+                "{name} comes back read-only, because {standing}. Once the node runs: {advice}"
+            ))?;
+        }
     }
     if !options.force {
         let (answers, mut doubts) = match &token {
@@ -89,7 +101,13 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             None => Default::default(),
         };
         expect_recoverable(&survivor, &answers)?;
-        doubts.extend(expect_not_superseded(&survivor).await?);
+        for (name, standing) in &outdated {
+            if let Standing::Succeeded { epoch, .. } = standing {
+                return Err(Failure::new(format!("another cluster has continued {name} in epoch {epoch}"))
+                    .hint("use the volume there; --force recovers the node and keeps that volume read-only"));
+            }
+        }
+        doubts.extend(unread);
         if !doubts.is_empty() && !options.i_know_the_others_are_dead {
             let why = format!(
                 "cannot tell whether the volumes are in use: {}",
@@ -205,38 +223,28 @@ async fn who_answers(
     (answers, silent)
 }
 
-/// Fails if a volume was promoted or loaded elsewhere: the recovered epoch could outrank that
-/// cluster's and delete its objects. Returns why some buckets could not be checked.
-async fn expect_not_superseded(survivor: &Survivor) -> Outcome<Vec<String>> {
-    let written = survivor.volumes().iter().filter(|it| it.epoch.is_some());
-    let each = written.map(|volume| async move {
-        let storage = volume.record.storage.clone().unwrap_or_default();
-        let epoch = async {
-            let prefix = lookup::prefix(&volume.record);
-            let bucket = Bucket::open_shard(&storage, 0, prefix, &store_options())?;
-            bucket.check_owner().await?;
-            bucket.epoch().await
-        };
-        (volume, epoch.await)
-    });
-    let mut doubts = Vec::new();
-    for (volume, epoch) in join_all(each).await {
-        let name = &volume.record.name;
-        match epoch {
-            Ok(epoch) if epoch > volume.position.epoch.0 => {
-                return Err(Failure::new(format!(
-                    "another cluster has continued {name} in epoch {epoch}"
-                ))
-                .hint(
-                    "use the volume there; after --force, mounting or destroying it here can \
-                     delete that cluster's data",
-                ));
-            }
-            Ok(_) => {}
-            Err(error) => doubts.push(format!("the bucket of {name} cannot be read ({error})")),
+/// Keeps each volume read-only that is behind or succeeded, because a new epoch would outrank the
+/// later history. Returns those volumes, and what could not be checked.
+async fn ask_lineage(survivor: &mut Survivor) -> (Vec<(String, Standing)>, Vec<String>) {
+    let mut written = survivor.volumes().to_vec();
+    written.retain(|it| it.epoch.is_some());
+    let each = written
+        .iter()
+        .map(|it| Survey::of(&it.record, survivor.backup_store(it.record.id)));
+    let surveys = join_all(each).await;
+    let (mut outdated, mut doubts) = (Vec::new(), Vec::new());
+    for (volume, survey) in written.into_iter().zip(surveys) {
+        let standing = survey.lineage.standing(Claim {
+            cluster: survivor.cluster_id(),
+            ..Claim::at(volume.position)
+        });
+        if let Some(reason) = standing.objection() {
+            survivor.keep_read_only(volume.record.id, reason);
+            outdated.push((volume.record.name, standing));
         }
+        doubts.extend(survey.doubts);
     }
-    Ok(doubts)
+    (outdated, doubts)
 }
 
 fn expect_recoverable(survivor: &Survivor, answers: &[(Member, String)]) -> Outcome {

@@ -238,11 +238,8 @@ fn a_planned_promotion_stops_at_a_later_epoch_in_the_bucket() {
     let promote = format!("mirror promote {}", mirror.volume_url("vol"));
     let report = run(&mirror, format!("{promote} --dry-run --json"));
     assert!(
-        report.code == 1 && report.out.contains("records epoch 3"),
+        report.code == 1 && report.out.contains("in epoch 3"),
         "{report:?}"
     );
-    run(&mirror, &promote).failure(1, "records epoch 3");
-
-    std::fs::write(&marker, r#"{"format":1,"epoch":0}"#).unwrap();
-    run(&mirror, &promote).success();
+    run(&mirror, &promote).failure(1, "in epoch 3");
 }

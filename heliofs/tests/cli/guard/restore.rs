@@ -142,7 +142,7 @@ fn a_volume_taken_from_a_stopped_cluster_keeps_its_objects_until_that_is_confirm
         format!("fsck {former} --repair"),
         format!("config {former} --bucket {bucket}/moved"),
     ] {
-        run(cluster, line).failure(1, "in another region");
+        run(cluster, line).failure(1, "another cluster has continued");
     }
     run(cluster, format!("destroy {former} --yes")).success();
     assert!(production.objects() == before);

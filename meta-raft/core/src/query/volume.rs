@@ -113,7 +113,14 @@ pub fn segment(
     get(view, &keys::segment(volume, segment))
 }
 
+/// See [`Position::abandoned_at`].
+pub fn abandoned_at(epochs: &[(Epoch, u64)], position: Position) -> Option<Position> {
+    position.abandoned_at(epochs.iter().map(|&(epoch, seq)| Position { epoch, seq }))
+}
+
 /// The epoch that began where `position`, of an earlier one, says that something else was.
+///
+/// Nodes of all releases must agree on this when they apply a load. Elsewhere use [`abandoned_at`].
 pub fn other_epoch(epochs: &[(Epoch, u64)], position: Position) -> Option<&(Epoch, u64)> {
     let mut epochs = epochs.iter();
     epochs.find(|(epoch, first)| *epoch > position.epoch && *first <= position.seq)

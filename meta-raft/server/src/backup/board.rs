@@ -10,6 +10,7 @@ use meta_leader::clock::now;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::sessions::attach::Delay;
 use crate::store::State;
 
 /// Counting reads the whole deletion queue. A result is reused for this many times as long as that
@@ -25,6 +26,7 @@ pub(crate) struct Board {
     requests: watch::Sender<()>,
     /// Held while a verification is compared with the recorded one and replaces it.
     pub(crate) recording: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) delay: Delay,
 }
 
 impl Board {

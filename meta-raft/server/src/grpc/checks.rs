@@ -55,8 +55,8 @@ impl Context {
         let epochs = head
             .map_err(|found| status::corrupt(&self.damage, "a volume's epochs", &found))?
             .map_or_else(Vec::new, |head| head.epochs);
-        match query::other_epoch(&epochs, position) {
-            Some((epoch, first)) => Err(Status::aborted(format!(
+        match query::abandoned_at(&epochs, position) {
+            Some(Position { epoch, seq: first }) => Err(Status::aborted(format!(
                 "position {position} is not in this volume's history: epoch {epoch} began at \
                  {first}"
             ))),

@@ -34,7 +34,15 @@ impl AdminService {
             self.ctx.state.volume(id),
         ];
         // What was broken off is begun anew.
-        if let Some(other) = taken.iter().flatten().find(|other| !other.is_left_over()) {
+        let gives_way = |it: &v1::Volume| {
+            let is_demoted = it
+                .mirror
+                .as_ref()
+                .is_some_and(v1::MirrorOf::was_handed_over);
+            it.is_left_over()
+                || begin.replace && is_demoted && it.id == id.0 && it.name == begin.name
+        };
+        if let Some(other) = taken.iter().flatten().find(|other| !gives_way(other)) {
             return Err(Status::already_exists(match other.name == begin.name {
                 true => format!("a volume `{}` already exists", other.name),
                 false => format!(
@@ -64,12 +72,28 @@ impl AdminService {
             let position = self.ctx.state.position(id).map(Into::into);
             return Ok(Response::new(v1::LoadVolumeResponse { position }));
         }
+        let promoted_from = self.ctx.state.regions(id).promoted_from;
         let promoted = self.promoted(v1::PromoteMirrorRequest {
             volume: begin.name.clone(),
             epoch: begin.epoch,
+            fence: begin.fence,
             ..v1::PromoteMirrorRequest::default()
         });
         let position = promoted.await?.into_inner().position;
+        if !promoted_from.is_empty() {
+            // That region still has the settings of the second bucket.
+            let record = Some(v1::VolumeRegions {
+                promoted_from,
+                ..self.ctx.state.regions(id)
+            });
+            let put = Op::RegionsPut(v1::RegionsPut {
+                volume: id.0,
+                record,
+            });
+            if let Err(status) = self.propose_local(put).await {
+                tracing::warn!(volume = begin.name, %status, "the volume no longer follows the settings of its former source's bucket");
+            }
+        }
         tracing::info!(volume = begin.name, "a volume was loaded");
         Ok(Response::new(v1::LoadVolumeResponse { position }))
     }
@@ -84,7 +108,7 @@ impl AdminService {
             .filter(v1::Volume::is_left_over);
         if part
             .and_then(|it| it.mirror)
-            .is_some_and(|it| it.loading == load)
+            .is_some_and(|it| it.loading == load && it.state() == v1::MirrorState::Loading)
         {
             let destroy = v1::VolumeDestroy {
                 volume: volume.0,
@@ -113,7 +137,8 @@ impl AdminService {
                 drill: begin.drill,
                 ..v1::MirrorOf::default()
             }),
-            fence: None,
+            // An interrupted recovery leaves this record, and its repetition must find the store.
+            fence: begin.fence.clone(),
             block_store: match follows && begin.second.is_none() {
                 true => begin.block_store.clone(),
                 false => String::new(),
@@ -139,10 +164,10 @@ impl AdminService {
                 other => return Err(unexpected(&other)),
             }
         }
-        if begin.backup_store.is_some() {
+        if begin.backup_store.is_some() || begin.replace {
             let put = v1::BackupPut {
                 volume: begin.volume,
-                store: begin.backup_store.clone(),
+                store: Some(begin.backup_store.clone().unwrap_or_default()),
                 verification: None,
             };
             done(self.propose_local(Op::BackupPut(put)).await?)?;

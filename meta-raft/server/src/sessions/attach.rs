@@ -1,9 +1,12 @@
 //! The Sessions service.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use heliofs_proto::v1::{self, sessions_server::Sessions};
 use meta_leader::Leader;
+use parking_lot::Mutex;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Streaming};
 
 use super::Context;
@@ -11,10 +14,41 @@ use super::outbox::Frames;
 use crate::auth::Grant;
 use crate::grpc::checks::Answer;
 
+/// An unreachable bucket must not keep a cluster from starting.
+const DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// Keeps sessions from a leader that has just started, while it checks its volumes' lineage. A later
+/// check would find the same, but writes until then would go into an abandoned history.
+#[derive(Clone, Default)]
+pub(crate) struct Delay(Arc<Mutex<Option<CancellationToken>>>);
+
+impl Delay {
+    pub(crate) fn begin(&self) -> DropGuard {
+        self.0
+            .lock()
+            .insert(CancellationToken::new())
+            .clone()
+            .drop_guard()
+    }
+
+    async fn wait(&self) {
+        let Some(over) = self.0.lock().clone() else {
+            return;
+        };
+        if tokio::time::timeout(DELAY_MAX, over.cancelled())
+            .await
+            .is_err()
+        {
+            over.cancel();
+        }
+    }
+}
+
 /// The service.
 #[derive(Clone)]
 pub struct SessionsService {
     leader: Arc<Leader>,
+    delay: Delay,
 }
 
 impl SessionsService {
@@ -22,7 +56,12 @@ impl SessionsService {
     pub fn new(ctx: Context) -> Self {
         Self {
             leader: ctx.leader(),
+            delay: Delay::default(),
         }
+    }
+
+    pub(crate) fn after(self, delay: Delay) -> Self {
+        Self { delay, ..self }
     }
 }
 
@@ -33,6 +72,9 @@ impl Sessions for SessionsService {
     async fn attach(&self, request: Request<Streaming<v1::ClientFrame>>) -> Answer<Frames> {
         let caller = Box::new(Grant::of(&request)?);
         let inbound = Box::pin(request.into_inner());
+        if self.leader.leadership.borrow().leading().is_some() {
+            self.delay.wait().await;
+        }
         self.leader.attach(caller, inbound).await.map(Response::new)
     }
 }

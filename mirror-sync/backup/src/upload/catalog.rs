@@ -61,6 +61,24 @@ pub(super) async fn run(writer: &Writer<'_>) -> Result {
     }
 }
 
+/// Runs until the volume is no longer current. A cluster that was started from a copy of this one's
+/// disks has the same id and epoch, so no marker shows it. It does replace the catalog, though.
+pub(super) async fn watch_for_twin(writer: &Writer<'_>) -> Result {
+    loop {
+        tokio::time::sleep(writer.term.check_every).await;
+        let [own, _] = writer.catalog.lock().await.names();
+        if writer.archive.lacks(own).await {
+            let listed = writer.archive.list().await?;
+            writer
+                .term
+                .expect_current(writer.job, &writer.archive, &listed)
+                .await?;
+            // The next catalog makes the other cluster compare too.
+            writer.catalog.lock().await.invalidate();
+        }
+    }
+}
+
 /// Writes the catalog if it is outdated. Returns whether it has every mark.
 pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
     let mut written = writer.catalog.lock().await;
@@ -71,8 +89,6 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
         return Ok(true);
     };
     let (mut catalog, has_all_marks) = describe(writer, &volume)?;
-    // This is read before the objects, which then include every change up to it.
-    let applied_index = node.state.applied().0.map_or(0, |it| it.index);
     let (objects, own) = (node.state.objects().borrow().clone(), node.authority.own());
     let has_same_secrets = (written.secrets.as_ref())
         .is_some_and(|it| it.0 == volume && Arc::ptr_eq(&it.1, &objects) && it.2 == own);
@@ -86,15 +102,17 @@ pub(super) async fn publish(writer: &Writer<'_>) -> Result<bool> {
         nodes: catalog.nodes.clone(),
         cluster_id: node.state.cluster_id().unwrap_or_default().0,
         time: now(),
-        applied_index,
+        revoked: writer.progress.revoked.lock().update(&objects),
     };
     let mut admins: Vec<_> = objects.all().filter_map(admin_hash).collect();
     admins.retain(|hash| *hash != own);
     admins.push(own.clone());
     catalog.secrets = seal(&secrets, &admins)?.into();
+    let before = Some(written.version).filter(|it| it.epoch == writer.job.epoch);
     written.version = Version {
         epoch: writer.job.epoch,
-        term: writer.term.number,
+        // A disk that was rolled back has forgotten its later terms.
+        term: writer.term.number.max(before.map_or(0, |it| it.term)),
         // The time keeps the order when `config --bucket` copies older catalogs here.
         serial: now().unsigned_abs().max(written.version.serial + 1),
     };
@@ -121,6 +139,9 @@ fn describe(writer: &Writer<'_>, volume: &v1::Volume) -> Result<(BackupCatalog, 
     let (horizon, index) = (writer.horizon(), writer.index());
     let (windows, expired) = (index.windows(horizon), index.expired(horizon.position));
     let mut retention = writer.retention()?;
+    let mut abandoned = writer.abandoned_marks.lock().clone();
+    abandoned.retain(|mark| retention.marks.iter().all(|it| it.name != mark.name));
+    retention.marks.extend(abandoned);
     retention.horizon = retention.horizon.map(|_| horizon.into());
     let newest = windows.last().map(|window| window.last.position);
     let has_all_marks = retention.marks.iter().all(|it| Some(it.at()) <= newest);

@@ -87,7 +87,7 @@ async fn tidy(writer: &Writer<'_>, retention: Duration) -> Result {
     let index = list(writer).await?;
     writer
         .term
-        .may_delete(writer.job, &writer.archive, &index)
+        .expect_current(writer.job, &writer.archive, &index)
         .await?;
     advance(writer, &index).await?;
     writer
@@ -132,7 +132,7 @@ pub(super) async fn release_unannounced(writer: &Writer<'_>) -> Result {
     };
     writer
         .term
-        .may_delete(writer.job, &writer.archive, &index)
+        .expect_current(writer.job, &writer.archive, &index)
         .await?;
     writer.retain(Change::Advance(to.into())).await
 }
@@ -218,7 +218,7 @@ async fn delete_if_expired(term: &Term, job: &Job) -> Result<bool> {
     if index.newest().is_some_and(|it| it.position >= horizon) {
         return Ok(false);
     }
-    term.may_delete(job, &archive, &index).await?;
+    term.expect_current(job, &archive, &index).await?;
     archive.delete(&index.names().collect::<Vec<_>>()).await?;
     Ok(true)
 }

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use blockstore::AgeKey;
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, retain::Change};
+use meta_core::query;
 use meta_leader::clock::now;
 use meta_server::backup::{Cursor, CursorError, Source};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::steady::SteadyClock;
-use super::{Job, Term, catalog, drill, ship, upkeep};
+use super::{Job, Term, catalog, drill, revocations, ship, upkeep};
 use crate::archive::Archive;
 use crate::catalog::Contents;
 use crate::error::{Error, Result};
@@ -35,6 +36,7 @@ pub(super) struct Progress {
     state: Mutex<(v1::BackupProgress, BTreeMap<Activity, String>)>,
     /// It is set when the backup is first listed.
     pub(super) clock: Mutex<Option<SteadyClock>>,
+    pub(super) revoked: Mutex<revocations::Revoked>,
 }
 
 impl Progress {
@@ -45,6 +47,7 @@ impl Progress {
             name: job.name.clone(),
             state: Mutex::default(),
             clock: Mutex::default(),
+            revoked: Mutex::new(revocations::Revoked::new(term)),
         };
         progress.update(|it| it.started = now());
         progress
@@ -93,6 +96,8 @@ pub(super) struct Writer<'a> {
     shipped: Mutex<(Position, i64)>,
     /// It moves here, then in the catalog, and then in the volume's retention.
     pub(super) horizon: Mutex<Point>,
+    /// The marks of histories that a forced promotion has left. The volume never had them.
+    pub(super) abandoned_marks: Mutex<Vec<v1::Moment>>,
     /// Operations since the last checkpoint began. They decide how long a replay takes.
     pub(super) operations: AtomicU64,
     /// A file is damaged, so later moments need a new base.
@@ -114,8 +119,11 @@ impl<'a> Writer<'a> {
         let key = key.map(AgeKey::from_text).transpose()?.map(Arc::new);
         let archive = job.open(job.storage()).await?;
         let index = archive.list().await?;
+        // The catalog of a newer state must not be replaced.
+        let revoked = revocations::repeat(term, &archive, &index).await?;
+        progress.revoked.lock().extend(revoked);
+        term.expect_current(job, &archive, &index).await?;
         let version = index.catalogs().next_back().unwrap_or_default();
-        job.check_epoch(version.epoch)?;
         // This leader's own clock may be the wrong one.
         let known = index.newest().map_or_else(now, |newest| newest.time);
         let clock = SteadyClock::new(known, std::time::Instant::now());
@@ -129,6 +137,7 @@ impl<'a> Writer<'a> {
             index: Mutex::new(index),
             shipped: Mutex::default(),
             horizon: Mutex::default(),
+            abandoned_marks: Mutex::default(),
             operations: AtomicU64::new(0),
             is_damaged: AtomicBool::new(false),
             needs_upkeep: Notify::new(),
@@ -146,15 +155,6 @@ impl<'a> Writer<'a> {
     }
 
     async fn work(&self) -> Result {
-        // The catalog of a newer state must not be replaced.
-        let newest = self.index.lock().newest().map(|it| it.position);
-        if let Some(newest) = newest.filter(|newest| *newest > self.head()) {
-            return Err(Error::Local(format!(
-                "the backup is at position {newest}, ahead of the volume at {}: if the nodes' \
-                 disks were rolled back, recover the volume from the backup",
-                self.head()
-            )));
-        }
         // Only a backup that can be written retains objects. Otherwise a volume whose nodes never
         // reach the bucket would never free any space.
         catalog::publish(self).await?;
@@ -165,6 +165,7 @@ impl<'a> Writer<'a> {
         tokio::select! {
             failed = ship::run(self, cursor) => failed,
             failed = catalog::run(self) => failed,
+            failed = catalog::watch_for_twin(self) => failed,
             never = upkeep::run(self) => match never {},
             never = drill::run(self) => match never {},
         }
@@ -181,6 +182,14 @@ impl<'a> Writer<'a> {
         self.index.lock().clone_from(&contents.index);
         // The volume may have been loaded from a dump with an older horizon.
         *self.horizon.lock() = contents.horizon();
+        let head = query::head(&self.term.source.node().state.view(), self.job.volume)?;
+        let (epochs, own) = (
+            head.map(|it| it.epochs).unwrap_or_default(),
+            self.retention()?.marks,
+        );
+        let mut marks = contents.retention().marks;
+        marks.retain(|it| !own.contains(it) && query::abandoned_at(&epochs, it.at()).is_some());
+        *self.abandoned_marks.lock() = marks;
         self.expect_complete(&contents).await
     }
 
@@ -198,17 +207,7 @@ impl<'a> Writer<'a> {
     async fn resume(&self) -> Result<Cursor> {
         let (source, volume) = (&self.term.source, self.job.volume);
         let tip = self.windows().pop().map(|window| window.last);
-        let mut tip = tip.filter(|tip| tip.position.epoch == self.job.epoch);
-        if let Some(last) = tip
-            && self.has_diverged(last).await?
-        {
-            let problem = "the volume's history no longer continues it, as after a rollback of the \
-                           nodes' disks";
-            let (problems, latest) = (vec![problem.to_owned()], tip.take());
-            drill::damaged(self, &Error::Damaged { problems, latest }).await?;
-            // The new log must not begin at the position where the old one ends.
-            self.retain(Change::Begin(true)).await?;
-        }
+        let tip = tip.filter(|tip| tip.position.epoch == self.job.epoch);
         let cursor = match source.cursor(volume, tip.map(|tip| tip.position)) {
             Err(CursorError::Trimmed(after)) => {
                 let volume = &self.job.name;
@@ -221,20 +220,6 @@ impl<'a> Writer<'a> {
         let known = tip.filter(|tip| tip.position == cursor.position());
         self.ship(cursor.position(), known.map_or(0, |tip| tip.time));
         Ok(cursor)
-    }
-
-    /// Whether the volume has committed the position of `tip` later than the backup has it.
-    async fn has_diverged(&self, tip: Point) -> Result<bool> {
-        let before = Position {
-            seq: tip.position.seq.saturating_sub(1),
-            ..tip.position
-        };
-        // Without that entry, the log cannot be compared.
-        let Ok(mut cursor) = self.term.source.cursor(self.job.volume, Some(before)) else {
-            return Ok(false);
-        };
-        let entries = cursor.read(1).await.map_err(Error::local)?.entries;
-        Ok(entries.first().is_some_and(|entry| entry.time > tip.time))
     }
 
     pub(super) fn head(&self) -> Position {

@@ -1,13 +1,17 @@
 //! Finds the backups in some buckets, and the newest tokens and proxy groups in them.
 
 use blockstore::object::backend::layout;
-use heliofs_proto::ids::Position;
-use heliofs_proto::v1::{AdminObject, BackupSecrets, Volume, admin_object::Is};
+use heliofs_backup::lineage::evidence;
+use heliofs_proto::v1::{AdminObject, BackupSecrets, StorageConfig, Volume, admin_object::Is};
+use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, ErrorKind, Result};
+use meta_client::{Cluster, MetaUrl, Token};
 
 use super::{Failed, RecoverOptions, stores};
 use crate::backup::origin::{Found, first_bucket};
 use crate::backup::{Origin, ReadOptions, failure};
+use crate::cluster::tokens::hash;
+use crate::volume::lookup;
 use crate::volume::storage::store_options;
 
 /// What the buckets have.
@@ -19,6 +23,37 @@ pub(super) struct Backups {
     pub(super) failed: Vec<Failed>,
     /// What the token has unlocked in any catalog, also of a volume that is not wanted.
     pub(super) secrets: Vec<BackupSecrets>,
+    /// The wanted prefixes that have a volume's marker but no backup.
+    without: Vec<Failed>,
+}
+
+/// The volume of this name in `cluster`.
+pub(super) fn target(cluster: &Cluster, name: &str) -> Target {
+    Target {
+        cluster: cluster.clone(),
+        url: MetaUrl {
+            peers: cluster.peers(),
+            volume: Some(name.to_owned()),
+        },
+        volume: name.to_owned(),
+    }
+}
+
+/// Why the volume at a prefix without a backup cannot be recovered. `None`: no volume is there.
+async fn why_skipped(bucket: &StorageConfig, prefix: &str) -> Result<Option<Error>> {
+    let bucket = evidence::open(bucket, prefix)?;
+    let Some(uuid) = bucket.owner().await? else {
+        return Ok(None);
+    };
+    let lineage = evidence::markers(&bucket).await?;
+    let elsewhere = lineage.backup_outside(&[&uuid]).map(|it| it.bucket.clone());
+    Ok(Some(match elsewhere.or(bucket.moved_to().await?) {
+        Some(address) => {
+            Error::new(format!("its backup is in {address}")).hint("name that bucket too")
+        }
+        None => Error::new("it has no backup in this bucket")
+            .hint("use `heliofs load` or `heliofs mirror promote`"),
+    }))
 }
 
 /// Whether both are the same volume, in any of its regions.
@@ -29,11 +64,43 @@ pub(super) fn is_same(one: &Volume, other: &Volume) -> bool {
 }
 
 impl Backups {
+    /// The backups of the named volumes, wherever their cluster says.
+    pub(super) async fn of_cluster(
+        cluster: &Cluster,
+        options: &RecoverOptions,
+        token: &Token,
+    ) -> Result<Self> {
+        if options.volumes.is_empty() {
+            return Err(Error::usage("no volume was named").hint(
+                "write META-URL/VOLUME, or name the buckets to recover all of their volumes",
+            ));
+        }
+        let mut backups = Self::default();
+        for name in &options.volumes {
+            let mut found = Found::through(&target(cluster, name).located().await).await?;
+            let part = found.current().await.map_err(failure)?;
+            found.secrets = part.contents.secrets(&hash(token.secret()));
+            backups.volumes.push(found);
+        }
+        Ok(backups)
+    }
+
+    /// The volumes in the buckets that have no backup in any of them, and are not `in_use`.
+    pub(super) fn skipped(&self, in_use: &[Volume]) -> Vec<Failed> {
+        let known = || {
+            in_use
+                .iter()
+                .chain(self.volumes.iter().map(|it| &it.volume))
+        };
+        let is_missing = |it: &&Failed| known().all(|known| lookup::prefix(known) != it.volume);
+        self.without.iter().filter(is_missing).cloned().collect()
+    }
+
     pub(super) async fn search(options: &RecoverOptions, read: &ReadOptions) -> Result<Self> {
         let is_wanted =
             |name: &str| options.volumes.is_empty() || options.volumes.iter().any(|it| it == name);
         let mut backups = Self::default();
-        let mut wanted: Vec<(Option<Position>, Found)> = Vec::new();
+        let mut wanted = Vec::new();
         for location in &options.buckets {
             let bucket = first_bucket(location)?;
             if layout::lacks_directory(&bucket) {
@@ -56,8 +123,13 @@ impl Backups {
                 };
                 let opened = async {
                     let found = Found::locate(&origin, read).await?;
-                    let contents = found.current().await.map_err(failure)?.contents;
-                    Ok::<_, Error>((contents.windows().pop().map(|it| it.last.position), found))
+                    let part = found.current().await.map_err(failure)?;
+                    let last = part.contents.windows().pop().map(|it| it.last.position);
+                    // After a move, the bucket that was left can reach just as far.
+                    let is_left =
+                        part.uuid.is_some() && part.archive.bucket().moved_to().await?.is_some();
+                    let written = found.secrets.as_ref().map(|it| it.time);
+                    Ok::<_, Error>(((!is_left, last, written), found))
                 };
                 match opened.await {
                     Ok((last, found)) => {
@@ -66,15 +138,22 @@ impl Backups {
                             wanted.push((last, found));
                         }
                     }
-                    Err(error) if error.kind() == ErrorKind::NotFound || !is_wanted(&volume) => {}
+                    Err(_) if !is_wanted(&volume) => {}
+                    Err(error) if error.kind() == ErrorKind::NotFound => {
+                        let why = why_skipped(&bucket, &volume).await.unwrap_or_else(Some);
+                        backups
+                            .without
+                            .extend(why.map(|error| Failed { volume, error }));
+                    }
                     Err(error) => backups.failed.push(Failed { volume, error }),
                 }
             }
         }
         wanted.sort_by_key(|(last, _)| std::cmp::Reverse(*last));
         for (_, found) in wanted {
-            if !(backups.volumes.iter()).any(|it| is_same(&it.volume, &found.volume)) {
-                backups.volumes.push(found);
+            match (backups.volumes.iter_mut()).find(|it| is_same(&it.volume, &found.volume)) {
+                Some(newest) => newest.include(found),
+                None => backups.volumes.push(found),
             }
         }
         // The first meta store knows where the others are.
@@ -95,6 +174,11 @@ impl Backups {
             }
             None => return Ok(()),
         };
+        let reasons = self
+            .without
+            .iter()
+            .map(|it| format!("; {}: {}", it.volume, it.error));
+        let missing = missing + &reasons.collect::<String>();
         Err(Error::new(missing).with_kind(ErrorKind::NotFound).hint(
             "give the address that `heliofs backup status` showed, without the volume's name. \
              Without a backup, use `heliofs load` or `heliofs mirror promote`",

@@ -7,7 +7,6 @@ use heliofs_proto::v1::bucket_check::{Outcome, Role};
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterOptions, MetaUrl};
-use mirror_sync::fence;
 
 use super::handover::other_side;
 use super::{Options, Reached};
@@ -30,8 +29,16 @@ pub(super) async fn mirror(target: &Target) -> Result<v1::Volume> {
 }
 
 /// How the source is reached.
-pub(super) async fn source(options: &Options, status: &v1::MirrorStatus) -> Result<Target> {
+pub(super) async fn source(
+    options: &Options,
+    target: &Target,
+    status: &v1::MirrorStatus,
+) -> Result<Target> {
     let mirror = status.mirror.clone().unwrap_or_default();
+    if options.force && options.source.is_none() && mirror.source.is_empty() {
+        // It was demoted without a successor that could be asked, so the lineage alone decides.
+        return Ok(target.clone());
+    }
     let (url, volume) = other_side(&mirror, options.source.as_deref())?;
     let access = options.source_access.get()?;
     let patience = ClusterOptions {
@@ -120,63 +127,6 @@ pub(super) async fn opens_fence(mirror: &Cluster, store: Option<&v1::FenceStore>
     Ok(())
 }
 
-/// The first epoch that neither the mirror nor a reachable bucket has heard of. Two regions in one
-/// epoch would both delete.
-///
-/// Errors: another region was promoted, and neither a fence store nor the operator says it is dead.
-pub(super) async fn free_epoch(
-    options: &Options,
-    here: &v1::Volume,
-    status: &v1::MirrorStatus,
-    buckets: &[Reached],
-    store: Option<&v1::FenceStore>,
-) -> Result<u32> {
-    let epoch = |position: Option<v1::Position>| position.unwrap_or_default().epoch;
-    let handed_over = status
-        .mirror
-        .as_ref()
-        .is_some_and(v1::MirrorOf::was_handed_over);
-    let expected = epoch(status.applied).max(epoch(status.source_head)) + u32::from(handed_over);
-    let mut latest = status.successor_epoch;
-    for bucket in buckets
-        .iter()
-        .filter_map(|reached| reached.first_shard.as_ref().ok())
-    {
-        match bucket.epoch().await {
-            Ok(epoch) => latest = latest.max(epoch),
-            Err(error) if store.is_some() || options.even_if_superseded => {
-                tracing::warn!(%error, "cannot read the epoch of a bucket");
-            }
-            Err(error) => {
-                return Err(Error::new(format!(
-                    "cannot tell whether another region was promoted: {error}"
-                ))
-                .hint("nothing was changed; try again, or use --even-if-superseded"));
-            }
-        }
-    }
-    if latest > expected
-        && !options.even_if_superseded
-        && latest > fenced_epoch(store, here).await?
-    {
-        return Err(Error::new(format!(
-            "another region has already continued the volume in epoch {latest}"
-        ))
-        .hint("nothing was changed; if that region is dead too, use --even-if-superseded"));
-    }
-    Ok(latest + 1)
-}
-
-/// The latest epoch whose writer the fence store can stop. A promotion may have bypassed it.
-async fn fenced_epoch(store: Option<&v1::FenceStore>, here: &v1::Volume) -> Result<u32> {
-    let Some(store) = store else {
-        return Ok(0);
-    };
-    let register = fence::open(store, fence::prefix(here))?;
-    let holder = fence::holder(&register, here.id).await;
-    Ok(holder.map_err(Error::new)?.map_or(0, |marker| marker.epoch))
-}
-
 /// Fails if the mirror's own bucket, the first of `buckets`, is known not to hold the volume.
 pub(super) fn own_bucket(options: &Options, buckets: &[Reached]) -> Result<()> {
     match buckets.first().filter(|_| !options.even_if_incomplete) {
@@ -235,32 +185,6 @@ pub(super) async fn replica_works(
         "nothing was changed; repair the bucket, run the command on a host that reaches it, or \
          use --even-if-incomplete",
     ))
-}
-
-/// Fails if a bucket shows a later epoch than that of the writing source. The promoted mirror would
-/// find it and become read-only, which leaves no region that accepts writes.
-pub(super) async fn not_superseded(theirs: &v1::Volume, buckets: &[Reached]) -> Result<()> {
-    if theirs.mirror.is_some() {
-        return Ok(());
-    }
-    let current = theirs.position.unwrap_or_default().epoch;
-    for Reached {
-        name, first_shard, ..
-    } in buckets
-    {
-        let Ok(bucket) = first_shard else { continue };
-        let epoch = bucket.epoch().await?;
-        if epoch > current {
-            let why = format!(
-                "the source is in epoch {current}, but the bucket {name} records epoch {epoch}"
-            );
-            return Err(Error::new(why).hint(
-                "nothing was changed; another cluster has taken the volume over. If that was a \
-                 test `load`, stop that cluster and rewrite .heliofs-epoch",
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// A volume reads from two buckets at most. Fails if objects may exist only in a third one, from

@@ -12,7 +12,7 @@ use super::handover::{expect_close, expect_dead, expect_not_promoted};
 pub use super::impact::{Finding, Impact};
 use super::{
     Incomplete, LOOK_WITHIN, Loss, Options, Reached, checks, credentials, incomplete, mirrors,
-    reach_buckets, status_of,
+    reach_buckets, status_of, succession,
 };
 use crate::cluster::nodes;
 use crate::health::{self, Level};
@@ -133,7 +133,7 @@ enum Source<'a> {
 impl Report {
     async fn gather(options: &Options, target: &Target, status: &v1::MirrorStatus) -> Result<Self> {
         let here = checks::mirror(target).await?;
-        let source = checks::source(options, status).await?;
+        let source = checks::source(options, target, status).await?;
         let mut report =
             Self::check(options, Source::Asked(&source), (target, &here), status).await;
         if report.source_only > 0 {
@@ -290,9 +290,25 @@ impl Report {
             }
         }
         if options.force {
-            self.require(checks::free_epoch(options, here, status, &buckets, fence.as_ref()).await);
+            let known = succession::forced(options, target, here, status, &buckets, fence.as_ref());
+            let mut known = self.require(known.await).unwrap_or_default();
+            if matches!(source, Source::Asked(_)) {
+                let unread = succession::read_backups(&mut known, target, here, &buckets).await;
+                self.impact.not_checked.extend(unread);
+                let claim =
+                    crate::volume::lineage::claim(&target.cluster, &target.volume, &known).await;
+                if let Some(dropped) = self.require(claim).and_then(|it| known.dropped(it)) {
+                    self.impact.add("backup", &here.name, dropped.warning());
+                }
+                if options.i_know_the_source_is_dead
+                    && let (_, Some(lost)) =
+                        succession::overruled_fence(options, target, here).await
+                {
+                    self.impact.add("bucket", "fence store", lost);
+                }
+            }
         } else if let Some(theirs) = &theirs {
-            self.require(checks::not_superseded(theirs, &buckets).await);
+            self.require(succession::planned(theirs, &buckets).await);
         }
     }
 }

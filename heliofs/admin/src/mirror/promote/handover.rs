@@ -10,7 +10,8 @@ use heliofs_sdk::{Error, Result};
 use meta_client::{Cluster, ClusterError, MetaUrl};
 use mirror_sync::fence;
 
-use super::{status_of, take_marker};
+use super::status_of;
+use crate::volume::fencing::takeover::{self, Holder};
 use crate::volume::guard::{self, Presence};
 use crate::volume::unstored;
 
@@ -24,12 +25,14 @@ const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// Where the other side of `mirror` is: a source, or the successor of one that handed over.
 pub(super) fn other_side(mirror: &v1::MirrorOf, given: Option<&str>) -> Result<(MetaUrl, String)> {
     if given.is_none() && mirror.source.is_empty() {
-        return Err(
-            Error::new("an unknown cluster has taken the volume over").hint(
-                "name the successor with --source; if it was only a test `load`, stop it and add \
-                 --force --i-know-the-source-is-dead --even-if-superseded",
-            ),
-        );
+        return Err(Error::new(format!(
+            "the volume has no known successor, and was {}",
+            mirror.reason
+        ))
+        .hint(
+            "name the successor with --source, or continue here with --force \
+                 --i-know-the-source-is-dead",
+        ));
     }
     let mut url: MetaUrl = given.unwrap_or(&mirror.source).parse()?;
     let volume = url.volume.take().unwrap_or_else(|| mirror.volume.clone());
@@ -43,6 +46,15 @@ pub(super) async fn expect_dead(
     mirror: &v1::MirrorOf,
 ) -> Result<()> {
     match guard::presence(source, volume).await {
+        // It has stopped for good, and knows no successor.
+        Presence::Present(theirs)
+            if theirs
+                .mirror
+                .iter()
+                .any(|it| it.superseded && it.source.is_empty()) =>
+        {
+            Ok(())
+        }
         Presence::Present(_) => Err(Error::new("the source responds: it is not dead")
             .hint("omit --force: a planned promotion loses nothing")),
         // Without a majority nobody there is written to, and may be again: that is what the oath or the fence store is for.
@@ -179,8 +191,8 @@ pub(super) async fn take_back(
     match (holder, fence) {
         (Some(marker), Some(store)) if marker.cluster != own && marker.epoch > at.epoch.0 => {
             let epoch = marker.epoch + 1;
-            let taken = take_marker(source, &here, &store, epoch, fence::How::LeaseOut);
-            let (epoch, _) = taken.await?;
+            let taken = takeover::take(&source.cluster, &here, &store, epoch, Holder::MayBeAlive);
+            let epoch = taken.await?.epoch;
             expect_not_promoted(mirror, at).await?;
             let ask = v1::PromoteMirrorRequest {
                 volume: source.volume.clone(),

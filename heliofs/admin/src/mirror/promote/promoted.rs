@@ -95,6 +95,9 @@ pub struct Begun {
     pub fenced: bool,
     /// How long it waited for the source's lease to expire, in milliseconds.
     pub lease_waited_ms: u64,
+    /// What else was given up, such as commits that the backup has or the fence store.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// The files that need objects of the source bucket. Only a forced promotion searches for them.
     /// `None` before the search, and if it failed.
     #[serde(flatten, serialize_with = "incomplete::as_fields")]
@@ -263,6 +266,7 @@ mod tests {
             seconds: 0.5,
             fenced: true,
             lease_waited_ms: 3,
+            warnings: Vec::new(),
             incomplete: None,
             search_error: Some(Error::new("timed out")),
         };

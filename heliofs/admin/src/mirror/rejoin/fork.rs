@@ -4,9 +4,9 @@ use heliofs_proto::ids::Position;
 use heliofs_proto::v1;
 use heliofs_sdk::internal::Target;
 use heliofs_sdk::{Error, Result};
-use meta_client::ClusterError;
-use meta_client::changelog::ChangelogItem;
 use mirror_sync::history;
+
+use crate::volume::lineage::next_time;
 
 /// How two histories relate.
 pub(super) struct Fork {
@@ -53,7 +53,10 @@ pub(super) async fn find(
         && fork.parting.is_none_or(|it| begun.seq < it.seq)
     {
         let after = history::before(&old.epochs, begun.seq);
-        let times = tokio::try_join!(next_time(target, after), next_time(successor, after))?;
+        let times = tokio::try_join!(
+            next_time(&target.cluster, &target.volume, after),
+            next_time(&successor.cluster, &successor.volume, after)
+        )?;
         if is_rival && begun.epoch == ours || matches!(times, (Some(a), Some(b)) if a != b) {
             fork = Fork {
                 parting: Some((*begun).into()),
@@ -62,14 +65,4 @@ pub(super) async fn find(
         }
     }
     Ok(fork)
-}
-
-/// The commit time of the entry after this position, if the log still has it.
-async fn next_time(region: &Target, after: Position) -> Result<Option<i64>> {
-    let mut log = region.cluster.follow(&region.volume, after, false);
-    match log.next().await {
-        Ok(Some(ChangelogItem::Entry(entry))) => Ok(Some(entry.time)),
-        Ok(_) | Err(ClusterError::Trimmed(_)) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }

@@ -10,6 +10,7 @@ use blockstore::{Bucket, Kind, StoreError, StoreOptions};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_backup::index::DIRECTORY;
+use heliofs_backup::lineage::evidence;
 use heliofs_proto::v1::{StorageConfig, Volume};
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
 use heliofs_sdk::{Error, ErrorKind, Result};
@@ -55,7 +56,10 @@ impl Move {
             storage: new.clone(),
         };
         let marked = open_marked(new).await;
-        if volume.mirror.is_some() && volume.second.is_none() {
+        if lookup::borrows_bucket(volume) {
+            if marked.is_err() {
+                lookup::not_demoted(volume)?;
+            }
             // The objects are the source's, so only the address by which they are read may change.
             return marked.map(|_| moving).map_err(|error| {
                 Error::new(format!(
@@ -110,7 +114,7 @@ impl Move {
             match from {
                 Ok(from) if to.is_same_as(&from, &new.uuid).await? => {}
                 Ok(from) => {
-                    to.raise_epoch(from.epoch().await?).await?;
+                    evidence::copy(&from, &to).await?;
                     copy(&from, &to, progress).await?;
                     moving.pairs.push((from, to));
                 }
@@ -158,7 +162,8 @@ impl Move {
 async fn copy(old: &Bucket, new: &Bucket, progress: &dyn Progress) -> Result<()> {
     let there: HashMap<String, u64> = new.list("").await?.into_iter().collect();
     let mut missing = old.list("").await?;
-    missing.retain(|(name, bytes)| !is_about_the_bucket(name) && there.get(name) != Some(bytes));
+    let is_marker = |name: &str| is_about_the_bucket(name) || evidence::is_marker(name);
+    missing.retain(|(name, bytes)| !is_marker(name) && there.get(name) != Some(bytes));
     let bar = progress.stage("copying", missing.len() as u64, Unit::Items);
     let copies = futures::stream::iter(missing).map(|(name, bytes)| {
         let bar = &bar;

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use blockstore::Bucket;
-use heliofs_proto::ids::VolumeId;
+use heliofs_backup::lineage::evidence::{self, Survey};
+use heliofs_backup::lineage::{Claim, Lineage, Standing};
+use heliofs_proto::ids::{Epoch, Position, VolumeId};
 use heliofs_proto::v1;
-use heliofs_sdk::{Error, Result};
+use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterOptions};
 
 use super::LoadMode;
 use crate::progress::Progress;
+use crate::volume::fencing::takeover::{self as fence, Holder};
 use crate::volume::guard::{self, Authority, Presence, takeover};
-use crate::volume::{ClusterAccess, Lazy};
+use crate::volume::{ClusterAccess, Lazy, lineage, lookup};
 
 /// A node that does not answer within this time is unreachable.
 const ALIVE_WITHIN: Duration = Duration::from_secs(3);
@@ -29,10 +32,18 @@ pub(crate) struct Former {
     pub(crate) access: Option<Lazy<ClusterAccess>>,
 }
 
+const CONSENT: &str = "nothing was changed. For a test, use --drill. If no other cluster will ever \
+                       serve the volume again, use --i-know-the-source-is-dead";
+
 /// A takeover that the guards have allowed.
 pub(crate) struct Succession<'a> {
     /// The epoch in which the volume continues.
     pub(crate) epoch: u32,
+    /// The fence store that it keeps.
+    pub(crate) fence: Option<v1::FenceStore>,
+    lineage: Lineage,
+    /// The cluster has the volume already, and its records are replaced.
+    pub(crate) replaces: bool,
     mode: LoadMode,
     nodes: Vec<String>,
     bucket: &'a Bucket,
@@ -44,6 +55,7 @@ impl<'a> Succession<'a> {
     pub(crate) async fn begin(
         mode: LoadMode,
         former: Former,
+        survey: Survey,
         bucket: &'a Bucket,
         own: &'a Cluster,
     ) -> Result<Self> {
@@ -51,12 +63,31 @@ impl<'a> Succession<'a> {
             expect_gone(mode, &former, own).await?;
         }
         bucket.check_marker(&former.uuid).await?;
-        let latest = bucket.epoch().await?;
-        if mode == LoadMode::Checked && latest > former.epoch {
-            expect_successor_gone(bucket, latest, own).await?;
+        // No consent replaces these markers, because the new epoch must be above theirs.
+        let mut lineage = evidence::markers(bucket).await?;
+        lineage.merge(survey.lineage);
+        if mode == LoadMode::Checked {
+            let end = Position {
+                epoch: Epoch(former.epoch),
+                seq: u64::MAX,
+            };
+            let this = own.status().await?.cluster_id;
+            // An interrupted attempt may have taken the fence marker.
+            if let Standing::Succeeded { epoch, owner } = lineage.standing(Claim::at(end))
+                && owner.is_none_or(|owner| owner.cluster != this)
+            {
+                expect_successor_gone(bucket, epoch, own).await?;
+            }
+            if let Some(doubt) = survey.doubts.first() {
+                let why = format!("cannot tell whether a mirror was promoted: {doubt}");
+                return Err(Error::new(why).hint(CONSENT));
+            }
         }
         Ok(Self {
-            epoch: (former.epoch + EPOCHS_SKIPPED).max(latest) + 1,
+            epoch: (former.epoch + EPOCHS_SKIPPED).max(lineage.latest_epoch()) + 1,
+            fence: None,
+            replaces: false,
+            lineage,
             mode,
             nodes: former.nodes,
             bucket,
@@ -64,13 +95,96 @@ impl<'a> Succession<'a> {
         })
     }
 
-    /// Records the takeover in the bucket, once the volume with this id is loaded.
+    /// Takes over the fence store of `volume`, which stops the former cluster. A fence store without
+    /// a bucket is one whose address is not known.
+    pub(crate) async fn take_fence(
+        &mut self,
+        volume: &v1::Volume,
+        progress: &dyn Progress,
+    ) -> Result<()> {
+        let holder = match self.mode {
+            LoadMode::Drill => return Ok(()),
+            LoadMode::Checked => Holder::MayBeAlive,
+            LoadMode::SourceIsDead | LoadMode::Force => Holder::Overruled,
+        };
+        // The former cluster must not be stopped for a load that the nodes would reject.
+        let is_taken =
+            |it: &v1::Volume| !it.is_left_over() && (it.id == volume.id || it.name == volume.name);
+        let is_replaced = |it: &v1::Volume| self.replaces && it.id == volume.id;
+        let existing = self.own.list_volumes().await?;
+        if let Some(other) = existing
+            .iter()
+            .find(|it| volume.fence.is_some() && is_taken(it) && !is_replaced(it))
+        {
+            let why = format!(
+                "the volume `{}` already exists with that name or id",
+                other.name
+            );
+            return Err(Error::new(why)
+                .with_kind(ErrorKind::AlreadyExists)
+                .hint("nothing was changed; use another cluster"));
+        }
+        let lost = match &volume.fence {
+            None => None,
+            Some(store) if store.store.is_none() => {
+                Some(fence::lost(&volume.name, "its address is not known"))
+            }
+            Some(store) => {
+                let taken = fence::take(self.own, volume, store, self.epoch, holder).await?;
+                self.epoch = taken.epoch;
+                taken.lost
+            }
+        };
+        match lost {
+            Some(lost) => progress.note(&format!("warning: {lost}")),
+            None => self.fence.clone_from(&volume.fence),
+        }
+        Ok(())
+    }
+
+    /// Adds evidence that is newer than the checks.
+    pub(crate) fn learn(&mut self, later: Lineage) {
+        self.lineage.merge(later);
+    }
+
+    /// Says what the backup has beyond `from`, and returns the number of those commits.
+    pub(crate) fn report_dropped(
+        &self,
+        name: &str,
+        from: Position,
+        progress: &dyn Progress,
+    ) -> u64 {
+        let dropped = self
+            .lineage
+            .dropped(Claim::at(from))
+            .filter(|_| self.mode != LoadMode::Drill);
+        dropped.map_or(0, |dropped| {
+            progress.note(&format!("warning: {name}: {}", dropped.warning()));
+            dropped.commits
+        })
+    }
+
+    /// Records the takeover in the buckets, once the volume of this name is loaded.
     pub(crate) async fn complete(
         self,
         authority: Authority,
-        volume: u32,
+        name: &str,
         progress: &dyn Progress,
     ) -> Result<()> {
+        if self.mode == LoadMode::Drill {
+            return Ok(());
+        }
+        let volume = lookup::find(self.own, name).await?;
+        if self.fence.is_some() && volume.fence.is_none() {
+            // Nodes of earlier releases load a volume without it.
+            let (name, fence) = (name.to_owned(), self.fence);
+            let update = v1::UpdateVolumeRequest {
+                name,
+                fence,
+                ..Default::default()
+            };
+            self.own.update_volume(update).await?;
+        }
         if self.mode == LoadMode::Checked {
             progress.note(&format!(
                 "warning: helio://{} is not serving the volume, so this cluster takes over its objects \
@@ -80,9 +194,12 @@ impl<'a> Succession<'a> {
             let recorded =
                 takeover::record(authority, self.bucket, &self.nodes, self.own, self.epoch);
             if let Err(failure) = recorded.await {
+                if self.replaces {
+                    return Err(failure.context("record the takeover in the bucket"));
+                }
                 let error = failure.message();
                 // Without the record, `destroy` would delete the objects without asking.
-                self.own.destroy_volume(VolumeId(volume)).await?;
+                self.own.destroy_volume(VolumeId(volume.id)).await?;
                 return Err(Error::new(format!(
                     "cannot record the takeover in the bucket: {error}"
                 ))
@@ -91,12 +208,11 @@ impl<'a> Succession<'a> {
                 ));
             }
         }
-        // Whoever goes on in an earlier epoch deletes nothing from now on.
-        if self.mode != LoadMode::Drill
-            && let Err(error) = self.bucket.raise_epoch(self.epoch).await
-        {
-            tracing::warn!(%error, "cannot record the new epoch in the bucket; the first mount will do so");
-        }
+        // `reachable_second` has warned about a second bucket that cannot be opened.
+        let second = (volume.second.as_ref())
+            .and_then(|it| evidence::open(it, lookup::prefix(&volume)).ok());
+        let buckets: Vec<_> = std::iter::once(self.bucket).chain(&second).collect();
+        lineage::announce(self.own, name, self.epoch, self.lineage, &buckets).await;
         Ok(())
     }
 }
@@ -125,10 +241,7 @@ async fn expect_gone(mode: LoadMode, former: &Former, own: &Cluster) -> Result<(
     };
     let needs_consent = |why| match mode == LoadMode::SourceIsDead {
         true => Ok(()),
-        false => Err(cannot_tell(why).hint(
-            "nothing was changed. For a test, use --drill. If no other cluster will ever \
-             serve the volume again, use --i-know-the-source-is-dead",
-        )),
+        false => Err(cannot_tell(why).hint(CONSENT)),
     };
     if former.nodes.is_empty() {
         return needs_consent("its nodes are not known".to_owned());
@@ -159,6 +272,9 @@ async fn expect_gone(mode: LoadMode, former: &Former, own: &Cluster) -> Result<(
         // This is the rest of an interrupted attempt.
         Presence::Present(volume) if volume.is_left_over() => Ok(()),
         Presence::Present(volume) if same(&volume) => match volume.mirror {
+            Some(it) if !it.demotion_reason.is_empty() => {
+                needs_consent(format!("it reports that {}", it.demotion_reason))
+            }
             Some(_) => {
                 needs_consent("that is a read-only copy, and the writer is elsewhere".to_owned())
             }

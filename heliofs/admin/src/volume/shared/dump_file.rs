@@ -67,6 +67,9 @@ pub(crate) struct Header {
     /// The message `Retention` in hexadecimal digits.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) retention: String,
+    /// Whether the volume has a fence store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) fenced: bool,
 }
 
 /// Where a volume's objects are.
@@ -335,6 +338,7 @@ mod tests {
             storage: Storage::default(),
             second: None,
             retention: String::new(),
+            fenced: false,
         }
     }
 

@@ -1,5 +1,7 @@
 //! Gives a volume a fence store, or takes it away.
 
+pub(crate) mod takeover;
+
 use std::time::Duration;
 
 use blockstore::StoreOptions;
@@ -125,6 +127,7 @@ impl FenceOptions {
 
 /// Refuses at a mirror, and at a source that was superseded.
 pub(crate) fn written_here(volume: &Volume) -> Result<()> {
+    super::lookup::not_demoted(volume)?;
     match &volume.mirror {
         None => Ok(()),
         Some(mirror) => Err(Error::new(format!(

@@ -3,13 +3,13 @@
 use blockstore::object::marker::{EPOCH_NAME, MARKER_NAME};
 use blockstore::{Bucket, StoreError};
 use heliofs_backup::index::DIRECTORY;
+use heliofs_backup::lineage::{Claim, Standing, evidence};
 use heliofs_proto::v1::Volume;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::{Cluster, ClusterError};
 
 use super::{Authority, not_a_drill};
-use crate::volume::deployment;
-use crate::volume::segments;
+use crate::volume::{deployment, lookup, segments};
 
 /// A prefix from which the caller may delete.
 pub(crate) struct Owned<'a>(&'a Bucket);
@@ -55,7 +55,10 @@ pub(crate) async fn ownership<'a>(
     bucket: &'a Bucket,
 ) -> Result<Ownership<'a>, StoreError> {
     let not_ours = |why: String| Ok(Ownership::NotOurs(why));
-    if volume.mirror.is_some() && volume.second.is_none() {
+    if let Some(reason) = lookup::demotion(volume) {
+        return not_ours(reason.to_owned());
+    }
+    if lookup::borrows_bucket(volume) {
         return not_ours(format!("{} uses the bucket of its source", volume.name));
     }
     match bucket.check_marker(bucket.uuid()).await {
@@ -70,13 +73,12 @@ pub(crate) async fn ownership<'a>(
         }
         Err(error) => return Err(error),
     }
-    let (ours, theirs) = (
-        volume.position.unwrap_or_default().epoch,
-        bucket.epoch().await?,
-    );
-    if theirs > ours {
+    // `volume` was read before the markers, so they cannot show that it is behind.
+    let claim = Claim::at(volume.position.unwrap_or_default().into());
+    let standing = evidence::markers(bucket).await?.standing(claim);
+    if matches!(standing, Standing::Succeeded { .. }) {
         return not_ours(format!(
-            "the volume is written in epoch {theirs} in another region, but this cluster is in epoch {ours}, so nothing is deleted from {}",
+            "{standing}, so nothing is deleted from {}",
             bucket.key("")
         ));
     }
@@ -150,7 +152,10 @@ async fn inspect_unmarked(bucket: &Bucket) -> Result<Prefix<'_>> {
     objects.retain(|(name, _)| name == MARKER_NAME || !name.starts_with(MARKER_NAME));
     let mut names = objects.iter().map(|(name, _)| name);
     let is_a_volumes = |name: &str| {
-        name == EPOCH_NAME || name.starts_with(DIRECTORY) || segments::parse_name(name).is_some()
+        name == EPOCH_NAME
+            || evidence::is_marker(name)
+            || name.starts_with(DIRECTORY)
+            || segments::parse_name(name).is_some()
     };
     match names.find(|name| !is_a_volumes(name)) {
         Some(name) => Err(Error::new(format!(

@@ -1,0 +1,103 @@
+//! Revokes the tokens again that a cluster has got back from an older disk.
+//!
+//! Tokens are not part of any volume's history, so the lineage does not show this loss. The catalog
+//! lists the revocations instead. That it merely lacks a token proves nothing, because an older disk
+//! may have written it.
+
+use std::sync::Arc;
+
+use heliofs_proto::v1::{AdminObject, admin_object::Is};
+use meta_server::store::objects::Objects;
+
+use super::Term;
+use crate::archive::Archive;
+use crate::catalog::unseal;
+use crate::error::{Error, Result};
+use crate::index::Index;
+
+/// This keeps a catalog at a few hundred KiB.
+const REVOKED_MAX: usize = 1000;
+
+/// The revocations for the next catalog.
+pub(super) struct Revoked {
+    /// The cluster's objects at the last update.
+    seen: Arc<Objects>,
+    /// The oldest revocation first.
+    tokens: Vec<AdminObject>,
+}
+
+impl Revoked {
+    pub(super) fn new(term: &Term) -> Self {
+        let seen = term.source.node().state.objects().borrow().clone();
+        Self {
+            seen,
+            tokens: Vec::new(),
+        }
+    }
+
+    pub(super) fn extend(&mut self, mut tokens: Vec<AdminObject>) {
+        tokens.retain(|it| !self.tokens.contains(it));
+        self.tokens.extend(tokens);
+        self.tokens
+            .drain(..self.tokens.len().saturating_sub(REVOKED_MAX));
+    }
+
+    /// Adds the tokens that are missing from `objects` since the last update, and returns all.
+    pub(super) fn update(&mut self, objects: &Arc<Objects>) -> Vec<AdminObject> {
+        let before = std::mem::replace(&mut self.seen, Arc::clone(objects));
+        let left: std::collections::HashSet<_> = objects.all().filter_map(hash).collect();
+        let gone = before
+            .all()
+            .filter(|it| hash(it).is_some_and(|it| !left.contains(it)));
+        self.extend(gone.cloned().collect());
+        self.tokens.clone()
+    }
+}
+
+fn hash(object: &AdminObject) -> Option<&[u8]> {
+    match &object.is {
+        Some(Is::Token(token)) => Some(&token.hash),
+        _ => None,
+    }
+}
+
+/// Repeats the revocations that this cluster has listed in the newest catalog of `index`, and
+/// returns them.
+pub(super) async fn repeat(
+    term: &Term,
+    archive: &Archive,
+    index: &Index,
+) -> Result<Vec<AdminObject>> {
+    let catalog = match archive.catalog(index).await {
+        // The writer reports damage.
+        Err(Error::Absent(_) | Error::Damaged { .. }) => return Ok(Vec::new()),
+        read => read?,
+    };
+    let node = term.source.node();
+    let cluster = node.state.cluster_id().map(|it| it.0);
+    let saved = unseal(&catalog, &node.authority.own()).filter(|it| Some(it.cluster_id) == cluster);
+    let objects = node.state.objects().borrow().clone();
+    // A further meta store gets its tokens from the first one.
+    let inherits = objects
+        .all()
+        .any(|it| matches!(it.is, Some(Is::Deployment(_))));
+    let revoked = saved.filter(|_| !inherits).unwrap_or_default().revoked;
+    let returned = objects
+        .all()
+        .filter(|it| revoked.iter().any(|gone| is_copy(it, gone)));
+    for token in returned.map(|it| it.name.clone()).collect::<Vec<_>>() {
+        term.source.revoke(&token).await.map_err(Error::local)?;
+        tracing::warn!(
+            token,
+            "the backup shows that this token was revoked, so it is revoked again"
+        );
+    }
+    Ok(revoked)
+}
+
+/// Whether `object` is the revoked token, and not one that an operator gave its secret afterwards.
+fn is_copy(object: &AdminObject, revoked: &AdminObject) -> bool {
+    hash(object) == hash(revoked)
+        && object.created == revoked.created
+        && object.revision <= revoked.revision
+}
