@@ -10,6 +10,7 @@ use crate::show::failure::Outcome;
 use crate::show::progress::Bars;
 use crate::show::{output, units};
 use crate::target::connect::Access;
+use crate::target::resolve::require_whole;
 use crate::volume::print_result;
 
 /// Which volume, and where to.
@@ -33,6 +34,7 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
+    require_whole(&options.url)?;
     let to = match options.file {
         Some(path) => Destination::file(path)?,
         None => Destination::stream("standard output", std::io::stdout()),

@@ -13,7 +13,7 @@ use crate::show::progress::Bars;
 use crate::show::units::{show_size, show_time};
 use crate::target::connect::{Access, Target};
 use crate::target::passphrase::PassphraseSource;
-use crate::target::paths::{in_mount, in_mounts, in_volume, volume_before_paths};
+use crate::target::paths::{in_mount, in_mounts, in_volume, root_before_paths};
 use crate::target::resolve::{Intent, Name};
 use crate::volume::{print_result, volume_key};
 
@@ -76,7 +76,7 @@ fn select(options: &mut Options) -> Outcome<(Target, Choice)> {
         return Ok((access.target(word, None)?, choice));
     }
     if options.what.iter().any(|it| it.starts_with('/')) {
-        volume_before_paths(access, name, Intent::Manage)?;
+        return Ok((root_before_paths(access, name)?, choice));
     }
     let (target, inside) = in_mount(access, word, Intent::Manage)?;
     options.what.push(format!("/{}", inside.display()));
@@ -104,7 +104,7 @@ async fn from_backup(options: &Options, at: &str, json: bool) -> Outcome {
                         .hint("write one path in the mount, or META-URL /PATH"),
                 );
             }
-            let target = volume_before_paths(&options.access, name, Intent::Manage)?;
+            let target = root_before_paths(&options.access, name)?;
             (target, PathBuf::from(path), options.to.clone())
         }
         _ => {

@@ -99,6 +99,21 @@ pub(crate) fn volume_before_paths(access: &Access, name: Name, intent: Intent) -
     )))
 }
 
+/// As [`volume_before_paths`], for commands that also take one path in a mount. Anything below the
+/// mount point is rejected, because `restore a b` does not mean /b in the volume of `a`.
+pub(crate) fn root_before_paths(access: &Access, name: Name) -> Outcome<Target> {
+    if let Name::Path(local) = &name
+        && !local.is_mount_point()
+    {
+        return Err(Failure::usage(format!(
+            "the path is ambiguous, because it follows {}, which is not a mount point",
+            local.shown
+        ))
+        .hint("write one path in the mount, and run the command once for each path"));
+    }
+    volume_before_paths(access, name, Intent::Manage)
+}
+
 /// Returns `None` unless the first word names a volume.
 fn after_volume(access: &Access, words: &[String]) -> Outcome<Option<(Target, Vec<Place>)>> {
     let (first, paths) = match words.split_first() {

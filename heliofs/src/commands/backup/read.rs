@@ -12,7 +12,7 @@ use crate::show::units::show_size;
 use crate::target::backups::{BucketFlags, is_cluster, origin, read_options};
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
-use crate::target::paths::{in_mount, in_volume, volume_before_paths};
+use crate::target::paths::{in_mount, in_volume, root_before_paths};
 use crate::target::resolve::{Intent, Name};
 use crate::volume::print_result;
 
@@ -108,7 +108,7 @@ pub(super) async fn verify(backup: Backup, json: bool) -> Outcome {
 }
 
 pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome {
-    let typed = options.words.pop().unwrap_or_default();
+    let mut typed = options.words.pop().unwrap_or_default();
     let secrets = &options.secrets;
     let of_cluster = |target| (Origin::Cluster(target), read_options(&secrets.passphrase));
     let (path, (origin, read)) = match &options.words[..] {
@@ -118,10 +118,7 @@ pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome 
         }
         [place] if is_cluster(place, None)? => {
             let (path, name) = (in_volume(typed.as_ref())?, Name::of_volume(place)?);
-            (
-                path,
-                of_cluster(volume_before_paths(&secrets.access, name, Intent::Manage)?),
-            )
+            (path, of_cluster(root_before_paths(&secrets.access, name)?))
         }
         [place, name @ ..] => (
             in_volume(typed.as_ref())?,
@@ -149,6 +146,13 @@ pub(super) async fn history(mut options: HistoryOptions, json: bool) -> Outcome 
     let Some(at) = last.restore_at.map(show_exact) else {
         return output::line("what was there before has expired from the backup");
     };
+    // `restore --to` takes one path in a mount, but not a mount point and a path.
+    if let [place] = &options.words[..]
+        && matches!(Name::of_volume(place)?, Name::Path(_))
+    {
+        typed = format!("{}/{}", place.trim_end_matches('/'), path.display());
+        options.words.clear();
+    }
     let is_there = events
         .last()
         .is_some_and(|it| matches!(it.change, Change::Created | Change::Replaced));

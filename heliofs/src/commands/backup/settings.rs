@@ -102,6 +102,7 @@ pub(super) async fn create(options: CreateOptions, json: bool) -> Outcome {
                 .hint("`heliofs config` changes the credentials of the volume's own bucket"),
         );
     }
+    require_whole(&options.url)?;
     let target = options.access.target(&options.url, None)?;
     let bucket = options.bucket.map(|it| flags.location(&it, true));
     let wanted = settings::CreateOptions {

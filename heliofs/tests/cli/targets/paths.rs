@@ -3,10 +3,12 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::{Site, VOLUME, assert_fails, command, heliofs, inode};
+use crate::HELIOFS;
 use crate::support::Mount;
 use crate::support::cluster::run;
 
@@ -112,6 +114,8 @@ fn the_token_of_a_command_may_have_another_root_than_the_mount() {
     for words in [
         "destroy @ --yes --force",
         "config @ --inodes 1",
+        "dump @",
+        "backup create @",
         "backup rm @",
         "admin create token @",
         "gateway @ 127.0.0.1:0",
@@ -125,6 +129,36 @@ fn the_token_of_a_command_may_have_another_root_than_the_mount() {
     run(command("rmr @/data", &ann.path).arg(bob.join("data"))).success();
     assert!(!ann.join("data").exists() && !bob.join("data").exists());
     assert!(site.whole.join("data/company").exists());
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_path_after_a_mount_point_selects_only_that_path() {
+    let site = Site::start();
+    let admin = |words: &str| site.admin(words, &site.whole.path);
+    for name in ["wanted", "other"] {
+        let file = fs::File::create(site.whole.join(name)).unwrap();
+        file.sync_all().unwrap();
+    }
+    admin("backup mark @ before").success();
+    admin("rmr @/wanted @/other").success();
+    for words in [
+        "restore @/data other --at before",
+        "restore @/other @/wanted --put-back",
+        "backup history @/data other",
+    ] {
+        assert_fails(admin(words), 2, "not a mount point");
+    }
+    admin("restore @ /wanted --put-back").success();
+    assert!(site.whole.join("wanted").exists() && !site.whole.join("other").exists());
+
+    admin("backup mark @ after").success();
+    let history = run(Command::new(HELIOFS)
+        .args(["backup", "history", ".", "/wanted"])
+        .env("HELIOFS_TOKEN_FILE", &site.cluster.token_file)
+        .current_dir(&site.whole.path));
+    let history = history.success().out;
+    assert!(history.contains("restore ./wanted --at"), "{history}");
 }
 
 #[test]
