@@ -94,6 +94,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
         true => Ok(()),
         false => print_promoted(promoted),
     };
+    crate::target::resolve::require_whole(&options.url)?;
     let connected = options.access.connect(&options.url)?;
     if options.name.is_none() && connected.url.volume.is_none() {
         if options.dry_run {

@@ -36,6 +36,7 @@ pub(crate) struct Options {
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
     let at = &options.at;
+    crate::target::resolve::require_whole(&at.url)?;
     let target = at.access.target(&at.url, at.name.as_deref())?;
     let store_token = options.of_token_file.is_some();
     let (access, name) = (
