@@ -100,7 +100,7 @@ async fn look(region: &Region) -> Result<Standing, ClusterError> {
 }
 
 /// How the only cluster stands to the volume, for a session that follows one that ended there; nothing is known if it does not say.
-async fn standing(region: &Region) -> Standing {
+pub(crate) async fn standing(region: &Region) -> Standing {
     look(region).await.unwrap_or_default()
 }
 

@@ -273,6 +273,12 @@ impl Session {
             ..shared.options.clone()
         };
         let renewed = Self::begin(shared.regions.clone(), options, shared.reign()).await?;
+        if shared.reign() == Reign::default() && !shared.regions.has_several() {
+            // After a read-only session in epoch 0, this one began like a first one. The volume may
+            // have been writable before, and rolled back since.
+            let standing = Box::pin(crate::regions::standing(&renewed.region())).await;
+            renewed.shared().home.lock().1 = standing;
+        }
         renewed.act_as(self.mount());
         Ok(renewed)
     }
