@@ -649,8 +649,9 @@ fn a_mount_of_what_is_complete_outlives_a_forced_promotion_while_copies_wait() {
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_old_source_that_lived_on_exports_its_tail_and_rejoins() {
-    // Like an earlier release, this mirror does not tell its source of the promotion.
-    let mut regions = Regions::with_flags(1, &[], &["--keep-core-level"]);
+    // Like an earlier release, this mirror does not tell its source of the promotion. The source
+    // behaves as if its nodes could not reach the bucket.
+    let mut regions = Regions::with_flags(1, &["--lineage-interval", "1h"], &["--keep-core-level"]);
     regions.give_bucket(&[]).success();
     let written = regions.source.mount(VOLUME);
     write_files(&written.path, 20, 15);

@@ -148,6 +148,11 @@ impl Lineage {
         self.epochs.keys().next_back().copied().unwrap_or_default()
     }
 
+    /// Whether the owner of this epoch has recorded it.
+    pub(crate) fn describes(&self, epoch: u32) -> bool {
+        self.epochs.get(&epoch).is_some_and(|it| it.began.is_some())
+    }
+
     /// The newest commit of the backups that were read.
     pub fn newest(&self) -> Option<Point> {
         self.newest

@@ -111,7 +111,9 @@ impl Markers {
         }
         enforce(term, job, lineage.clone()).await?;
         if job.epoch.0 > 0 {
-            lineage.merge(own_epoch(term, job)?);
+            if !lineage.describes(job.epoch.0) {
+                lineage.merge(own_epoch(term, job)?);
+            }
             match evidence::announce(bucket, job.epoch.0, &lineage).await {
                 // A mirror may have only read-only credentials for its former source's bucket.
                 Ok(false) | Err(StoreError::Denied { .. }) => {}
