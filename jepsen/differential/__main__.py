@@ -1,0 +1,108 @@
+"""Runs random system calls on several mounts, and compares each result with a local directory's.
+
+It exits with status 1 if a result was wrong, and with status 2 if the cluster did not start.
+"""
+
+import argparse
+import os
+import random
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+from .cluster import ClusterError
+from .runner import FAULTS, Runner, Settings, say
+from .scenes import SCENES
+
+JEPSEN = Path(__file__).resolve().parent.parent
+
+
+def some_of(known: Collection[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        if not set(text.split(",")) <= set(known):
+            raise argparse.ArgumentTypeError(f"name some of {','.join(known)}")
+        return [it for it in known if it in text.split(",") and it != "none"]
+
+    return parse
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="differential",
+        description=__doc__,
+        formatter_class=argparse.ArgumentDefaultsHelpFormatter,
+    )
+    add = parser.add_argument
+    add("program", type=Path, help="the heliofs program")
+    add("--seed", type=int, default=random.randrange(10**9), help="decides the calls and faults")
+    add("--time", type=int, default=300, metavar="SECONDS", help="the minimum duration")
+    add("--mounts", type=int, choices=(2, 3), default=3, help="the number of mounts")
+    add("--scenes", type=some_of(SCENES), default=",".join(SCENES), help="what the programs do")
+    add("--faults", type=some_of([*FAULTS, "none"]), default=",".join(FAULTS), help="or none")
+    add("--mount-flags", type=shlex.split, default="", help="as in --mount-flags=--writeback")
+    add("--keep-going", action="store_true", help="continue after a wrong result")
+    add("--dir", type=Path, default="chaos-runs/differential", help="for the logs of a failure")
+    add("--inside", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.time <= 0:
+        parser.error("--time must be above 0")
+    if not options.inside and not (
+        options.program.is_file() and os.access(options.program, os.X_OK)
+    ):
+        parser.error(f"{options.program} is not a program; build one with `make build`")
+    if os.geteuid() != 0:
+        parser.error("the workload needs namespaces and FUSE; run this as root")
+    return options
+
+
+def run_inside(options: argparse.Namespace) -> int:
+    settings = Settings(
+        program=os.environ["HELIOFS"],
+        seed=options.seed,
+        seconds=options.time,
+        hosts=list("abc"[: options.mounts]),
+        scenes=options.scenes,
+        faults=options.faults,
+        mount_flags=options.mount_flags,
+        keep_going=options.keep_going,
+    )
+    try:
+        runner = Runner(settings)
+    except ClusterError as error:
+        say(f"NO VERDICT: {error}")
+        return 2
+    return 0 if runner.run() else 1
+
+
+def run_in_lab(options: argparse.Namespace) -> int:
+    say(f"differential workload with seed {options.seed} on Linux {os.uname().release}")
+    command = ["env", f"PYTHONPATH={JEPSEN}", sys.executable, "-m", "differential", "--inside"]
+    command += [f"--seed={options.seed}", *sys.argv[1:]]
+    with tempfile.TemporaryDirectory(prefix="heliofs-differential-") as work:
+        status = subprocess.run(
+            [JEPSEN / "histories/lab/run", work],
+            input=f"{shlex.join(command)}\n".encode(),
+            env=os.environ | {"HELIOFS": str(options.program)},
+            check=False,
+        ).returncode
+        if status == 0:
+            say(f"seed {options.seed} passed")
+            return 0
+        options.dir.mkdir(parents=True, exist_ok=True)
+        kept = tempfile.mkdtemp(prefix=f"seed-{options.seed}-", dir=options.dir)
+        for file in (*Path(work).glob("*.log"), *Path(work).glob("*.calls")):
+            shutil.copy(file, kept)
+    say(f"seed {options.seed} failed; the calls and logs are in {kept}")
+    return status
+
+
+if __name__ == "__main__":
+    try:
+        parsed = parse_options()
+        sys.exit(run_inside(parsed) if parsed.inside else run_in_lab(parsed))
+    except KeyboardInterrupt:
+        sys.exit(130)

@@ -1,0 +1,145 @@
+"""Three metadata nodes and the mounts, and the faults that they suffer.
+
+It runs in the lab of the operator histories, which provides the token and a private network, and
+ends all processes and mounts.
+"""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TypeVar
+
+NODES = {node: f"127.0.0.1:700{node}" for node in (1, 2, 3)}
+URL = f"helio://{','.join(NODES.values())}"
+# This mount has its own PID namespace, like a pod, so all of its callers have PID 0.
+CONTAINED = "b"
+PATIENCE = 240
+# The manual tells the operator to try again after these.
+BUSY = ("waiting for a file lock", "did not finish in time")
+
+T = TypeVar("T")
+
+
+class ClusterError(Exception):
+    """A command has failed, or the cluster has not reached a state."""
+
+
+def run(*command: str) -> str:
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False)
+    if done.returncode:
+        raise ClusterError(f"`{' '.join(command)}` failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def wait_for(what: str, attempt: Callable[[], T | None], despite: Sequence[str] = ("",)) -> T:
+    """Repeats `attempt` while it returns nothing, or fails with one of the texts in `despite`."""
+    deadline, reason = time.monotonic() + PATIENCE, ""
+    while time.monotonic() < deadline:
+        try:
+            if result := attempt():
+                return result
+        except ClusterError as error:
+            if not any(it in str(error) for it in despite):
+                raise
+            reason = f": {error}"
+        time.sleep(0.2)
+    raise ClusterError(f"waited {PATIENCE} s for {what}{reason}")
+
+
+def start(name: str, *command: str) -> "subprocess.Popen[bytes]":
+    with open(f"{name}.log", "ab") as log:
+        return subprocess.Popen(command, stdout=log, stderr=log)
+
+
+class Mount:
+    def __init__(self, program: str, host: str, flags: Sequence[str]) -> None:
+        self._program, self._host = program, host
+        self.path = f"{host}/mnt"
+        self._point = os.path.abspath(self.path)
+        os.makedirs(self.path)
+        command = [program, "mount", URL, "vol", self._point, *flags]
+        command += ["--cache-dir", os.path.abspath(f"{host}/cache")]
+        if host == CONTAINED:
+            run("mount", "--bind", "--make-shared", host, host)
+            unshare = ["unshare", "--pid", "--fork", "--mount-proc", "--propagation=unchanged"]
+            command = [*unshare, "sh", "-c", 'mount -t tmpfs run /run && "$@"; exit', "-", *command]
+        self._process = start(host, *command)
+
+    def _beside(self, *command: str) -> str:
+        """Runs a command in the mount's namespaces."""
+        if self._host != CONTAINED:
+            return run(*command)
+        spaces = f"/proc/{self._process.pid}/ns"
+        return run("nsenter", f"--mount={spaces}/mnt", f"--pid={spaces}/pid_for_children", *command)
+
+    def worker(self, other_than: int = 0) -> int:
+        """Waits until a worker serves, and returns its PID in the mount's namespace."""
+
+        def registered() -> int | None:
+            if self._process.poll() is not None:
+                raise ClusterError(f"mount {self._host} has exited; see {self._host}.log")
+            for file in Path(f"/proc/{self._process.pid}/root/run/heliofs").glob("*.json"):
+                try:
+                    state = json.loads(file.read_text())
+                except (FileNotFoundError, json.JSONDecodeError):
+                    continue
+                if self._point in state.values() and state["worker_pid"] != other_than:
+                    return int(state["worker_pid"])
+            return None
+
+        return wait_for(f"a worker of mount {self._host}", registered, despite=())
+
+    def upgrade(self) -> None:
+        before = self.worker()
+        command = (self._program, "upgrade", self._point, "--json", "--timeout", "180s")
+        wait_for("an upgrade", lambda: self._beside(*command), despite=BUSY)
+        self.worker(other_than=before)
+
+    def crash(self) -> None:
+        before = self.worker()
+        self._beside("sh", "-c", f"kill -KILL {before}")
+        self.worker(other_than=before)
+
+
+class Cluster:
+    def __init__(self, program: str, hosts: Sequence[str], mount_flags: Sequence[str]) -> None:
+        self._program = program
+        self._nodes = {node: self._start(node) for node in NODES}
+        self._leader()
+        for node in (2, 3):
+            self._insist("raft", "add", f"helio://{NODES[1]}", str(node), NODES[node])
+        bucket = os.path.abspath("bucket")
+        run(program, "format", URL, "vol", "--storage", "file", "--bucket", bucket)
+        self.mounts = {host: Mount(program, host, mount_flags) for host in hosts}
+        for mount in self.mounts.values():
+            mount.worker()
+
+    def _start(self, node: int) -> "subprocess.Popen[bytes]":
+        flags = ["--id", str(node), "--data-dir", f"node{node}", "--listen", NODES[node]]
+        # An emulated machine would miss the default deadlines.
+        flags += ["--heartbeat", "300ms", "--election-min", "1s", "--election-max", "2s"]
+        return start(f"node{node}", self._program, "meta", *flags, *["--init"] * (node == 1))
+
+    def _insist(self, *arguments: str) -> str:
+        return wait_for("the cluster", lambda: run(self._program, *arguments, "--json"))
+
+    def _leader(self) -> int:
+        def named() -> int | None:
+            leader: int | None = json.loads(self._insist("raft", "status", URL))["leader"]
+            return leader
+
+        return wait_for("a leader", named)
+
+    def transfer(self) -> None:
+        self._insist("raft", "transfer", URL, str(self._leader() % len(NODES) + 1))
+
+    def kill_leader(self) -> None:
+        node = self._leader()
+        self._nodes[node].kill()
+        self._nodes[node].wait()
+        wait_for("another leader", lambda: self._leader() != node)
+        self._nodes[node] = self._start(node)
+        self._insist("raft", "status", f"helio://{NODES[node]}")

@@ -1,0 +1,103 @@
+"""A process that makes one actor's calls, in the local directory and on its mount."""
+
+import os
+import time
+import traceback
+from collections.abc import Sequence
+from multiprocessing import Pipe
+from typing import Any
+
+from .calls import Actor, Call, Event, Value
+from .files import Files, libc
+
+NOBODY = 65534
+CLONE_NEWPID = 0x20000000
+# Longer than every timeout of a mount.
+PATIENCE = 240
+
+Script = list[tuple[Call, Value]]
+
+
+class Hung(Exception):
+    """A program has not responded."""
+
+
+class Performer:
+    """The part that runs in the process."""
+
+    def __init__(self, actor: Actor, local: str, mount: str) -> None:
+        self._actor, self._roots = actor, (local, mount)
+        self._local, self._mount = Files(local), Files(mount)
+
+    def enter(self, directory: str) -> None:
+        self._local.abandon()
+        self._mount.abandon()
+        self._local, self._mount = (Files(f"{root}/{directory}") for root in self._roots)
+
+    def rehearse(self, calls: Sequence[Call]) -> Script:
+        fitted = map(self._local.fit, calls)
+        return [(it, None if it.name == "idle" else self._local.run(it)) for it in fitted]
+
+    def perform(self, script: Script) -> list[Event]:
+        """Stops at the first difference, because later calls may rely on a lock that failed."""
+        events = []
+        for call, expected in script:
+            began = time.monotonic()
+            got = self._mount.run(call)
+            events.append(Event(self._actor, call, expected, got, began, time.monotonic()))
+            if got != expected:
+                break
+        return events
+
+
+class Program:
+    """Forks, so create all programs before the first thread."""
+
+    def __init__(self, actor: Actor, local: str, mount: str) -> None:
+        self.actor = actor
+        self._pipe, theirs = Pipe()
+        self._pid = os.fork()
+        if self._pid:
+            theirs.close()
+            return
+        try:
+            self._pipe.close()
+            confine(actor)
+            performer = Performer(actor, local, mount)
+            while request := theirs.recv():
+                theirs.send(getattr(performer, request[0])(request[1]))
+        except (EOFError, ConnectionError):
+            pass
+        except Exception:
+            traceback.print_exc()
+            raise
+        finally:
+            os._exit(0)
+
+    def ask(self, method: str, argument: object) -> None:
+        """Starts a method of `Performer`."""
+        self._pipe.send((method, argument))
+
+    def response(self) -> Any:
+        if not self._pipe.poll(PATIENCE):
+            raise Hung(f"{self.actor} has not finished within {PATIENCE} s")
+        return self._pipe.recv()
+
+    def end(self) -> None:
+        self._pipe.send(None)
+        os.waitpid(self._pid, 0)
+
+
+def confine(actor: Actor) -> None:
+    """Writers give up root, so that modes matter. The second one also gets a PID namespace."""
+    os.umask(0o022)
+    if actor.is_reader or os.geteuid() != 0:
+        return
+    if actor.number == 2:
+        libc("unshare", CLONE_NEWPID)
+        if child := os.fork():
+            os.waitpid(child, 0)
+            os._exit(0)
+    os.setgroups([])
+    os.setgid(NOBODY)
+    os.setuid(NOBODY)

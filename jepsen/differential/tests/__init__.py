@@ -1,0 +1,1 @@
+"""Tests of the differential workload. They need no mount."""

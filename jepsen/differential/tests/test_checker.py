@@ -1,0 +1,52 @@
+"""The checker rejects wrong results, and accepts only the errors that a crash explains."""
+
+import unittest
+
+from differential.calls import Actor, Error, Event, Fault, call
+from differential.checker import violation
+from differential.report import difference
+
+A, B, READER = Actor("a", 1), Actor("b", 1), Actor("a", 0)
+EIO = Error("EIO")
+WRITE = Event(A, call("write", "f", 3, "w00001"), 3, 3, 0, 1)
+CRASH = [Fault("crash", "a", 2, 3)]
+
+
+def read(actor, got, began=4):
+    return Event(actor, call("read", "f", 3), b"new", got, began, 5)
+
+
+class Checker(unittest.TestCase):
+    def rejects_last(self, events, faults):
+        self.assertIs(violation(events, faults), events[-1])
+
+    def test_equal_results_pass(self):
+        self.assertIsNone(violation([WRITE, read(B, b"new")], []))
+
+    def test_a_crash_explains_neither_wrong_data_nor_other_errors(self):
+        for got in (b"old", b"ne", b"", b"\0\0\0", Error("EINTR"), Error("ESTALE")):
+            self.rejects_last([WRITE, read(A, got, began=2)], CRASH)
+
+    def test_a_crash_does_not_explain_a_lost_lock(self):
+        granted = Event(B, call("lock", "f", "flock", "try-write"), Error("EAGAIN"), None, 4, 5)
+        self.rejects_last([WRITE, granted], CRASH)
+
+    def test_an_error_needs_a_crash_of_its_own_mount_after_a_change(self):
+        self.assertIsNone(violation([WRITE, read(A, EIO)], CRASH))
+        self.rejects_last([read(A, EIO)], CRASH)
+        self.rejects_last([WRITE, read(B, EIO, began=2)], CRASH)
+        for kind, began in (("upgrade", 2), ("crash", -2), ("crash", 6)):
+            self.rejects_last([WRITE, read(A, EIO)], [Fault(kind, "a", began, began + 1)])
+
+    def test_only_a_running_read_may_be_aborted(self):
+        self.assertIsNone(violation([read(A, Error("ECONNABORTED"), began=1)], CRASH))
+        self.rejects_last([WRITE, read(A, Error("ECONNABORTED"))], CRASH)
+
+    def test_a_loss_is_silent_unless_a_writer_was_told(self):
+        self.assertIsNone(violation([WRITE, read(A, EIO), read(B, b"old")], CRASH))
+        self.rejects_last([WRITE, read(READER, EIO), read(B, b"old")], CRASH)
+
+    def test_the_report_shows_the_bytes_that_differ(self):
+        text = difference(read(B, b"n\0\0"))
+        for part in ("b1 read(f, 3)", "bytes 1 to 2", "mount: ..", "local: ew"):
+            self.assertIn(part, text)
