@@ -8,7 +8,7 @@ TOOLS := $(or $(HELIOFS_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/heliofs)/t
 BUILD_HARNESS := cargo build --release --locked -p heliofs && cargo build --release --locked -p heliofs-jepsen
 
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
+.PHONY: help build demo demo-edge test test-chaos test-long docs semver deny suites suites-objects faults churn chaos chaos-production histories differential test-kernels kills simulate model wipes planted soak caps fuzz bench bench-quick bench-alone bench-objects bench-pack bench-edge bench-scale bench-failover bench-mirror bench-copy bench-backup bench-restore bench-console fill token-trials promotion-pause lint install package bench-handoff test-kubernetes
 
 help: ## What can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## (.*)/  make \1\t\2/' | expand -t 22
@@ -27,6 +27,9 @@ test-chaos: ## The runs of the fault injection harness that need the machine for
 
 test-long: ## The soak and scale tests at full length; `make test` runs short versions of them
 	@scripts/test --long
+
+test-kernels: ## The differential workload and the hand-off tests on Debian's Linux 6.1 and 6.12, emulated; KERNELS=6.1, SHORT=1, SEED=N
+	@SEED=$(SEED) scripts/test-kernels $(if $(SHORT),--short) $(KERNELS)
 
 test-kubernetes: ## The Helm chart and the CSI driver on a real single-node Kubernetes, as root; HELIOFS=PROGRAM: one that is built
 	@scripts/test-kubernetes
@@ -81,6 +84,13 @@ histories: ## Random sequences of promotions, recoveries and rollbacks, as root;
 	@python3 -m unittest discover --quiet -s jepsen/histories -t jepsen
 	@PYTHONPATH=jepsen python3 -m histories $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) $(if $(TIME),--time $(TIME)) \
 		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) $(if $(REPLAY),--replay '$(REPLAY)') $(FLAGS)
+
+differential: ## Random system calls on three mounts under faults, compared with a local directory, as root; TIME=300 seconds, SEED=N, HELIOFS=PROGRAM
+	@scripts/setup differential
+	$(if $(HELIOFS),,cargo build --release --locked -p heliofs)
+	@python3 -m unittest discover --quiet -s jepsen/differential -t jepsen
+	@PYTHONPATH=jepsen python3 -m differential $(or $(HELIOFS),$(CARGO_TARGET_DIR)/release/heliofs) \
+		$(if $(TIME),--time $(TIME)) $(if $(SEED),--seed $(SEED)) $(FLAGS)
 
 kills: ## A thousand leaders are killed under load; tells how long reads and changes waited
 	@scripts/setup test
