@@ -16,10 +16,10 @@ const LEADS: &str = "heliofs_meta_leader_bool";
 struct Node {
     process: Option<Process>,
     port: u16,
-    /// How the others reach it: by name, and through `_link` if there is one.
+    /// How the others reach it: by name, and through `link` if there is one.
     advertised: String,
     monitor: Monitor,
-    _link: Option<Relay>,
+    link: Option<Relay>,
 }
 
 /// Nodes with TLS that know each other by name, with a resolver that the test controls.
@@ -44,7 +44,7 @@ impl Nodes {
                 port,
                 advertised: address.replace("127.0.0.1", &format!("n{at}.test")),
                 monitor: Monitor::on_free_port(),
-                _link: link,
+                link,
             }
         });
         let mut nodes = Self {
@@ -196,6 +196,19 @@ fn a_cached_address_is_replaced_when_slow_dns_gives_another() {
             .wait_until("heliofs_meta_votes_failed_total", |count| count > 0.0);
     }
     nodes.set_dns("500 127.0.0.1");
+    nodes.wait_until_ready();
+}
+
+/// A round trip takes longer than a turn, so all followers pass the pre-vote and vote for themselves.
+#[test]
+fn a_split_vote_after_the_leader_s_death_does_not_wait_for_the_timers() {
+    let timers = "--heartbeat 2s --election-min 5m --election-max 6m";
+    let mut nodes = Nodes::start(3, Duration::from_millis(200), timers);
+    let old = nodes.leader();
+    // Without its relay, the leader's address refuses connections.
+    nodes.all[old].link = None;
+    nodes.kill(old);
+    assert_ne!(nodes.leader(), old);
     nodes.wait_until_ready();
 }
 

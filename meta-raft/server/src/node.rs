@@ -221,7 +221,7 @@ impl Node {
         let admin = RaftAdmin {
             raft: raft.clone(),
             proposer: proposer.clone(),
-            dialer,
+            dialer: dialer.clone(),
             token: bearer,
             identity,
             address: address.clone(),
@@ -238,7 +238,7 @@ impl Node {
                 leadership: leadership.clone(),
                 ends: ends.clone(),
             };
-            tasks.spawn(departures.run(cancel.clone()));
+            tasks.spawn(departures.run_with(dialer, cancel.clone()));
         }
         let damage = Damage::default();
         tasks.spawn(crate::drivers::pins::keep(state.clone(), cancel.clone()));
