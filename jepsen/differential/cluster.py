@@ -1,4 +1,4 @@
-"""Three metadata nodes and the mounts, and the faults that they suffer.
+"""The metadata nodes and the mounts, and the faults that they suffer.
 
 It runs in the lab of the operator histories, which provides the token and a private network, and
 ends all processes and mounts.
@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import TypeVar
 
 NODES = {node: f"127.0.0.1:700{node}" for node in (1, 2, 3)}
-URL = f"helio://{','.join(NODES.values())}"
 # This mount has its own PID namespace, like a pod, so all of its callers have PID 0.
 CONTAINED = "b"
 PATIENCE = 240
@@ -55,12 +54,12 @@ def start(name: str, *command: str) -> "subprocess.Popen[bytes]":
 
 
 class Mount:
-    def __init__(self, program: str, host: str, flags: Sequence[str]) -> None:
+    def __init__(self, program: str, url: str, host: str, flags: Sequence[str]) -> None:
         self._program, self._host = program, host
         self.path = f"{host}/mnt"
         self._point = os.path.abspath(self.path)
         os.makedirs(self.path)
-        command = [program, "mount", URL, "vol", self._point, *flags]
+        command = [program, "mount", url, "vol", self._point, *flags]
         command += ["--cache-dir", os.path.abspath(f"{host}/cache")]
         if host == CONTAINED:
             run("mount", "--bind", "--make-shared", host, host)
@@ -105,15 +104,18 @@ class Mount:
 
 
 class Cluster:
-    def __init__(self, program: str, hosts: Sequence[str], mount_flags: Sequence[str]) -> None:
+    def __init__(
+        self, program: str, nodes: int, hosts: Sequence[str], mount_flags: Sequence[str]
+    ) -> None:
         self._program = program
-        self._nodes = {node: self._start(node) for node in NODES}
+        self._nodes = {node: self._start(node) for node in range(1, nodes + 1)}
+        self._url = f"helio://{','.join(NODES[it] for it in self._nodes)}"
         self._leader()
-        for node in (2, 3):
+        for node in range(2, nodes + 1):
             self._insist("raft", "add", f"helio://{NODES[1]}", str(node), NODES[node])
         bucket = os.path.abspath("bucket")
-        run(program, "format", URL, "vol", "--storage", "file", "--bucket", bucket)
-        self.mounts = {host: Mount(program, host, mount_flags) for host in hosts}
+        run(program, "format", self._url, "vol", "--storage", "file", "--bucket", bucket)
+        self.mounts = {host: Mount(program, self._url, host, mount_flags) for host in hosts}
         for mount in self.mounts.values():
             mount.worker()
 
@@ -128,13 +130,13 @@ class Cluster:
 
     def _leader(self) -> int:
         def named() -> int | None:
-            leader: int | None = json.loads(self._insist("raft", "status", URL))["leader"]
+            leader: int | None = json.loads(self._insist("raft", "status", self._url))["leader"]
             return leader
 
         return wait_for("a leader", named)
 
     def transfer(self) -> None:
-        self._insist("raft", "transfer", URL, str(self._leader() % len(NODES) + 1))
+        self._insist("raft", "transfer", self._url, str(self._leader() % len(NODES) + 1))
 
     def kill_leader(self) -> None:
         node = self._leader()

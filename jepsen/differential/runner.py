@@ -61,7 +61,8 @@ class Runner:
         self._tallies = {scene: Tally() for scene in settings.scenes}
         os.umask(0o022)
         os.chmod(".", 0o711)
-        self._cluster = Cluster(settings.program, settings.hosts, settings.mount_flags)
+        nodes = 3 if {"transfer", "kill"} & set(settings.faults) else 1
+        self._cluster = Cluster(settings.program, nodes, settings.hosts, settings.mount_flags)
         mounts = {host: f"{it.path}/work" for host, it in self._cluster.mounts.items()}
         for directory in ("local", mounts["a"]):
             os.mkdir(directory)
