@@ -21,6 +21,8 @@ CELLS = b"".join(b"[w#####+%07d]" % offset for offset in range(0, WHOLE // 4, 16
 RECORD_LOCKS = {"write": fcntl.F_WRLCK, "read": fcntl.F_RDLCK, "none": fcntl.F_UNLCK}
 FILE_LOCKS = {"write": fcntl.LOCK_EX, "read": fcntl.LOCK_SH, "none": fcntl.LOCK_UN}
 MS_SYNC = 4
+# The layout of `struct flock`.
+FLOCK = "hhqqi4x"
 
 
 def libc(name: str, *arguments: object) -> int:
@@ -209,11 +211,17 @@ class Files:
             libc("flock", self._fd(name), FILE_LOCKS[mode] | (0 if waits else fcntl.LOCK_NB))
             return
         command = ("F_OFD_SETLK" if kind == "ofd" else "F_SETLK") + ("W" if waits else "")
-        record = struct.pack("hhqqi4x", RECORD_LOCKS[mode], os.SEEK_SET, start, length, 0)
+        record = struct.pack(FLOCK, RECORD_LOCKS[mode], os.SEEK_SET, start, length, 0)
         libc("fcntl", self._fd(name), getattr(fcntl, command), record)
 
     def unlock(self, name: str, kind: str, start: int = 0, length: int = 0) -> None:
         self.lock(name, kind, "try-none", start, length)
+
+    def is_locked(self, name: str, offset: int) -> bool:
+        wanted = struct.pack(FLOCK, fcntl.F_WRLCK, os.SEEK_SET, offset, 1, 0)
+        record = ctypes.create_string_buffer(wanted)
+        libc("fcntl", self._fd(name), fcntl.F_GETLK, record)
+        return int(struct.unpack_from(FLOCK, record.raw)[0]) != fcntl.F_UNLCK
 
     # Unsynchronized reads, whose results do not depend on the version that they see.
 

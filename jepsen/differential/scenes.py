@@ -177,7 +177,7 @@ class Ranges(Scene):
 
     def attach(self, actor: Actor) -> list[Call]:
         # Like SQLite's, this lock lasts and says nothing about the other bytes.
-        lasting = [call("lock", "f", self.kind, "read", 1 << 30, 1)]
+        lasting = [call("lock", "f", self.kind, "read", self._own_byte(actor), 1)]
         return super().attach(actor) + (lasting if self.draw.chance(0.7) else [])
 
     def round(self) -> Round:
@@ -193,9 +193,13 @@ class Ranges(Scene):
             ends.append(Turn(actor, end, overlaps=actor == second))
         wanted = self.random.choice(records)
         rejected = [call("lock", "f", self.kind, "try-read", *wanted)]
+        rejected.append(call("is_locked", "f", self._own_byte(first)))
         waiting = [call("lock", "f", self.kind, "write", *wanted), *self._use(third, wanted)]
         waiting.append(call("unlock", "f", self.kind, *wanted))
         return [*begins, Turn(third, rejected), *ends, Turn(third, waiting, overlaps=True)]
+
+    def _own_byte(self, actor: Actor) -> int:
+        return (1 << 30) + self.writers.index(actor)
 
     def _use(self, actor: Actor, record: tuple[int, int]) -> list[Call]:
         (start, length), tag, is_mapped = record, self.draw.tag(), actor in self.mappers
