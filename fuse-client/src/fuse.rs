@@ -14,6 +14,7 @@ mod interrupts;
 mod listing;
 #[cfg(test)]
 mod notification_tests;
+mod probes;
 mod reply;
 mod scope;
 mod signals;
@@ -24,7 +25,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
@@ -35,7 +36,7 @@ use fuser::{
     TimeOrNow, WriteFlags,
 };
 use heliofs_proto::v1::FileKind;
-use heliofs_vfs::adapter::{Query, Read};
+use heliofs_vfs::adapter::{PROBE_DIRECTORY, Query, Read, Recipient};
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::attr::AttrChange;
@@ -62,6 +63,8 @@ pub(crate) struct Adapter {
     access_log: Arc<AccessLog>,
     requests: Arc<Requests>,
     gate: Arc<Gate>,
+    /// The connection allows shared mappings of direct handles. Before INIT, it may ask for that.
+    pub(crate) can_map_direct: bool,
 }
 
 impl Adapter {
@@ -102,6 +105,7 @@ impl Adapter {
             access_log: Arc::new(AccessLog::new(first_handle(generation))),
             requests: Arc::default(),
             gate,
+            can_map_direct: true,
         }
     }
 
@@ -145,7 +149,7 @@ impl Adapter {
         let (caller, name) = (caller(request), bytes(name));
         let arguments = format_args!("{parent},{},0{:o}", Name(&name), node.mode);
         let asked = self.asked(request, op, arguments);
-        let answer = reply::entry(reply, parent.0, name.clone());
+        let answer = reply::entry(reply, parent.0, name.clone(), Recipient::Changer);
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
             let made = fs.make_node(parent.0, &name, node, caller);
@@ -174,6 +178,8 @@ impl Adapter {
 impl Filesystem for Adapter {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> std::io::Result<()> {
         capabilities::negotiate(config);
+        let flag = fuser::InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        self.can_map_direct = self.can_map_direct && config.add_capabilities(flag).is_ok();
         Ok(())
     }
 
@@ -183,9 +189,14 @@ impl Filesystem for Adapter {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if parent == probes::DIRECTORY {
+            return self.look_up_for_probe(request, reply);
+        }
+        if name.as_bytes() == PROBE_DIRECTORY && self.probe_of(request).is_some() {
+            return reply.entry(&probes::LIFETIME, &probes::directory(), reply::GENERATION);
+        }
         let parent = self.real(parent);
         let (name, thread) = (bytes(name), request.pid());
-        let query = Query::of(thread);
         let arguments = format_args!("{parent},{}", Name(&name));
         let asked = self.asked(request, Op::Lookup, arguments);
         let answer = reply::looked(reply, parent.0, name.clone());
@@ -198,7 +209,7 @@ impl Filesystem for Adapter {
                 _ => fs.lookup_by(thread, parent.0, &name).await?,
             };
             if let Looked::Found(entry) = &looked {
-                fs.kernel_side().announce_size(entry, query).await;
+                fs.refresher().before_entry(&entry.attr).await;
             }
             Ok(looked)
         });
@@ -209,13 +220,22 @@ impl Filesystem for Adapter {
         self.fs.coherence().kernel_dropped(ino.0, lookups);
     }
 
-    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: Option<FileHandle>,
+        reply: ReplyAttr,
+    ) {
+        if ino == probes::DIRECTORY {
+            return reply.attr(&probes::LIFETIME, &probes::directory());
+        }
         let ino = self.real(ino);
         if ino.0 == access_log::INO {
             return reply.attr(&Duration::ZERO, &access_log::attr());
         }
         let thread = request.pid();
-        let query = Query::of(thread);
+        let query = handle.map_or(Query::Inode, |_| Query::Handle);
         let asked = self.asked(request, Op::GetAttr, format_args!("{ino}"));
         let answer = move |fs: &Fs, mut entry| {
             if let Err(Errno::STALE) = entry {
@@ -223,12 +243,10 @@ impl Filesystem for Adapter {
                 fs.kernel_side().send_back(thread);
                 entry = Err(fs.kernel_side().vanished(thread, &[ino.0]));
             }
-            reply::attr(reply)(fs, entry);
+            reply::attr(reply, Recipient::Unlocked)(fs, entry);
         };
         self.answer(asked, answer, move |fs| async move {
-            let entry = fs.get_attr(ino.0).await?;
-            fs.kernel_side().announce_size(&entry, query).await;
-            Ok(entry)
+            fs.refresher().get_attr(ino.0, query).await
         });
     }
 
@@ -268,6 +286,9 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO {
             return reply.error(fuser::Errno::EPERM);
         }
+        if let Some(probe) = self.probe_of(request) {
+            return self.set_attr_for_probe(probe, reply);
+        }
         let caller = caller(request);
         let change = AttrChange {
             mode: mode.map(|mode| mode & 0o7777),
@@ -283,13 +304,18 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::SetAttr, arguments);
         let scope = Scope::of(Kind::Change).inode(ino);
         let scope = handle.into_iter().fold(scope, Scope::handle);
-        self.answer_in(scope, asked, reply::attr(reply), move |fs| async move {
-            // As a write, ftruncate fails after a lost lock.
-            if let Some(handle) = size.and(handle) {
-                fs.file(handle.0)?;
-            }
-            fs.set_attr(ino.0, change, caller).await
-        });
+        self.answer_in(
+            scope,
+            asked,
+            reply::attr(reply, Recipient::Changer),
+            move |fs| async move {
+                // As a write, ftruncate fails after a lost lock.
+                if let Some(handle) = size.and(handle) {
+                    fs.file(handle.0)?;
+                }
+                fs.set_attr(ino.0, change, caller).await
+            },
+        );
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -423,7 +449,7 @@ impl Filesystem for Adapter {
         let (caller, name) = (caller(request), bytes(newname));
         let arguments = format_args!("{ino},{newparent},{}", Name(&name));
         let asked = self.asked(request, Op::Link, arguments);
-        let answer = reply::entry(reply, newparent.0, name.clone());
+        let answer = reply::entry(reply, newparent.0, name.clone(), Recipient::Changer);
         let scope = Scope::of(Kind::Change).inode(ino).name(newparent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
             fs.kernel_side().prepare_link(ino.0)?;
@@ -450,6 +476,10 @@ impl Filesystem for Adapter {
                 Err(error) => reply.error(reply::errno(error)),
             };
         }
+        if self.probe_of(request).is_some() {
+            return reply.opened(probes::HANDLE, FopenFlags::FOPEN_KEEP_CACHE);
+        }
+        let can_map_direct = self.can_map_direct;
         let asked = self.asked(request, Op::Open, format_args!("{ino},{:#x}", flags.0));
         let kind = if how.truncate {
             Kind::Change
@@ -459,8 +489,14 @@ impl Filesystem for Adapter {
         let scope = Scope::of(kind).inode(ino);
         self.answer_in(scope, asked, reply::opened(reply), move |fs| async move {
             let opened = fs.open(ino.0, how, caller).await?;
-            fs.coherence().kernel_knows(ino.0).await;
-            Ok(opened)
+            let caching = fs
+                .refresher()
+                .opened(ino.0, opened, flags.0, can_map_direct);
+            if let Err(error) = fs.refresher().revalidate(ino.0).await {
+                Box::pin(fs.release(opened.handle)).await?;
+                return Err(error);
+            }
+            Ok(caching)
         });
     }
 
@@ -485,16 +521,13 @@ impl Filesystem for Adapter {
         let asked = self.asked(request, Op::Create, arguments);
         let answer = reply::created(reply, parent.0, name.clone());
         let scope = Scope::of(Kind::Change).name(parent, &name);
-        let query = Query::of(request.pid());
         self.answer_in(scope, asked, answer, move |fs| async move {
             let read = flags & libc::O_ACCMODE != libc::O_WRONLY;
             let created = fs
                 .kernel_side()
                 .create(parent.0, &name, modes, exclusive, (how, read), caller)
                 .await?;
-            fs.kernel_side().announce_size(&created.0, query).await;
-            fs.coherence().kernel_knows(created.0.attr.ino).await;
-            Ok(created)
+            Ok(fs.refresher().created(created, flags).await)
         });
     }
 
@@ -517,9 +550,11 @@ impl Filesystem for Adapter {
             let created = fs
                 .kernel_side()
                 .create_unnamed(parent.0, modes, exclusive, caller);
-            fs.kernel_side()
+            let created = fs
+                .kernel_side()
                 .by_path(caller.pid, &[parent.0], created)
-                .await
+                .await?;
+            Ok(fs.refresher().created(created, flags).await)
         });
     }
 
@@ -542,18 +577,13 @@ impl Filesystem for Adapter {
         let kind = lock_owner.map_or(Kind::PageRead, |_| Kind::Query);
         let scope = Scope::of(kind).inode(ino);
         let read = Read {
-            ino: ino.0,
             offset,
             length: u64::from(size),
             fills_pages: kind == Kind::PageRead,
-            received: Instant::now(),
         };
-        self.answer_in(
-            scope,
-            asked,
-            reply::pieces(reply, read),
-            move |fs| async move { fs.kernel_side().read(&*fs.file(handle.0)?, read).await },
-        );
+        self.answer_in(scope, asked, reply::pieces(reply), move |fs| async move {
+            fs.kernel_side().read(&*fs.file(handle.0)?, read).await
+        });
     }
 
     fn write(
@@ -565,7 +595,7 @@ impl Filesystem for Adapter {
         data: &[u8],
         write_flags: WriteFlags,
         flags: OpenFlags,
-        _lock_owner: Option<LockOwner>,
+        lock_owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
         let arguments = format_args!("{ino},{},{offset}", data.len());
@@ -574,18 +604,11 @@ impl Filesystem for Adapter {
         // What the kernel writes back from mapped pages has its place already.
         let append = flags.0 & libc::O_APPEND != 0 && !is_mapped;
         let kernel = self.fs.kernel_side();
-        kernel.note_write(ino.0, offset, append);
         // The crashed process may have appended this data already.
         let is_in_doubt = asked.origin.is_resent() && flags.0 & libc::O_APPEND != 0;
         let file = self.fs.file(handle.0).and_then(|file| match is_in_doubt {
             true => Err(kernel.reject_repeated_append(&file)),
-            false => {
-                if !is_mapped && flags.0 & libc::O_DIRECT == 0 {
-                    kernel.check_intact(ino.0, (offset, data), request.pid())?;
-                }
-                kernel.note_growth(ino.0, offset + data.len() as u64);
-                Ok(file)
-            }
+            false => Ok(file),
         });
         let file = match file {
             Ok(file) => file,
@@ -603,14 +626,25 @@ impl Filesystem for Adapter {
             kill_suidgid: write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID),
             uid: request.uid().filter(|_| !is_mapped),
         };
-        let written = if self.requests.abandoned.is_empty() {
+        let (end, is_direct) = (offset + data.len() as u64, lock_owner.is_some());
+        if !is_mapped {
+            self.fs.refresher().extending(ino.0, end);
+        }
+        // The kernel keeps the pages of other handles right after O_DIRECT, but not after this.
+        let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
+        let written = if self.requests.abandoned.is_empty() && !passes_pages {
             // A full buffer starts an upload.
             let _entered = self.fs.runtime().enter();
             self.fs.try_write(&file, how, data)
         } else {
             None
         };
-        let answer = reply::written(reply);
+        let answer = move |fs: &Fs, written: FsResult<u32>| {
+            if written.is_ok() && !is_mapped && !is_direct {
+                fs.refresher().extended(ino.0, end);
+            }
+            reply::written(reply)(fs, written);
+        };
         if let Some(written) = written {
             answer(&self.fs, written);
             return self.answered(asked, &written);
@@ -618,7 +652,15 @@ impl Filesystem for Adapter {
         let (caller, data) = (caller(request), Bytes::copy_from_slice(data));
         let scope = Scope::of(Kind::Write).inode(ino).handle(handle);
         self.answer_in(scope, asked, answer, move |fs| async move {
-            fs.write(&file, how, data, caller).await
+            // A dirty page would be written back over the new data.
+            if passes_pages && !append {
+                fs.refresher().drop_pages(ino.0, offset).await?;
+            }
+            let written = fs.write(&file, how, data, caller).await?;
+            if passes_pages {
+                fs.refresher().drop_pages(ino.0, offset).await?;
+            }
+            Ok(written)
         });
     }
 
@@ -630,7 +672,7 @@ impl Filesystem for Adapter {
         lock_owner: LockOwner,
         reply: ReplyEmpty,
     ) {
-        if ino.0 == access_log::INO {
+        if ino.0 == access_log::INO || handle == probes::HANDLE {
             return reply.ok();
         }
         let asked = self.asked(request, Op::Flush, format_args!("{ino}"));
@@ -656,6 +698,9 @@ impl Filesystem for Adapter {
     ) {
         if ino.0 == access_log::INO {
             return reply::empty(reply)(&self.fs, self.access_log.release(handle.0));
+        }
+        if handle == probes::HANDLE {
+            return reply.ok();
         }
         let asked = self.asked(request, Op::Release, format_args!("{ino}"));
         let scope = Scope::of(Kind::Release).handle(handle);
@@ -824,7 +869,9 @@ impl Filesystem for Adapter {
         reply: ReplyXattr,
     ) {
         let ino = self.real(ino);
-        if ino.0 == access_log::INO {
+        // The kernel would remove a file's capabilities before a probe's `chown`.
+        let is_hidden = name == "security.capability" && self.probe_of(request).is_some();
+        if ino.0 == access_log::INO || ino == probes::DIRECTORY || is_hidden {
             return reply.error(fuser::Errno::ENODATA);
         }
         let name = bytes(name);
@@ -968,7 +1015,7 @@ impl Filesystem for Adapter {
             let how = Allocation::from_mode(mode)?;
             fs.fallocate(&file, (offset, length), how, caller).await?;
             if !how.keep_size {
-                fs.kernel_side().note_growth(ino.0, offset + length);
+                fs.refresher().extended(ino.0, offset + length);
             }
             // That setuid and setgid are cleared, perhaps.
             fs.coherence().kernel_knows(ino.0).await;
@@ -1027,8 +1074,8 @@ impl Filesystem for Adapter {
                 .copy_range((&source, offset_in), (&target, offset_out), length, caller)
                 .await?;
             if copied > 0 {
-                fs.kernel_side()
-                    .note_growth(ino_out.0, offset_out + u64::from(copied));
+                fs.refresher()
+                    .extended(ino_out.0, offset_out + u64::from(copied));
             }
             // As after fallocate.
             fs.coherence().kernel_knows(ino_out.0).await;

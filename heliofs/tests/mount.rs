@@ -21,6 +21,7 @@ mod posix;
 mod publishing;
 mod quota;
 mod read_leases;
+mod revalidation;
 mod safe_close;
 mod shortened;
 mod snapshot;

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use fuser::{FileAttr, Request};
 use heliofs_proto::v1::{self, FileKind};
+use heliofs_vfs::adapter::Caching;
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::attr::AttrChange;
-use heliofs_vfs::fs::file::Opened;
 use heliofs_vfs::fs::namespace::Looked;
 use heliofs_vfs::fs::{Caller, Entry};
 use heliofs_vfs::handles::Handles;
@@ -282,23 +282,23 @@ impl Answer for Looked {
     }
 }
 
-impl Answer for Opened {
+impl Answer for Caching {
     fn handle(&self) -> Option<u64> {
-        Some(self.handle)
+        Some(self.opened.handle)
     }
 
     fn describe(&self, line: &mut String) -> fmt::Result {
-        write!(line, "OK [fh:{}]", self.handle)
+        write!(line, "OK [fh:{}]", self.opened.handle)
     }
 }
 
-impl Answer for (Entry, Opened) {
+impl Answer for (Entry, Caching) {
     fn handle(&self) -> Option<u64> {
-        Some(self.1.handle)
+        Some(self.1.opened.handle)
     }
 
     fn describe(&self, line: &mut String) -> fmt::Result {
-        let (entry, opened) = self;
+        let (entry, Caching { opened, .. }) = self;
         write!(line, "OK ({}) [fh:{}]", entry.attr.ino, opened.handle)
     }
 }

@@ -77,6 +77,7 @@ impl Gate {
             let thread = nix::unistd::gettid().as_raw().cast_unsigned();
             gate.waker.store(thread, Ordering::SeqCst);
             while gate.is_closed()
+                && gate.waker.load(Ordering::SeqCst) == thread
                 && gate.parked() < loops
                 && matches!(fstatfs(&root), Ok(_) | Err(Errno::EAGAIN))
             {}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use fuser::{FileAttr, FileType, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
 use heliofs_proto::v1::{self, FileKind};
-use heliofs_vfs::adapter::Query;
+use heliofs_vfs::adapter::Recipient;
 use heliofs_vfs::errno::FsResult;
 use heliofs_vfs::fs::Fs;
 use heliofs_vfs::fs::dir::Listed;
@@ -38,17 +38,12 @@ pub(super) async fn page(
     entries_max: usize,
     plus: bool,
 ) -> FsResult<DirPage> {
-    // No thread has this number, so every later write is checked.
-    let query = Query::of(0);
     fs.kernel_side().reopen_dir(handle, ino);
     let parent = match offset {
         0 | 1 => fs.parent_of(ino).await?,
         _ => 0,
     };
     let entries = fs.read_dir(handle, offset, entries_max, plus).await?;
-    for entry in entries.iter().filter_map(|it| it.entry.as_ref()) {
-        fs.kernel_side().announce_size(entry, query).await;
-    }
     Ok(DirPage {
         offset,
         parent,
@@ -106,7 +101,11 @@ pub(super) fn entries(mut reply: ReplyDirectoryPlus, directory: u64) -> impl Rep
                     // give, and what follows would not be found again.
                     break;
                 };
-                let lifetime = fs.kernel_lifetime(entry, Some((directory, &listed.name)));
+                let mut lifetime = fs.kernel_lifetime(entry, Some((directory, &listed.name)));
+                if !fs.refresher().screen(&entry.attr, Recipient::Unlocked) {
+                    // The lookup refreshes the owner.
+                    lifetime = Duration::ZERO;
+                }
                 let (ino, name) = (INodeNo(listed.ino), OsStr::from_bytes(&listed.name));
                 let attr = file_attr(&entry.attr);
                 if reply.add(ino, listed.cookie, name, &lifetime, &attr, GENERATION) {

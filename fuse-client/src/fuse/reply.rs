@@ -7,9 +7,8 @@ use bytes::Bytes;
 use fuser::{FileAttr, FileHandle, FileType, FopenFlags, Generation, INodeNo};
 use heliofs_proto::limits::NAME_BYTES_MAX;
 use heliofs_proto::v1::{self, FileKind, LockKind};
-use heliofs_vfs::adapter::{Lifetimes, Read};
+use heliofs_vfs::adapter::{Caching, Lifetimes, Recipient};
 use heliofs_vfs::errno::{Errno, FsResult};
-use heliofs_vfs::fs::file::Opened;
 use heliofs_vfs::fs::namespace::Looked;
 use heliofs_vfs::fs::{Entry, Fs};
 
@@ -79,17 +78,19 @@ pub(super) fn file_attr(attr: &v1::Attr) -> FileAttr {
     }
 }
 
-fn open_flags(opened: &Opened) -> FopenFlags {
+fn open_flags(caching: &Caching) -> FopenFlags {
     let mut flags = FopenFlags::empty();
-    flags.set(FopenFlags::FOPEN_KEEP_CACHE, opened.keep_pages);
+    flags.set(FopenFlags::FOPEN_KEEP_CACHE, caching.opened.keep_pages);
+    flags.set(FopenFlags::FOPEN_DIRECT_IO, caching.is_direct);
     flags
 }
 
 /// Answers with attributes, and with how long the kernel may keep them.
-fn with_lifetime(
+pub(super) fn with_lifetime(
     fs: &Fs,
     entry: &Entry,
     name: Option<(u64, &[u8])>,
+    recipient: Recipient,
     answer: impl FnOnce(Lifetimes, &FileAttr),
 ) {
     let coherence = fs.coherence();
@@ -102,12 +103,18 @@ fn with_lifetime(
         coherence.kernel_given(entry.attr.ino);
     }
     let lifetime = fs.kernel_side().lifetimes(entry, name);
+    fs.refresher().screen(&entry.attr, recipient);
     answer(lifetime, &attr);
 }
 
-pub(super) fn entry(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Entry> {
+pub(super) fn entry(
+    reply: fuser::ReplyEntry,
+    parent: u64,
+    name: Bytes,
+    to: Recipient,
+) -> impl Reply<Entry> {
     move |fs, entry| match entry {
-        Ok(entry) => with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
+        Ok(entry) => with_lifetime(fs, &entry, Some((parent, &name)), to, |lifetime, attr| {
             reply.entry_with_ttls(&lifetime.attr, &lifetime.name, attr, GENERATION);
         }),
         Err(error) => reply.error(errno(error)),
@@ -116,7 +123,7 @@ pub(super) fn entry(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl 
 
 pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl Reply<Looked> {
     move |fs, looked| match looked {
-        Ok(Looked::Found(found)) => entry(reply, parent, name)(fs, Ok(found)),
+        Ok(Looked::Found(found)) => entry(reply, parent, name, Recipient::Unlocked)(fs, Ok(found)),
         Ok(Looked::Absent) if parent == fs.coherence().root() && name == access_log::NAME => {
             reply.entry(&Duration::ZERO, &access_log::attr(), GENERATION);
         }
@@ -129,9 +136,9 @@ pub(super) fn looked(reply: fuser::ReplyEntry, parent: u64, name: Bytes) -> impl
     }
 }
 
-pub(super) fn attr(reply: fuser::ReplyAttr) -> impl Reply<Entry> {
+pub(super) fn attr(reply: fuser::ReplyAttr, to: Recipient) -> impl Reply<Entry> {
     move |fs, entry| match entry {
-        Ok(entry) => with_lifetime(fs, &entry, None, |lifetime, attr| {
+        Ok(entry) => with_lifetime(fs, &entry, None, to, |lifetime, attr| {
             reply.attr(&lifetime.attr, attr)
         }),
         Err(error) => reply.error(errno(error)),
@@ -142,17 +149,41 @@ pub(super) fn created(
     reply: fuser::ReplyCreate,
     parent: u64,
     name: Bytes,
-) -> impl Reply<(Entry, Opened)> {
+) -> impl Reply<(Entry, Caching)> {
     move |fs, created| match created {
-        Ok((entry, opened)) => {
-            with_lifetime(fs, &entry, Some((parent, &name)), |lifetime, attr| {
-                let handle = FileHandle(opened.handle);
+        Ok((entry, caching)) => with_lifetime(
+            fs,
+            &entry,
+            Some((parent, &name)),
+            Recipient::Changer,
+            |lifetime, attr| {
+                let handle = FileHandle(caching.opened.handle);
                 reply.created(
                     &lifetime.name,
                     attr,
                     GENERATION,
                     handle,
-                    open_flags(&opened),
+                    open_flags(&caching),
+                );
+            },
+        ),
+        Err(error) => reply.error(errno(error)),
+    }
+}
+
+/// The answer to an open with O_TMPFILE.
+pub(super) fn unnamed(reply: fuser::ReplyCreate) -> impl Reply<(Entry, Caching)> {
+    move |fs, created| match created {
+        Ok((entry, caching)) => {
+            with_lifetime(fs, &entry, None, Recipient::Changer, |lifetime, attr| {
+                fs.coherence().kernel_given(entry.attr.ino);
+                let handle = FileHandle(caching.opened.handle);
+                reply.created(
+                    &lifetime.attr,
+                    attr,
+                    GENERATION,
+                    handle,
+                    open_flags(&caching),
                 );
             })
         }
@@ -160,27 +191,9 @@ pub(super) fn created(
     }
 }
 
-/// The answer to an open with O_TMPFILE.
-pub(super) fn unnamed(reply: fuser::ReplyCreate) -> impl Reply<(Entry, Opened)> {
-    move |fs, created| match created {
-        Ok((entry, opened)) => with_lifetime(fs, &entry, None, |lifetime, attr| {
-            fs.coherence().kernel_given(entry.attr.ino);
-            let handle = FileHandle(opened.handle);
-            reply.created(
-                &lifetime.attr,
-                attr,
-                GENERATION,
-                handle,
-                open_flags(&opened),
-            );
-        }),
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
-pub(super) fn opened(reply: fuser::ReplyOpen) -> impl Reply<Opened> {
+pub(super) fn opened(reply: fuser::ReplyOpen) -> impl Reply<Caching> {
     move |_, opened| match opened {
-        Ok(opened) => reply.opened(FileHandle(opened.handle), open_flags(&opened)),
+        Ok(caching) => reply.opened(FileHandle(caching.opened.handle), open_flags(&caching)),
         Err(error) => reply.error(errno(error)),
     }
 }
@@ -199,15 +212,14 @@ pub(super) fn data(reply: fuser::ReplyData) -> impl Reply<Bytes> {
     }
 }
 
-pub(super) fn pieces(reply: fuser::ReplyData, read: Read) -> impl Reply<Vec<Bytes>> {
-    let send = |pieces: FsResult<Vec<Bytes>>| match pieces {
+pub(super) fn pieces(reply: fuser::ReplyData) -> impl Reply<Vec<Bytes>> {
+    move |_, pieces: FsResult<Vec<Bytes>>| match pieces {
         Ok(pieces) => {
             let slices: Vec<_> = pieces.iter().map(|piece| IoSlice::new(piece)).collect();
             reply.data_vectored(&slices);
         }
         Err(error) => reply.error(errno(error)),
-    };
-    move |fs, pieces| fs.kernel_side().reply_to_read(read, pieces, send)
+    }
 }
 
 pub(super) fn written(reply: fuser::ReplyWrite) -> impl Reply<u32> {

@@ -28,6 +28,9 @@ const FLAGS2_AT: usize = 56;
 /// Offsets of `flags`, `max_write` and `flags2` in its reply.
 const AGREED_AT: [usize; 3] = [28, 36, 48];
 
+/// FUSE_DIRECT_IO_ALLOW_MMAP, since Linux 6.6.
+const DIRECT_IO_ALLOW_MMAP: u32 = 1 << (36 - 32);
+
 /// FUSE_HAS_RESEND, since Linux 6.9.
 const HAS_RESEND: u32 = 1 << (39 - 32);
 const NOTIFY_RESEND: i32 = 7;
@@ -101,9 +104,12 @@ impl Channel {
     /// A session on this connection, which reads nothing until it runs.
     pub(super) fn session(
         &mut self,
-        adapter: Adapter,
+        mut adapter: Adapter,
         config: &Config,
     ) -> io::Result<Session<Adapter>> {
+        // A connection keeps the features with which it was mounted.
+        adapter.can_map_direct = self.init_reply.is_empty()
+            || word_at(&self.init_reply, AGREED_AT[2]) & DIRECT_IO_ALLOW_MMAP != 0;
         let (ours, theirs) = UnixDatagram::pair()?;
         ours.send(&self.init)?;
         let session = Session::from_fd(adapter, theirs.into(), config.acl, config.clone())?;

@@ -143,7 +143,8 @@ impl Uncached<'_> {
         };
         mounted.gate.close(&mounted.mount_point, mounted.loops)?;
         hand_off.withdraw_lock_waits(mounted.can_resend);
-        if timeout(patience, self.drain(&mounted.gate)).await.is_err() {
+        let drained = timeout(patience, self.drain(&mounted.gate)).await;
+        if drained.ok().transpose()?.is_none() {
             let (blocked, _) = hand_off.lock_waits();
             return Err(match blocked > 0 && mounted.gate.running() == blocked {
                 true => PauseError::LockWait,
@@ -163,11 +164,18 @@ impl Uncached<'_> {
     }
 
     /// Waits until no event loop reads, and every request is answered or withdrawn.
-    async fn drain(&self, gate: &Arc<Gate>) {
+    async fn drain(&self, gate: &Arc<Gate>) -> std::io::Result<()> {
         let withdrawn = || self.mounted.fs.hand_off().lock_waits().1;
         // In this order: only a loop that is not parked can start another request.
         while gate.parked() < self.mounted.loops || gate.running() != withdrawn() {
+            // A running request may be waiting for the requests of a probe.
+            if self.mounted.fs.refresher().is_probing() {
+                gate.open();
+                sleep(POLL).await;
+                gate.close(&self.mounted.mount_point, self.mounted.loops)?;
+            }
             sleep(POLL).await;
         }
+        Ok(())
     }
 }

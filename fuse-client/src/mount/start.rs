@@ -202,6 +202,7 @@ fn run(
     let notifiers = fs
         .coherence()
         .start_notifiers(&session.notifier(), session.as_fd())?;
+    fs.refresher().start(mount_point);
     let (sender, receiver) = oneshot::channel();
     let place = mount_point.to_owned();
     // A thread of its own, since fuser's loop blocks; it ends when the kernel ends the connection.

@@ -1,5 +1,6 @@
 //! What the FUSE adapter needs beyond [`Fs`]. It is not a stable API.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,10 +14,11 @@ use crate::kernel::file::{OpenHow, Opened};
 use crate::metrics::Op;
 use crate::types::{Caller, Entry};
 
-pub use crate::coherence::growth::Query;
 pub use crate::invalidation::Device;
 pub use crate::kernel::Lifetimes;
-pub use crate::kernel::short_reads::Read;
+pub use crate::kernel::refresh::{
+    Caching, PROBE_DIRECTORY, Probe, Query, Read, Recipient, Refresher,
+};
 
 /// Cancels operations whose caller was interrupted.
 pub mod cancel {
@@ -28,6 +30,11 @@ pub mod cancel {
 pub struct KernelSide<'a>(&'a Fs);
 
 impl Fs {
+    #[doc(hidden)]
+    pub fn refresher(&self) -> &Arc<Refresher> {
+        &self.kernel.refresher
+    }
+
     #[doc(hidden)]
     pub fn kernel_side(&self) -> KernelSide<'_> {
         KernelSide(self)
@@ -112,53 +119,12 @@ impl KernelSide<'_> {
 
     /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
     pub async fn read(self, file: &FileHandle, read: Read) -> FsResult<Vec<Bytes>> {
-        let pieces = self.0.kernel.read(file, read).await?;
+        let pieces = self.0.refresher().read(file, read).await?;
         self.0
             .kernel
             .names
             .touch_atime(file.inode.ino, &file.atime_done);
         Ok(pieces)
-    }
-
-    /// Passes the result of [`Self::read`] to `reply`, or an error if the kernel would show zeros.
-    pub fn reply_to_read(
-        self,
-        read: Read,
-        pieces: FsResult<Vec<Bytes>>,
-        reply: impl FnOnce(FsResult<Vec<Bytes>>),
-    ) {
-        self.0.kernel.reply_to_read(read, pieces, reply);
-    }
-
-    /// Records that the kernel has sent a write, before anything can fail it.
-    pub fn note_write(self, ino: u64, offset: u64, is_append: bool) {
-        self.0.kernel.note_write(ino, offset, is_append);
-    }
-
-    /// Records that the kernel raises its size of a file to `size` after a change by this mount.
-    pub fn note_growth(self, ino: u64, size: u64) {
-        if let Some(end) = self.0.kernel.cx.coherence.dentries.lock().end(ino) {
-            end.raised(size);
-        }
-    }
-
-    /// Prepares the kernel for attributes that it gets without holding the lock of the file.
-    pub async fn announce_size(self, entry: &Entry, query: Query) {
-        self.0.kernel.cx.coherence.announce_size(entry, query).await;
-    }
-
-    /// Checks data that `thread` writes at an offset through the page cache.
-    ///
-    /// Errors: EINTR if the kernel may have cleared a part of it. Most programs repeat the call.
-    pub fn check_intact(self, ino: u64, write: (u64, &[u8]), thread: u32) -> FsResult<()> {
-        let mut dentries = self.0.kernel.cx.coherence.dentries.lock();
-        match dentries
-            .end(ino)
-            .is_some_and(|end| end.was_erased(write, thread))
-        {
-            true => Err(Errno::INTR),
-            false => Ok(()),
-        }
     }
 
     /// Rejects an append that a crashed process may have applied, and every later call on the

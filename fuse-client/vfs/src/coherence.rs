@@ -4,10 +4,8 @@
 //! - Attributes, pages and names that exist are used until the server says that they have changed.
 //! - That a name does not exist is known of directories that are this mount's alone, and under the session's read leases. The kernel
 //!   can't be made to forget such an answer while it makes something in that directory, so it may keep one only for a moment.
-//! - Who opens or locks a file gets the answer after the kernel has forgotten what was outdated when the answer was made
-//!   ([`Coherence::kernel_knows`]). So an open is followed by reads of what was closed before it, and a lock by appends at the end.
-//! - A length that others have changed makes the kernel drop the file's pages by itself. That is too late for an open file, so `growth`
-//!   tells it of a larger size first.
+//! - An open and a lock grant return when the kernel has the file's current size, permissions and content. `view` records what it
+//!   has, and `kernel::refresh` corrects that.
 //!
 //! The session calls [`Coherence`] with every invalidation before it completes later answers. The caches are corrected at
 //! once; the kernel is told by threads of its own, since the kernel may hold a lock that the request in hand needs until that
@@ -25,10 +23,10 @@
 //! name. `dentries` records what the kernel has, and `revoke` takes it away.
 
 mod dentries;
-mod erasures;
-pub(crate) mod growth;
+mod followed;
 mod revoke;
 mod shared;
+pub(crate) mod view;
 
 use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
@@ -39,6 +37,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use heliofs_proto::ids::{Ino, Position};
@@ -49,7 +48,9 @@ use meta_client::{HolderNotice, Recalled, Watcher};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, watch};
 
+use self::followed::Followed;
 use self::shared::SharedDentries;
+use self::view::{Pages, Views, Writer};
 use crate::buffer::budget::Budget;
 use crate::deferred::ahead::Ahead;
 use crate::dir_handle::DirHandle;
@@ -152,8 +153,10 @@ pub struct Coherence {
     files: Notices,
     /// Names that the kernel is to forget.
     names: Notices,
-    /// Files that are locked here, and whether the kernel is to forget them when they are not any more.
-    locked: Mutex<HashMap<u64, bool>>,
+    pub(crate) views: Views,
+    pub(crate) followed: Followed,
+    /// It is there while the notifier threads run.
+    device: ArcSwapOption<Device>,
     gate: RwLock<()>,
     told: Mutex<Told>,
     pub(crate) dentries: Arc<SharedDentries>,
@@ -195,7 +198,9 @@ impl Coherence {
             open_dirs: Mutex::default(),
             files: Notices::default(),
             names: Notices::default(),
-            locked: Mutex::default(),
+            views: Views::default(),
+            followed: Followed::default(),
+            device: ArcSwapOption::empty(),
             gate: RwLock::new(()),
             told: Mutex::new(Told::new(Instant::now())),
             dentries: Arc::default(),
@@ -271,7 +276,7 @@ impl Coherence {
         name: Option<(u64, &[u8])>,
         lifetime: Duration,
     ) -> Duration {
-        self.dentries.lock().keep_attr(attr, Instant::now());
+        self.dentries.lock().keep_attr(attr);
         self.record(
             (attr.ino, attr.kind() == v1::FileKind::Directory),
             name,
@@ -317,6 +322,7 @@ impl Coherence {
             return;
         }
         self.nameless.forget(ino);
+        self.views.forget(ino);
         told.before.attrs.remove(&ino);
         told.now.attrs.remove(&ino);
     }
@@ -369,12 +375,60 @@ impl Coherence {
 
     /// The kernel's attributes of `ino` are outdated.
     pub fn tell_attr(&self, ino: u64) {
+        self.doubt(ino, false);
         self.files.add(&[ino], |outdated| outdated.attr = true);
     }
 
     /// The kernel's pages of `ino` are outdated, and its attributes.
     pub fn tell_pages(&self, ino: u64) {
-        self.files.add(&[ino], |outdated| outdated.pages = true);
+        let is_left_to_refresh = self.doubt(ino, true);
+        self.files.add(&[ino], |outdated| {
+            outdated.attr = true;
+            outdated.pages |= !is_left_to_refresh;
+        });
+    }
+
+    /// Records that the kernel is behind. Returns whether only a refresh may drop the pages, because
+    /// the holder of a lock may be writing them. See [`Pages::Suspect`].
+    fn doubt(&self, ino: u64, of_pages: bool) -> bool {
+        let Some(mut view) = self.views.get(ino) else {
+            return false;
+        };
+        view.doubt();
+        if view.has_writer(Writer::Direct) {
+            self.followed.add(ino);
+        }
+        if !of_pages || !view.has_writer(Writer::Cached) {
+            return false;
+        }
+        let pages = if view.is_locked {
+            Pages::Stale
+        } else {
+            Pages::Suspect
+        };
+        view.pages = view.pages.max(pages);
+        view.is_locked
+    }
+
+    /// Invalidates the attributes on this thread, so that the kernel ignores the replies to earlier
+    /// requests. It blocks only if it also drops `pages` from an offset. Returns whether the kernel
+    /// has the inode.
+    pub(crate) fn invalidate_now(&self, ino: u64, pages: Option<u64>) -> bool {
+        let offset = pages.map_or(-1, u64::cast_signed);
+        self.notify_now(ino, |device| device.outdate(ino, offset))
+    }
+
+    /// See [`Device::raise_size`].
+    pub(crate) fn raise_size_now(&self, ino: u64, size: u64) -> bool {
+        self.notify_now(ino, |device| device.raise_size(ino, size))
+    }
+
+    fn notify_now(&self, ino: u64, notify: impl FnOnce(&Device) -> std::io::Result<()>) -> bool {
+        let notified = self.device.load_full().map(|device| notify(&device));
+        if let Some(Err(error)) = &notified {
+            tracing::debug!(ino, %error, "the kernel rejected a notification");
+        }
+        matches!(notified, Some(Ok(())))
     }
 
     fn tell_name(&self, parent: u64, name: Bytes) {
@@ -389,20 +443,10 @@ impl Coherence {
         self.files.told(ino).await;
     }
 
-    /// Whether an invalidation of `ino` is waiting or running.
-    pub(crate) fn is_outdated_in_kernel(&self, ino: u64) -> bool {
-        self.files.has(ino)
-    }
-
-    /// A lock on `ino` was granted here: until [`Coherence::unlocked`] whoever has it is the one who changes the file.
-    pub(crate) fn locked(&self, ino: u64) {
-        self.locked.lock().entry(ino).or_insert(false);
-    }
-
-    /// A lock on `ino` is about to end.
-    pub(crate) fn unlocked(&self, ino: u64) {
-        if self.locked.lock().remove(&ino) == Some(true) {
-            self.tell_pages(ino);
+    /// Records whether a program on this host has a lock on `ino`.
+    pub(crate) fn set_locked(&self, ino: u64, is_locked: bool) {
+        if let Some(mut view) = self.views.get(ino) {
+            view.is_locked = is_locked;
         }
     }
 
@@ -420,27 +464,16 @@ impl Coherence {
         }
     }
 
-    /// Others may have changed anything, and this mount was not told. Of locked files the kernel is told when the lock ends: it takes no
-    /// answer about a file that it was told to forget since it asked, and would go on with the length of before; whoever seeks to the
-    /// end under a lock just then would write over another mount's last record.
+    /// Others may have changed anything, and this mount was not told.
     pub(crate) fn kernel_forgets_all(&self) {
         let told = self.told.lock().take(Instant::now());
-        let is_locked = |ino: u64| match self.locked.lock().get_mut(&ino) {
-            Some(missed) => {
-                *missed = true;
-                true
-            }
-            None => false,
-        };
         for inode in self.inodes.all() {
-            if !is_locked(inode.ino) {
-                self.tell_pages(inode.ino);
-            }
+            self.tell_pages(inode.ino);
         }
         // The lease is gone by now, so that nothing is added behind this that would last.
         let mut attrs = Vec::new();
         for span in told {
-            attrs.extend(span.attrs.into_iter().filter(|ino| !is_locked(*ino)));
+            attrs.extend(span.attrs);
         }
         let directories = self.dentries.lock().directories();
         for directory in directories {
@@ -456,6 +489,7 @@ impl Coherence {
         device: BorrowedFd<'_>,
     ) -> std::io::Result<Vec<JoinHandle<()>>> {
         self.has_kernel.store(true, Ordering::Release);
+        self.device.store(Some(Arc::new(Device::of(device)?)));
         let start = |name: String, notices: fn(&Self) -> &Notices| {
             let (this, notifier, device) = (self.clone(), notifier.clone(), Device::of(device)?);
             let thread = std::thread::Builder::new().name(format!("heliofs-tell-{name}"));
@@ -470,6 +504,7 @@ impl Coherence {
 
     /// Ends the notifier threads; later notices are dropped.
     pub fn close(&self) {
+        self.device.store(None);
         self.files.close();
         self.names.close();
     }
@@ -486,18 +521,9 @@ impl Coherence {
                 {
                     std::thread::sleep(UNTIL_TAKEN_IN);
                 }
-                told => return told,
+                told => return told.inspect(|()| self.views.invalidated(ino)),
             }
         }
-    }
-
-    /// The kernel forgets attributes, and the pages of all reads that arrived before `began`.
-    fn drop_pages(&self, device: &Device, ino: u64, began: Instant) -> std::io::Result<()> {
-        self.tell_inode(device, ino, 0)?;
-        if let Some(end) = self.dentries.lock().end(ino) {
-            end.pages_dropped(began);
-        }
-        Ok(())
     }
 
     fn tell(
@@ -506,25 +532,17 @@ impl Coherence {
         ino: u64,
         outdated: &Outdated,
     ) {
-        let began = Instant::now();
-        if outdated.pages || outdated.attr || outdated.size {
-            self.dentries.lock().invalidating(ino, began);
-        }
         // Answers that were checked before the cache was corrected are written now; see the module.
         drop(self.gate.write());
         if Bug::DroppedNotices.is_planted() {
             return;
         }
         let of_inode = match (outdated.pages, outdated.attr) {
-            (true, _) => self.drop_pages(device, ino, began),
+            (true, _) => self.tell_inode(device, ino, 0),
             (false, true) => self.tell_inode(device, ino, -1),
             (false, false) => Ok(()),
         };
-        let of_size = match outdated.size {
-            true => self.tell_size(device, ino),
-            false => Ok(()),
-        };
-        if let Err(error) = of_inode.and(of_size) {
+        if let Err(error) = of_inode {
             // The kernel has forgotten the inode, or the mount is going.
             tracing::debug!(ino, %error, "the kernel rejected an invalidation");
         }
@@ -556,8 +574,6 @@ impl Watcher for Coherence {
         if is_about_it && let Some(inode) = self.inodes.get(ino) {
             let mut state = inode.lock();
             if invalidation.content {
-                // Local writes have raised the kernel's size without a reply that has attributes.
-                self.dentries.lock().raise_size(ino, state.size());
                 state.invalidate_content(at);
             }
             if invalidation.attr {
@@ -578,8 +594,11 @@ impl Watcher for Coherence {
             self.names_changed(ino, Some(std::slice::from_ref(name)), invalidation.exact);
         }
         if drops_pages {
-            if let Some(end) = self.dentries.lock().end(ino) {
-                end.changed_elsewhere(Instant::now());
+            if invalidation.content
+                && self.inodes.get(ino).is_some()
+                && let Some(mut view) = self.views.get(ino)
+            {
+                view.share(Instant::now());
             }
             self.tell_pages(ino);
         } else if invalidation.attr || invalidation.xattr || invalidation.all_names {
@@ -648,18 +667,6 @@ mod tests {
         coherence.forget_all();
         let expected = (HashSet::from([7, 8]), HashSet::from([(1, name("a"))]));
         assert_eq!(waiting(&coherence), expected);
-    }
-
-    #[test]
-    fn the_kernel_keeps_what_it_knows_of_a_locked_file_until_the_lock_ends() {
-        let coherence = Coherence::new(10, 10, 1 << 20);
-        coherence.kernel_told(7, None);
-        coherence.kernel_told(8, None);
-        coherence.locked(7);
-        coherence.forget_all();
-        assert_eq!(waiting(&coherence).0, HashSet::from([8]));
-        coherence.unlocked(7);
-        assert_eq!(waiting(&coherence).0, HashSet::from([7, 8]));
     }
 
     #[test]

@@ -131,7 +131,6 @@ impl HandOff<'_> {
             inodes: open.chain(closed).collect(),
             dropped: fs.data.dropped.lock().iter().copied().collect(),
             nameless: coherence.nameless.all(),
-            shortened: fs.kernel.shortened.all(),
             has_reservations: reserved.is_none_or(|scopes| !scopes.is_empty()),
             ..Snapshot::default()
         };
@@ -185,11 +184,6 @@ impl HandOff<'_> {
         }
         // Invalidations were missed meanwhile, and after a crash the pages may have lost data.
         coherence.kernel_forgets_all();
-        for &ino in &snapshot.shortened {
-            fs.kernel
-                .shortened
-                .add(&coherence.journal(), ino, Instant::now());
-        }
     }
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.

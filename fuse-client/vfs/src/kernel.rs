@@ -3,7 +3,7 @@
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
 //! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
-//! - `short_reads`: files that have become shorter than it believes; `shortened`: those after a crash
+//! - `refresh`: the size, permissions and pages that it has of files
 
 mod access;
 mod close;
@@ -12,16 +12,16 @@ pub mod file;
 pub mod lock;
 mod lock_waits;
 mod moves;
+pub(crate) mod refresh;
 mod reopen;
-pub(crate) mod short_reads;
-mod shortened;
 mod tmpfile;
 mod vanished;
+mod write_locks;
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use heliofs_proto::ids::Position;
 use lru::LruCache;
@@ -73,7 +73,8 @@ pub(crate) struct Kernel {
     looking_again: LookingAgain,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
-    pub(crate) shortened: shortened::Shortened,
+    write_locks: write_locks::WriteLocks,
+    pub(crate) refresher: Arc<refresh::Refresher>,
     journal: Journal,
     /// The inodes that the journal lists as locked.
     locked: Mutex<Marks>,
@@ -94,7 +95,8 @@ impl Kernel {
             looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
-            shortened: shortened::Shortened::default(),
+            write_locks: write_locks::WriteLocks::default(),
+            refresher: refresh::Refresher::new(names),
             locked: Mutex::new(Marks::of(&journal)),
             journal,
         })
@@ -112,7 +114,6 @@ impl Kernel {
         };
         // First, so that whoever ends the lease or corrects the cache after the check sees it.
         let granted = self.cx.coherence.grant(&entry.attr, name, lease);
-        self.shortened.told(entry.attr.ino, Instant::now());
         let attr = self.fresh_for(entry, name).min(lease);
         Lifetimes {
             attr,

@@ -79,6 +79,8 @@ pub struct Metrics {
     pub cache_hits: IntCounter,
     /// Those that took a round trip.
     pub cache_misses: IntCounter,
+    /// System calls of the mount on its own files.
+    pub(crate) probes: IntCounter,
     /// Flushes that failed; their data waits for the next one.
     pub flush_failures: IntCounter,
     /// Uncommitted bytes in memory.
@@ -171,6 +173,10 @@ impl Metrics {
             cache_misses: counter(
                 "heliofs_fuse_cache_misses_total",
                 "Metadata requests that needed a round trip to the cluster",
+            )?,
+            probes: counter(
+                "heliofs_fuse_probes_total",
+                "System calls with which the mount has refreshed or flushed the kernel's cache of a file",
             )?,
             flush_failures: counter("heliofs_fuse_flush_failures_total", "Flushes that failed")?,
             buffered_bytes: gauge("heliofs_fuse_buffered_bytes", "Uncommitted bytes in memory")?,

@@ -17,8 +17,6 @@ pub(crate) struct Outdated {
     pub(crate) attr: bool,
     /// Pages, and with them attributes.
     pub(crate) pages: bool,
-    /// The size, which has grown.
-    pub(crate) size: bool,
     /// Names in this directory.
     pub(crate) names: HashSet<Bytes>,
 }
@@ -88,11 +86,6 @@ impl Notices {
         };
         // The sender goes unused when the mount ends: the kernel is not told any more.
         let _: Result<(), _> = told.await;
-    }
-
-    /// Whether the kernel has yet to forget something about `ino`.
-    pub(crate) fn has(&self, ino: u64) -> bool {
-        self.queue.lock().inodes.contains_key(&ino)
     }
 
     /// Gives `tell` one inode after the other, until [`Notices::close`]. Several threads may do so.

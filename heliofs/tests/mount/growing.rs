@@ -1,7 +1,7 @@
 //! Reads and writes of a file that another host appends to at the same time.
 
 use std::fs::{self, File, Permissions};
-use std::io::{ErrorKind, Seek, SeekFrom, Write};
+use std::io::{Seek, SeekFrom, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::sync::Mutex;
@@ -107,10 +107,10 @@ fn locked_appends_from_two_mounts_survive_readers_without_the_lock() {
                 while !is_done.load(Ordering::Relaxed) {
                     match index < 4 {
                         true => drop(file.metadata().unwrap()),
-                        false => match file.read_at(&mut bytes, 0) {
-                            Ok(length) => assert!(!bytes[start..length].contains(&0)),
-                            Err(error) => assert_eq!(error.kind(), ErrorKind::Interrupted),
-                        },
+                        false => {
+                            let length = file.read_at(&mut bytes, 0).unwrap();
+                            assert!(!bytes[start..length].contains(&0));
+                        }
                     }
                     std::thread::sleep(Duration::from_micros(200));
                 }
@@ -153,35 +153,9 @@ fn a_new_mode_takes_effect_although_the_open_file_has_grown() {
             .unwrap();
         (&writer).write_all(b"new").unwrap();
         writer.sync_all().unwrap();
-        // The lock waits for the invalidations, and leaves it to the next call to get attributes.
         reader.lock_shared().unwrap();
         let path = format!("/proc/self/fd/{}", reader.as_raw_fd());
         assert_eq!(access(&*path, AccessFlags::X_OK).is_ok(), mode == 0o755);
         reader.unlock().unwrap();
     }
-}
-
-/// The kernel's race cannot be forced, so the program writes the zeros that it would leave.
-#[test]
-#[ignore = "needs root and FUSE"]
-fn a_write_that_a_stat_may_have_erased_fails_once() {
-    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
-    cluster.format_file("vol", &[]);
-    let (here, there) = (cluster.mount("vol"), cluster.mount("vol"));
-    fs::write(there.join("log"), [b'x'; 200]).unwrap();
-    let open = |mount: &Mount| File::options().write(true).open(mount.join("log"));
-    let (file, other) = (open(&here).unwrap(), open(&there).unwrap());
-    // A slow machine may need several rounds to write in time.
-    let error = wait_for("a rejected write", WITHIN, || {
-        other.set_len(100).unwrap();
-        file.lock().unwrap();
-        std::thread::scope(|scope| {
-            scope.spawn(|| assert_eq!(file.metadata().unwrap().len(), 100));
-        });
-        let written = file.write_at(&[0; 50], 100);
-        file.unlock().unwrap();
-        written.err()
-    });
-    assert_eq!(error.kind(), ErrorKind::Interrupted);
-    assert_eq!(file.write_at(&[0; 50], 100).unwrap(), 50);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -28,13 +28,9 @@ fn a_read_that_overlaps_a_truncation_on_another_mount_returns_no_zeros() {
         let (mut bytes, mut lengths) = ([0; 4096], BTreeSet::new());
         while !writer.is_finished() {
             posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED).unwrap();
-            match file.read_at(&mut bytes, 0) {
-                Ok(length) => {
-                    assert!(!bytes[..length].contains(&0), "zeros in {length} bytes");
-                    lengths.insert(length);
-                }
-                Err(error) => assert_eq!(error.kind(), ErrorKind::Interrupted),
-            }
+            let length = file.read_at(&mut bytes, 0).unwrap();
+            assert!(!bytes[..length].contains(&0), "zeros in {length} bytes");
+            lengths.insert(length);
         }
         assert!(lengths.len() > 2, "the reads saw no rewrites: {lengths:?}");
     });

@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1::{self, FileKind};
 
-use super::growth::End;
 use crate::types::KERNEL_LIFETIME_MAX;
 
 /// The kernel starts a timeout only when the thread that asked runs again, and rounds it up.
@@ -84,11 +83,6 @@ struct Node {
     directory: Option<Box<Directory>>,
     /// The last attributes that the kernel was told, except for regular files.
     attr: Option<Box<v1::Attr>>,
-    /// The largest size that the kernel may have for a regular file.
-    size: u64,
-    /// When the kernel last got a larger size or an invalidation. It ignores replies to older requests.
-    disturbed: Option<Instant>,
-    end: End,
 }
 
 /// See the module. It has one node for each inode in the kernel's cache.
@@ -349,59 +343,12 @@ impl Dentries {
     }
 
     /// Records attributes that the kernel is about to get.
-    pub(super) fn keep_attr(&mut self, attr: &v1::Attr, now: Instant) {
-        if attr.kind() == FileKind::File {
-            self.keep_size(attr, now).replied(attr);
-        } else if let Some(node) = self.0.get_mut(&attr.ino) {
+    pub(super) fn keep_attr(&mut self, attr: &v1::Attr) {
+        if attr.kind() != FileKind::File
+            && let Some(node) = self.0.get_mut(&attr.ino)
+        {
             **node.attr.get_or_insert_default() = *attr;
         }
-    }
-
-    /// Records the size of a regular file that the kernel is about to get.
-    pub(super) fn keep_size(&mut self, attr: &v1::Attr, now: Instant) -> &mut End {
-        let node = self.0.entry(attr.ino).or_default();
-        if attr.size > node.size {
-            (node.size, node.disturbed) = (attr.size, Some(now));
-        } else if node.disturbed.is_none_or(|it| now >= it + IN_USE_FOR) {
-            node.size = attr.size;
-        }
-        &mut node.end
-    }
-
-    /// When the kernel last got a larger size or an invalidation.
-    pub(super) fn disturbed(&self, ino: u64) -> Option<Instant> {
-        self.0.get(&ino)?.disturbed
-    }
-
-    pub(crate) fn end(&mut self, ino: u64) -> Option<&mut End> {
-        Some(&mut self.0.get_mut(&ino)?.end)
-    }
-
-    /// Records that the kernel may believe that a file has `size` bytes.
-    pub(crate) fn raise_size(&mut self, ino: u64, size: u64) {
-        if let Some(node) = self.0.get_mut(&ino) {
-            node.size = node.size.max(size);
-        }
-    }
-
-    /// A notifier thread starts to invalidate the attributes of `ino`.
-    pub(super) fn invalidating(&mut self, ino: u64, now: Instant) {
-        if let Some(node) = self.0.get_mut(&ino) {
-            node.disturbed = Some(now);
-        }
-    }
-
-    /// Records that the kernel takes `end` as the end of a file, from a read that arrived then.
-    pub(crate) fn lower_size(&mut self, ino: u64, end: u64, received: Instant) {
-        if let Some(node) = self.0.get_mut(&ino) {
-            node.size = node.size.min(end);
-            node.end.read_short(end, received);
-        }
-    }
-
-    /// When the kernel last got a larger size or an invalidation, if its size may be beyond `end`.
-    pub(crate) fn disturbed_beyond(&self, ino: u64, end: u64) -> Option<Instant> {
-        self.0.get(&ino).filter(|it| it.size > end)?.disturbed
     }
 
     /// The last attributes that the kernel was told of an inode that is not a regular file.

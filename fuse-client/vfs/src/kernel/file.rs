@@ -116,8 +116,11 @@ impl Kernel {
     /// Takes over a file that the predecessor had open.
     pub(crate) fn restore_file(&self, file: &OpenFile) {
         self.insert_handle(self.cx.coherence.inodes.acquire(file.ino), file);
+        self.refresher
+            .inherited(file.ino, file.handle, file.is_writable);
         self.locks.restore(file);
         if self.cx.session().has_locks(Ino(file.ino)) {
+            self.write_locks.inherited(file.ino);
             self.note_locked(file.ino);
         }
     }
@@ -281,7 +284,6 @@ impl Kernel {
                 .set_attr_with(ino, change, caller, OnLoss::Forget);
             data_seq = emptied.await?.attr.data_seq;
             self.cx.coherence.ahead.lock().losses.replaced(ino);
-            self.shortened.remove(ino);
         }
         if !how.truncate {
             self.cx.coherence.ahead.lock().losses.opened(ino);
@@ -376,6 +378,7 @@ impl Kernel {
     pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
         let file = self.files.remove(handle)?;
         let inode = &file.inode;
+        self.cx.coherence.views.released(inode.ino, handle);
         let forgotten = {
             let mut state = inode.lock();
             // Nobody can read it any more, here or, under the write lease, elsewhere. Storing it may not even be possible: what

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Kernel;
 use crate::cancel;
+use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::OpenFile;
 use crate::journal::Kind;
@@ -249,7 +250,7 @@ impl Kernel {
             && self.locks.are_held(ino, lock.owner, lock.flock)
             && self.locks.were_exclusive(ino);
         if may_weaken {
-            self.sync(&*self.file(handle)?).await?;
+            self.flush_for_unlock(&*self.file(handle)?, &lock).await?;
             self.data.store_closed().await?;
         }
         match wait {
@@ -261,30 +262,56 @@ impl Kernel {
             false => self.try_lock(ino, lock).await?,
         }
         cancel::too_late();
+        let is_first = !self.locks.are_held(ino, lock.owner, lock.flock);
         self.locks.granted(handle, ino, &lock);
         self.note_locked(ino);
-        // What the last holder wrote was announced before the grant.
-        self.cx.coherence.kernel_knows(ino).await;
-        Ok(())
+        self.write_locks.set(ino, &lock);
+        let revalidated = self.refresher.granted(ino).await;
+        // An owner with other locks keeps this one, because an unlock could take those away too.
+        if revalidated.is_err() && is_first {
+            self.unlock_owner(ino, lock.owner, lock.flock).await?;
+        }
+        revalidated
+    }
+
+    /// Makes sure that the next holder of the lock sees what was written.
+    async fn flush_for_unlock(&self, file: &FileHandle, lock: &LockRange) -> FsResult<()> {
+        let inode = &file.inode;
+        let mut flushed = Ok(());
+        if self.write_locks.may_end(inode.ino, lock) {
+            flushed = self.refresher.flush_mappings(inode.ino).await;
+        }
+        // SQLite changes its mapped index in every transaction. While no other host has the file
+        // open, the recall of the delegation commits such pages soon enough.
+        let is_only_mapped = {
+            let state = inode.lock();
+            !state.pieces.is_empty() && state.writer.is_none()
+        };
+        if is_only_mapped && self.may_defer(inode) {
+            return flushed;
+        }
+        self.sync(file).await.and(flushed)
     }
 
     pub(super) fn note_locked(&self, ino: u64) {
         self.locked.lock().set(Kind::Locked, ino);
-        self.cx.coherence.locked(ino);
+        self.cx.coherence.set_locked(ino, true);
     }
 
     /// The session is asked under the journal's lock, so a concurrent grant keeps its mark.
     fn note_unlocked(&self, ino: u64) {
         let mut locked = self.locked.lock();
-        if locked.has(ino) && !self.cx.session().has_locks(Ino(ino)) {
+        if !self.cx.session().has_locks(Ino(ino)) {
             locked.clear(ino);
+            self.write_locks.clear(ino);
+            self.cx.coherence.set_locked(ino, false);
         }
     }
 
     /// Who gets the lock next must see what was written under it. If that can't be stored, the lock ends all the same.
     async fn unlock(&self, (handle, ino): (u64, u64), lock: LockRange) -> FsResult<()> {
         let mut synced = match self.file(handle) {
-            Ok(file) => self.sync(&file).await,
+            Ok(file) => self.flush_for_unlock(&file, &lock).await,
             Err(Errno::IO) => Err(Errno::IO),
             // The kernel unlocks what was closed, too.
             Err(_) => Ok(()),
@@ -293,7 +320,9 @@ impl Kernel {
         if self.locks.are_held(ino, lock.owner, lock.flock) {
             synced = synced.and(self.store_closed(ino).await);
         }
-        self.cx.coherence.unlocked(ino);
+        if self.write_locks.may_end(ino, &lock) {
+            self.write_locks.set(ino, &lock);
+        }
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
             self.locks.unlocked(handle, lock.owner, lock.flock);
         }
@@ -384,7 +413,6 @@ impl Kernel {
     }
 
     async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
-        self.cx.coherence.unlocked(ino);
         let session = self.cx.session();
         let released = session.release_locks(Ino(ino), owner, flock).await;
         self.note_unlocked(ino);

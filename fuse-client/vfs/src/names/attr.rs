@@ -158,9 +158,6 @@ impl Names {
                 state.trouble.take_if(|it| it.lost().is_some());
             }
             if let Some(size) = change.size {
-                if let Some(end) = self.cx.coherence.dentries.lock().end(ino) {
-                    end.truncated(size);
-                }
                 state.pieces.cut(size..u64::MAX);
                 state.batches.cut_off(size);
                 let current = self.cx.is_current(&changed);

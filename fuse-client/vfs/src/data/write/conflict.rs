@@ -86,11 +86,6 @@ impl Data {
                     staging.dismiss(&record, Some(format!("inode {ino}: {why}")));
                 }
             }
-            self.cx
-                .coherence
-                .dentries
-                .lock()
-                .raise_size(ino, state.size());
             // A record that is being written now was for what isn't the content any more.
             state.content = None;
             // The kernel's pages have what is given up.

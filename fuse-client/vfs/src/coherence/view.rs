@@ -1,0 +1,310 @@
+//! What the kernel has of one regular file, as far as the mount can prove it. Pure.
+//!
+//! The kernel ignores a reply that a write or an invalidation has overlapped, and does not say so.
+//! A view therefore has bounds instead of a size, and stays in doubt until a refresh has succeeded.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use heliofs_proto::v1;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+
+/// How long after another host's last change new handles of a file bypass the page cache.
+const SHARED_FOR: Duration = Duration::from_secs(30);
+
+/// The mode, owner and group of a file.
+type Access = (u32, u32, u32);
+
+fn access(attr: &v1::Attr) -> Option<Access> {
+    Some((attr.mode, attr.uid, attr.gid))
+}
+
+/// How a handle can write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Writer {
+    Direct,
+    Cached,
+    /// Also through a mapping, which FUSE does not report.
+    Mappable,
+}
+
+/// Whether the next refresh has to drop the pages.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Pages {
+    #[default]
+    Good,
+    /// They were dropped without the inode lock. A page with a write on its way to the mount may
+    /// have been dropped and read again, without that write.
+    Suspect,
+    /// They are outdated, and only the refresh drops them.
+    Stale,
+}
+
+/// Counts the events of a view, so that a slow step can tell what has happened since it began.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Version {
+    doubts: u32,
+    local_changes: u32,
+    short_reads: u32,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct View {
+    /// The kernel's size is at least this, once the local calls that were answered have returned.
+    least: u64,
+    /// Its size is at most this.
+    most: u64,
+    access: Option<Access>,
+    is_doubted: bool,
+    version: Version,
+    /// The last size that the mount itself has tried to give to the kernel.
+    offered: u64,
+    /// The upper bound if the kernel takes that size, with the local changes since.
+    most_if_taken: u64,
+    /// Where the last short read has ended. The kernel has filled the rest of that page with zeros.
+    padded: u64,
+    writers: BTreeMap<u64, Writer>,
+    shared_at: Option<Instant>,
+    pub(crate) pages: Pages,
+    /// A program on this host has a lock on the file.
+    pub(crate) is_locked: bool,
+    pub(crate) was_opened: bool,
+}
+
+impl Default for View {
+    /// The kernel may have anything, for example from an earlier worker.
+    fn default() -> Self {
+        Self {
+            least: 0,
+            most: u64::MAX,
+            access: None,
+            is_doubted: true,
+            version: Version::default(),
+            offered: 0,
+            most_if_taken: 0,
+            padded: 0,
+            writers: BTreeMap::new(),
+            shared_at: None,
+            pages: Pages::Good,
+            is_locked: false,
+            was_opened: false,
+        }
+    }
+}
+
+impl View {
+    /// The view of an inode that the kernel makes from `attr`.
+    fn of(attr: &v1::Attr) -> Self {
+        let mut view = Self::default();
+        view.assume(attr);
+        view
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        self.version
+    }
+
+    pub(crate) fn least(&self) -> u64 {
+        self.least
+    }
+
+    pub(crate) fn most(&self) -> u64 {
+        self.most
+    }
+
+    /// The file may have changed in a way that did not pass through the kernel.
+    pub(crate) fn doubt(&mut self) {
+        self.is_doubted = true;
+        self.version.doubts = self.version.doubts.wrapping_add(1);
+    }
+
+    pub(crate) fn has_access(&self, attr: &v1::Attr) -> bool {
+        self.access == access(attr)
+    }
+
+    /// Whether a reply with `attr` would leave the kernel's size and permissions as they are.
+    fn equals(&self, attr: &v1::Attr) -> bool {
+        self.least == self.most && self.agrees(attr, self.least)
+    }
+
+    /// Whether only local writes separate the kernel from `attr`. `least` is [`View::least`] from
+    /// before `attr` was read.
+    pub(crate) fn agrees(&self, attr: &v1::Attr, least: u64) -> bool {
+        let sizes = least.min(self.least)..=self.most;
+        !self.is_doubted && self.has_access(attr) && sizes.contains(&attr.size)
+    }
+
+    /// Whether the kernel needs something that no notification can give it.
+    pub(crate) fn needs_refresh(&self, attr: &v1::Attr) -> bool {
+        attr.size < self.most || !self.has_access(attr) || self.pages == Pages::Stale
+    }
+
+    fn changed_locally(&mut self) {
+        self.version.local_changes = self.version.local_changes.wrapping_add(1);
+    }
+
+    /// A local call may raise the kernel's size to `end`.
+    pub(crate) fn extending(&mut self, end: u64) {
+        self.changed_locally();
+        self.most = self.most.max(end);
+        self.most_if_taken = self.most_if_taken.max(end);
+    }
+
+    /// It does, and the kernel takes no other size until it has.
+    pub(crate) fn extended(&mut self, end: u64) {
+        self.extending(end);
+        self.least = self.least.max(end);
+    }
+
+    /// A local open has truncated the file. The kernel follows a moment later, and then forgets the
+    /// size that the writes of other handles have given it since.
+    pub(crate) fn emptied(&mut self) {
+        self.changed_locally();
+        (self.least, self.most) = (0, 0);
+        if !self.writers.is_empty() {
+            self.doubt();
+        }
+    }
+
+    /// The kernel gets `attr` in the reply to a local change, which it always takes.
+    pub(crate) fn replaced(&mut self, attr: &v1::Attr) {
+        self.extending(attr.size);
+        (self.least, self.most, self.access) = (attr.size, attr.size, access(attr));
+    }
+
+    /// The kernel may or may not get `size`.
+    pub(crate) fn widen(&mut self, size: u64) {
+        (self.least, self.most) = (self.least.min(size), self.most.max(size));
+        (self.offered, self.is_doubted) = (size, true);
+        self.most_if_taken = self.most_if_taken.max(size);
+    }
+
+    /// The largest size up to `size` that uncovers no zeros, if the pages were dropped after `since`.
+    pub(crate) fn safe_size(&self, size: u64, since: Version) -> u64 {
+        if self.version.short_reads == since.short_reads {
+            return size;
+        }
+        size.min(self.padded.max(self.least))
+    }
+
+    pub(crate) fn has_changed_locally(&self, since: Version) -> bool {
+        self.version.local_changes != since.local_changes
+    }
+
+    /// Decides whether the kernel may get `attr`, which was read after `since`. It always takes a
+    /// reply that it gets `under_lock`.
+    pub(crate) fn offer(&mut self, attr: &v1::Attr, since: Version, under_lock: bool) -> bool {
+        if self.has_changed_locally(since) || self.safe_size(attr.size, since) < attr.size {
+            return false;
+        }
+        self.widen(attr.size);
+        self.most_if_taken = attr.size;
+        if under_lock {
+            (self.least, self.access) = (attr.size, access(attr));
+        }
+        true
+    }
+
+    /// The kernel has taken `attr`, which was read after `since`.
+    pub(crate) fn confirm(&mut self, attr: &v1::Attr, since: Version) {
+        if !self.has_changed_locally(since) {
+            self.access = access(attr);
+            // A short read or another offer may have lowered the size again.
+            self.least = self.safe_size(attr.size.min(self.offered), since);
+        }
+        self.most = self.most.min(self.most_if_taken.max(attr.size));
+        self.is_doubted = self.version.doubts != since.doubts || self.pages != Pages::Good;
+    }
+
+    /// Lets the kernel take `attr` from any reply.
+    pub(crate) fn assume(&mut self, attr: &v1::Attr) {
+        self.replaced(attr);
+        self.is_doubted = false;
+    }
+
+    /// Whether the kernel's size keeps programs from seeing the zeros after a short read that ends
+    /// at `end`. `seen` is a size that the kernel was just found to have.
+    pub(crate) fn hides(&self, end: u64, seen: Option<u64>) -> bool {
+        end >= self.most
+            || !self.is_doubted && end >= self.least
+            || seen.is_some_and(|size| size.max(self.offered) <= end)
+    }
+
+    /// The kernel is about to get a short read, whose end it may take as the size.
+    pub(crate) fn read_short(&mut self, end: u64) {
+        self.version.short_reads = self.version.short_reads.wrapping_add(1);
+        self.padded = end;
+        if end < self.least {
+            self.least = end;
+            self.doubt();
+        }
+    }
+
+    pub(crate) fn add_writer(&mut self, handle: u64, writer: Writer) {
+        self.writers.insert(handle, writer);
+    }
+
+    /// Whether a handle can write at least like `writer`.
+    pub(crate) fn has_writer(&self, writer: Writer) -> bool {
+        self.writers.values().any(|it| *it >= writer)
+    }
+
+    /// Another host uses the file while it is open here.
+    pub(crate) fn share(&mut self, now: Instant) {
+        self.shared_at = Some(now);
+    }
+
+    pub(crate) fn is_shared(&self, now: Instant) -> bool {
+        self.shared_at.is_some_and(|at| now < at + SHARED_FOR)
+    }
+}
+
+/// The views of the files in the kernel's cache.
+#[derive(Default)]
+pub(crate) struct Views(Mutex<HashMap<u64, View>>);
+
+impl Views {
+    pub(crate) fn get(&self, ino: u64) -> Option<MappedMutexGuard<'_, View>> {
+        MutexGuard::try_map(self.0.lock(), |views| views.get_mut(&ino)).ok()
+    }
+
+    /// The view of a file that the kernel is known to have.
+    pub(crate) fn of(&self, ino: u64) -> MappedMutexGuard<'_, View> {
+        MutexGuard::map(self.0.lock(), |views| views.entry(ino).or_default())
+    }
+
+    /// Whether the kernel may take a reply with `attr` from a thread that has no lock of the file.
+    pub(crate) fn may_take(&self, attr: &v1::Attr) -> bool {
+        let mut views = self.0.lock();
+        let view = views.entry(attr.ino).or_insert_with(|| View::of(attr));
+        view.equals(attr)
+    }
+
+    /// The kernel had the inode when it was invalidated. If it had it from an earlier worker, it
+    /// may have ignored the first reply of this one.
+    pub(super) fn invalidated(&self, ino: u64) {
+        let mut view = self.of(ino);
+        if view.version.doubts == 0 {
+            view.doubt();
+        }
+    }
+
+    pub(crate) fn released(&self, ino: u64, handle: u64) {
+        if let Some(mut view) = self.get(ino) {
+            view.writers.remove(&handle);
+        }
+    }
+
+    /// Handles a FORGET. The count of lookups is too low for an earlier worker's inodes, so one
+    /// can also arrive for an open file.
+    pub(super) fn forget(&self, ino: u64) {
+        let mut views = self.0.lock();
+        if views.get(&ino).is_some_and(|it| it.writers.is_empty()) {
+            views.remove(&ino);
+        }
+    }
+}

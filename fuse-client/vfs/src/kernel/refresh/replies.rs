@@ -1,0 +1,166 @@
+//! Keeps replies to programs from changing the kernel's size of a file.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use heliofs_proto::v1::{self, FileKind};
+use tokio::time::timeout;
+
+use super::Refresher;
+use crate::coherence::view::{Pages, Writer};
+use crate::errno::FsResult;
+use crate::types::Entry;
+
+/// How long a query waits for a refresh. Its caller may hold a kernel lock that the probe needs, as
+/// `utimes` does. After that time the kernel keeps the older attributes, and asks again.
+const QUERY_WAIT: Duration = Duration::from_secs(1);
+
+/// The thread that gets a reply with attributes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Recipient {
+    /// It may hold no lock of the file. The kernel ignores the reply after an invalidation.
+    Unlocked,
+    /// It has changed, linked or created the file. The kernel always takes the reply.
+    Changer,
+    /// It is the mount's own.
+    Probe,
+}
+
+/// Why the kernel asks for the attributes of an inode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Query {
+    /// For `stat` or a permission check.
+    Inode,
+    /// For a read at the end of the file, or for `lseek`, which holds the inode lock.
+    Handle,
+}
+
+impl Refresher {
+    /// Call it just before a reply with `attr`. Returns false if the kernel keeps other permissions.
+    pub fn screen(&self, attr: &v1::Attr, recipient: Recipient) -> bool {
+        let (coherence, ino) = (&self.cx.coherence, attr.ino);
+        if attr.kind() != FileKind::File
+            || recipient == Recipient::Probe
+            || coherence.views.may_take(attr)
+        {
+            return true;
+        }
+        if recipient == Recipient::Changer {
+            self.view(ino, |view| view.replaced(attr));
+        } else if !coherence.invalidate_now(ino, None) {
+            // The kernel makes a new inode, from this reply or from a concurrent one.
+            self.view(ino, |view| {
+                view.widen(attr.size);
+                view.doubt();
+            });
+        }
+        self.view(ino, |view| view.has_access(attr))
+    }
+
+    /// Prepares the kernel for the reply to a LOOKUP. It asks again before it uses the size, but
+    /// not before it compares the owner.
+    pub async fn before_entry(self: &Arc<Self>, attr: &v1::Attr) {
+        let differs = || {
+            self.cx
+                .coherence
+                .views
+                .get(attr.ino)
+                .is_some_and(|it| !it.has_access(attr))
+        };
+        if attr.kind() == FileKind::File && differs() {
+            self.refresh_for_query(attr.ino).await;
+        }
+    }
+
+    /// The reply to a GETATTR. `stat` shows it even if the kernel does not keep it.
+    pub async fn get_attr(self: &Arc<Self>, ino: u64, query: Query) -> FsResult<Entry> {
+        let views = &self.cx.coherence.views;
+        let least = views.get(ino).map_or(u64::MAX, |it| it.least());
+        let entry = self.names.get_attr(ino).await?;
+        let attr = entry.attr;
+        if attr.kind() == FileKind::File
+            && views.get(ino).is_some_and(|it| !it.agrees(&attr, least))
+        {
+            self.catch_up(attr, query).await?;
+        }
+        Ok(entry)
+    }
+
+    fn catch_up(self: &Arc<Self>, attr: v1::Attr, query: Query) -> BoxFuture<'_, FsResult<()>> {
+        Box::pin(async move {
+            let ino = attr.ino;
+            let (has_writer, is_needed) = self.view(ino, |it| {
+                (it.has_writer(Writer::Direct), it.needs_refresh(&attr))
+            });
+            if !has_writer || is_needed && query == Query::Inode {
+                if self.refresh_for_query(ino).await {
+                    return Ok(());
+                }
+            } else if is_needed {
+                self.cx.coherence.followed.add(ino);
+            }
+            self.raise_size(ino).await?;
+            self.cx.coherence.kernel_knows(ino).await;
+            Ok(())
+        })
+    }
+
+    /// Returns whether the refresh has succeeded in time. The next open or lock reports its error.
+    async fn refresh_for_query(self: &Arc<Self>, ino: u64) -> bool {
+        let refreshed = timeout(QUERY_WAIT, self.clone().refresh(ino)).await;
+        if refreshed != Ok(Ok(())) {
+            tracing::debug!(ino, ?refreshed, "a query goes on without a refresh");
+        }
+        refreshed == Ok(Ok(()))
+    }
+
+    /// Shows growth without the inode lock. The view does not rely on its success.
+    pub(super) async fn raise_size(self: &Arc<Self>, ino: u64) -> FsResult<()> {
+        let turns = self.turns(ino);
+        let _turn = turns.raising.lock().await;
+        let _resizing = turns.resize();
+        let (since, least, most) = self.view(ino, |it| (it.version(), it.least(), it.most()));
+        let size = self.names.get_attr(ino).await?.attr.size;
+        let has_grown = self.view(ino, |view| {
+            let has_grown = size > most.max(view.most());
+            if has_grown {
+                view.doubt();
+                view.pages = view.pages.max(Pages::Suspect);
+            }
+            has_grown
+        });
+        if !has_grown {
+            return Ok(());
+        }
+        self.drop_pages(ino, least).await?;
+        let size = self.view(ino, |view| {
+            let size = view.safe_size(size, since);
+            view.widen(size);
+            size
+        });
+        self.blocking(move |it| it.cx.coherence.raise_size_now(ino, size))
+            .await?;
+        // A local truncation may have come first.
+        let is_overtaken = self.view(ino, |view| {
+            view.widen(size);
+            view.doubt();
+            view.has_changed_locally(since)
+        });
+        if is_overtaken {
+            self.cx.coherence.followed.add(ino);
+        }
+        Ok(())
+    }
+
+    /// A local call may raise the kernel's size to `end`.
+    pub fn extending(&self, ino: u64, end: u64) {
+        self.view(ino, |view| view.extending(end));
+    }
+
+    /// Such a call has succeeded, and the kernel takes no other size until it returns. That is not
+    /// true of a direct write.
+    pub fn extended(&self, ino: u64, end: u64) {
+        self.view(ino, |view| view.extended(end));
+    }
+}
