@@ -18,6 +18,7 @@ mod probes;
 mod reply;
 mod scope;
 mod signals;
+pub(crate) mod unanswered;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -62,6 +63,7 @@ pub(crate) struct Adapter {
     fs: Arc<Fs>,
     access_log: Arc<AccessLog>,
     requests: Arc<Requests>,
+    pub(crate) unanswered: Arc<unanswered::Unanswered>,
     gate: Arc<Gate>,
     /// The connection allows shared mappings of direct handles. Before INIT, it may ask for that.
     pub(crate) can_map_direct: bool,
@@ -81,7 +83,11 @@ impl Adapter {
         let caller = caller(request);
         let (start, end) = range.unwrap_or((0, i64::MAX as u64));
         let arguments = format_args!("{ino},{typ},{start},{end},{sleep}");
-        let asked = self.asked(request, Op::SetLock, arguments);
+        let mut asked = self.asked(request, Op::SetLock, arguments);
+        let (file, owner) = ((ino, handle), (lock_owner, pid));
+        asked.record = self
+            .unanswered
+            .lock(request, file, owner, (typ, sleep), range);
         let scope = Scope::of(locking(typ, sleep))
             .handle(handle)
             .locks(ino, lock_owner);
@@ -104,6 +110,7 @@ impl Adapter {
             fs,
             access_log: Arc::new(AccessLog::new(first_handle(generation))),
             requests: Arc::default(),
+            unanswered: Arc::default(),
             gate,
             can_map_direct: true,
         }
@@ -116,7 +123,9 @@ impl Adapter {
 
     /// The kernel asks for an operation.
     fn asked(&self, request: &Request, op: Op, arguments: fmt::Arguments<'_>) -> Asked {
-        self.access_log.begin(request, op, arguments)
+        let mut asked = self.access_log.begin(request, op, arguments);
+        asked.record = self.unanswered.any(request);
+        asked
     }
 
     /// What was answered without waiting.
@@ -215,7 +224,8 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
+    fn forget(&self, request: &Request, ino: INodeNo, lookups: u64) {
+        let _record = self.unanswered.any(request);
         let ino = self.real(ino);
         self.fs.coherence().kernel_dropped(ino.0, lookups);
     }
@@ -675,11 +685,12 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO || handle == probes::HANDLE {
             return reply.ok();
         }
-        let asked = self.asked(request, Op::Flush, format_args!("{ino}"));
+        let mut asked = self.asked(request, Op::Flush, format_args!("{ino}"));
+        asked.record = self.unanswered.flush(request, ino, handle, lock_owner);
         let scope = Scope::of(Kind::Close).handle(handle).locks(ino, lock_owner);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            let file = fs.file(handle.0)?;
-            let closed = fs.close(&file).await;
+            // A handle that fails may still have locks.
+            let closed = async { fs.close(&*fs.file(handle.0)?).await }.await;
             // After the data: who gets the lock next must see it.
             fs.unlock_process((handle.0, ino.0), lock_owner.0).await?;
             closed
@@ -702,7 +713,8 @@ impl Filesystem for Adapter {
         if handle == probes::HANDLE {
             return reply.ok();
         }
-        let asked = self.asked(request, Op::Release, format_args!("{ino}"));
+        let mut asked = self.asked(request, Op::Release, format_args!("{ino}"));
+        asked.record = self.unanswered.release(request, ino, handle);
         let scope = Scope::of(Kind::Release).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             fs.release(handle.0).await
@@ -984,7 +996,7 @@ impl Filesystem for Adapter {
 
     fn ioctl(
         &self,
-        _request: &Request,
+        request: &Request,
         _ino: INodeNo,
         _handle: FileHandle,
         _flags: IoctlFlags,
@@ -993,6 +1005,7 @@ impl Filesystem for Adapter {
         _out_size: u32,
         reply: ReplyIoctl,
     ) {
+        let _record = self.unanswered.any(request);
         reply.error(fuser::Errno::ENOTTY);
     }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`device`]: mounting as root, so that the type is `fuse.heliofs`; [`fusermount`]: unmounting as another user
 //! - `start`, `channel`: start serving a new or an inherited connection; `handoff`: pauses for a successor
+//! - `resend`: the previous worker's unanswered requests, before Linux 6.9
 //! - [`ending`]: what is stored before a mount ends
 //! - [`guard`], [`connection`]: end what a killed process left
 //! - [`table`]: what is mounted where
@@ -15,6 +16,7 @@ pub mod fusermount;
 pub mod guard;
 #[doc(hidden)]
 pub mod handoff;
+mod resend;
 #[doc(hidden)]
 pub mod start;
 mod table;
@@ -136,7 +138,6 @@ pub struct Mounted {
     gate: Arc<Gate>,
     /// The number of event loops.
     loops: usize,
-    can_resend: bool,
 }
 
 /// Mounts a volume. `session` must have `coherence` as its watcher. Operations and the background run on `runtime`.
@@ -228,6 +229,26 @@ pub fn device_at(mount_point: &Path) -> Option<String> {
     mounted_at(mount_point).map(|info| info.device)
 }
 
+/// Makes every call fail with ENOTCONN, if the file system `device` is still at `mount_point`. It
+/// stays mounted, so that no program writes to the directory beneath it.
+#[doc(hidden)]
+pub fn abort(mount_point: &Path, device: &str) -> io::Result<()> {
+    let connection = Connection::of(mount_point).filter(|it| it.device() == device);
+    connection.map_or(Ok(()), |it| it.abort())
+}
+
+/// Whether a mount whose connection has ended is at `mount_point`.
+#[doc(hidden)]
+pub fn is_dead(mount_point: &Path) -> bool {
+    // The kernel never responds to this from its cache, as it may to `stat`.
+    let errno = || std::fs::read_dir(mount_point).err()?.raw_os_error();
+    match errno() {
+        // The call was running when a process died, which may have been only a worker.
+        Some(libc::ECONNABORTED) => errno() == Some(libc::ENOTCONN),
+        other => other == Some(libc::ENOTCONN),
+    }
+}
+
 /// Aborts the connection and unmounts, if the file system `device` is still at `mount_point`.
 #[doc(hidden)]
 pub fn abandon(mount_point: &Path, device: &str) -> Result<(), MountError> {
@@ -268,17 +289,15 @@ pub fn unmount(mount_point: &Path, force: bool) -> Result<(), MountError> {
 /// Looks at the mount point, and detaches a dead mount.
 fn prepare(mount_point: &Path, nonempty: bool) -> Result<PathBuf, MountError> {
     let unseen = |error| refused(mount_point, "inspect the mount point", error);
-    let mut looked = std::fs::metadata(mount_point);
     // Mounts may be stacked; every dead one is in the way.
     for _ in 0..16 {
-        if !matches!(&looked, Err(error) if error.raw_os_error() == Some(libc::ENOTCONN)) {
+        if !is_dead(mount_point) {
             break;
         }
         tracing::warn!(mount_point = %mount_point.display(), "detaching a dead mount");
         unmount(mount_point, true)?;
-        looked = std::fs::metadata(mount_point);
     }
-    let metadata = looked.map_err(|error| match error.kind() {
+    let metadata = std::fs::metadata(mount_point).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => MountError::Missing(mount_point.to_owned()),
         io::ErrorKind::NotADirectory => MountError::NotADirectory(mount_point.to_owned()),
         _ => unseen(error),

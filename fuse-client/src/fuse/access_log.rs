@@ -109,6 +109,7 @@ impl AccessLog {
         Asked {
             op,
             origin: Origin::of(request),
+            record: None,
             line,
         }
     }
@@ -191,6 +192,8 @@ pub(super) fn attr() -> FileAttr {
 pub(super) struct Asked {
     pub(super) op: Op,
     pub(super) origin: Origin,
+    /// See [`super::unanswered`].
+    pub(super) record: Option<heliofs_vfs::handoff::Slot>,
     /// The beginning of its line, if anybody reads.
     line: Option<(Arc<AccessLog>, String)>,
 }

@@ -12,7 +12,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixDatagram;
 
 use fuser::{Config, Session};
@@ -48,7 +48,7 @@ pub struct Channel {
     /// The descriptor that was mounted. It keeps the connection alive, and only INIT is read from it.
     pub device: OwnedFd,
     /// The clone from which all event loops read. A request that was read and not answered stays
-    /// with it, and fails with ECONNABORTED when its last copy is closed. `None`: not made yet.
+    /// with it, and only a reply through it is accepted. `None`: not made yet.
     pub reader: Option<OwnedFd>,
     /// The kernel's INIT request.
     pub init: Vec<u8>,
@@ -136,6 +136,29 @@ impl Channel {
         // SAFETY: both descriptors are open. The session keeps owning `to`, and no thread uses it yet.
         Errno::result(unsafe { libc::dup3(from, to, libc::O_CLOEXEC) })?;
         Ok(session)
+    }
+}
+
+/// The descriptor of a session, while a socket takes the place of the device.
+pub(super) struct Diversion(RawFd);
+
+impl Diversion {
+    pub(super) fn begin(session: BorrowedFd<'_>, socket: BorrowedFd<'_>) -> io::Result<Self> {
+        let diversion = Self(session.as_raw_fd());
+        diversion.point_at(socket)?;
+        Ok(diversion)
+    }
+
+    /// Call it only while the session's event loops read from the socket.
+    pub(super) fn end(&self, reader: BorrowedFd<'_>) -> io::Result<()> {
+        self.point_at(reader)
+    }
+
+    fn point_at(&self, file: BorrowedFd<'_>) -> io::Result<()> {
+        // SAFETY: the session keeps owning the descriptor, and closes it only after its loops have
+        // ended. The replacement is atomic, and running calls keep the file that they began with.
+        Errno::result(unsafe { libc::dup3(file.as_raw_fd(), self.0, libc::O_CLOEXEC) })?;
+        Ok(())
     }
 }
 

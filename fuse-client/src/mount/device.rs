@@ -108,7 +108,7 @@ fn mount_directly(mount_point: &Path, config: &Config) -> io::Result<Option<Owne
     }
 }
 
-/// The connection ended. If it broke, the mount is still there and answers nothing: it is detached.
+/// Detaches a new mount if it `broke` before it served any program.
 pub(super) fn clear(mount_point: &Path, broke: bool) {
     if broke && let Err(error) = super::unmount(mount_point, true) {
         tracing::warn!(mount_point = %mount_point.display(), %error, "cannot remove the dead mount");

@@ -23,6 +23,9 @@ const FLUSH_MAX: Duration = Duration::from_secs(10);
 /// Programs run for this long between two attempts.
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(500);
 
+/// A lock call may wait for ever, and each attempt stalls all other programs.
+const LOCK_WAITS_MAX: usize = 4;
+
 const POLL: Duration = Duration::from_millis(1);
 
 /// Why a mount could not be paused. It keeps running.
@@ -39,7 +42,7 @@ pub enum PauseError {
     Busy,
     /// A lock call can be neither finished nor repeated.
     #[error(
-        "a program is waiting for a file lock (before Linux 6.9, such a call cannot be handed over)"
+        "a program is waiting for a file lock that would replace its own write lock, and such a call cannot be handed over"
     )]
     LockWait,
     /// The session did not become quiet.
@@ -103,7 +106,7 @@ impl Uncached<'_> {
     pub fn pause(&self, deadline: Instant) -> BoxFuture<'_, Result<Saved<'_>, PauseError>> {
         Box::pin(async move {
             sleep_until(self.since + KERNEL_CACHES_FOR).await;
-            let mut patience = DRAIN_FIRST;
+            let (mut patience, mut lock_waits) = (DRAIN_FIRST, 0);
             loop {
                 // Most data is uploaded here, while programs still run.
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -112,6 +115,10 @@ impl Uncached<'_> {
                     Err(error @ (PauseError::Busy | PauseError::LockWait | PauseError::Silent))
                         if Instant::now() + BETWEEN_ATTEMPTS < deadline =>
                     {
+                        lock_waits += usize::from(matches!(error, PauseError::LockWait));
+                        if lock_waits == LOCK_WAITS_MAX {
+                            return Err(error);
+                        }
                         tracing::info!(%error, "cannot pause the mount yet; trying again");
                         if !matches!(error, PauseError::LockWait) {
                             patience = DRAIN_MAX.min(patience * 2);
@@ -141,15 +148,17 @@ impl Uncached<'_> {
             mounted,
             since: Instant::now(),
         };
+        hand_off.withdraw_lock_waits(true);
         mounted.gate.close(&mounted.mount_point, mounted.loops)?;
-        hand_off.withdraw_lock_waits(mounted.can_resend);
         let drained = timeout(patience, self.drain(&mounted.gate)).await;
         if drained.ok().transpose()?.is_none() {
-            let (blocked, _) = hand_off.lock_waits();
-            return Err(match blocked > 0 && mounted.gate.running() == blocked {
-                true => PauseError::LockWait,
-                false => PauseError::Busy,
-            });
+            let (blocked, withdrawn) = hand_off.lock_waits();
+            return Err(
+                match blocked > withdrawn && mounted.gate.running() == blocked {
+                    true => PauseError::LockWait,
+                    false => PauseError::Busy,
+                },
+            );
         }
         let deadline = Instant::now() + FLUSH_MAX;
         self.flush(FLUSH_MAX).await?;

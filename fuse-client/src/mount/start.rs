@@ -22,7 +22,9 @@ use super::channel::Channel;
 use super::connection::Connection;
 use super::ending::{self, Orders};
 use super::guard::Guard;
+use super::resend::Leftover;
 use super::{Disconnected, MountError, Mounted, device, refused};
+use crate::fuse::unanswered::Unanswered;
 use crate::fuse::{Adapter, Gate};
 use crate::options::MountOptions;
 
@@ -52,6 +54,8 @@ pub struct Connected {
     mount_point: PathBuf,
     connection: Option<Connection>,
     is_inherited: bool,
+    unanswered: Arc<Unanswered>,
+    leftover: Option<Leftover>,
     options: MountOptions,
 }
 
@@ -110,6 +114,7 @@ impl Connected {
         let (config, gate) = (super::config(&options), Arc::<Gate>::default());
         let generation = inherited.as_ref().map_or(0, |it| it.generation);
         let adapter = Adapter::new(fs.clone(), gate.clone(), generation);
+        let unanswered = adapter.unanswered.clone();
         let is_inherited = inherited.is_some();
         let (channel, session, connection) = match inherited {
             Some(Inherited {
@@ -137,6 +142,8 @@ impl Connected {
             mount_point,
             connection,
             is_inherited,
+            unanswered,
+            leftover: None,
             options,
         })
     }
@@ -144,6 +151,25 @@ impl Connected {
     /// The major and minor number of the mounted file system, if it is at its mount point.
     pub fn device(&self) -> Option<&str> {
         self.connection.as_ref().map(Connection::device)
+    }
+
+    /// Records unanswered requests for the next process, unless the kernel can resend them. Returns
+    /// the file that the next process passes as `previous`.
+    ///
+    /// Errors: `previous` cannot be read, or no memory or file descriptor is left.
+    pub fn record_requests(
+        &mut self,
+        previous: Option<&File>,
+        is_after_crash: bool,
+    ) -> io::Result<Option<File>> {
+        if self.channel.can_resend() {
+            return Ok(None);
+        }
+        let reader = self.session.as_fd().try_clone_to_owned()?;
+        let (leftover, file) =
+            Leftover::inherit(reader, previous, is_after_crash, &self.unanswered)?;
+        self.leftover = Some(leftover);
+        Ok(Some(file))
     }
 
     /// Begins to serve requests, first those that the previous process left unanswered.
@@ -160,7 +186,7 @@ impl Connected {
             false => Ok(()),
         };
         let (notifiers, disconnected) = resent
-            .and_then(|()| run(&fs, self.session, &mount_point, options.guard.clone()))
+            .and_then(|()| run(&fs, self.session, &mount_point, &options, self.leftover))
             .map_err(|error| refused(&mount_point, "start serving", error))
             .inspect_err(|_| {
                 stop(&fs);
@@ -187,7 +213,6 @@ impl Connected {
             ended,
             gate: self.gate,
             loops: super::threads(&options),
-            can_resend: channel.can_resend(),
         })
     }
 }
@@ -197,23 +222,27 @@ fn run(
     fs: &Arc<Fs>,
     session: fuser::Session<Adapter>,
     mount_point: &Path,
-    guard: Option<PathBuf>,
+    options: &MountOptions,
+    leftover: Option<Leftover>,
 ) -> io::Result<(Vec<JoinHandle<()>>, Disconnected)> {
     let notifiers = fs
         .coherence()
         .start_notifiers(&session.notifier(), session.as_fd())?;
     fs.refresher().start(mount_point);
     let (sender, receiver) = oneshot::channel();
-    let place = mount_point.to_owned();
+    let (place, guard) = (mount_point.to_owned(), options.guard.clone());
+    let repetition = leftover.map_or(Ok(None), |it| it.prepare(session.as_fd()))?;
     // A thread of its own, since fuser's loop blocks; it ends when the kernel ends the connection.
     let thread = std::thread::Builder::new().name("heliofs-fuse".to_owned());
     thread.spawn(move || {
         let guard = guard.and_then(|program| Guard::start(&program, &place));
         let ended = session.run();
         drop(guard);
-        device::clear(&place, ended.is_err());
         // Nobody listens any more when the runtime is gone.
         let _ = sender.send(ended);
     })?;
+    if let Some(repetition) = repetition {
+        repetition.run(super::threads(options))?;
+    }
     Ok((notifiers, receiver))
 }

@@ -5,6 +5,8 @@
 //! successor never has to revoke an entry that it does not know. Open directories are not passed on
 //! either: they are listed by cookie, and are reopened at their next use.
 
+mod session;
+mod slots;
 mod snapshot;
 
 use std::collections::HashMap;
@@ -16,6 +18,8 @@ use std::time::{Duration, Instant};
 use heliofs_proto::ids::Position;
 use meta_client::{ClientError, SessionState};
 
+pub(crate) use self::session::{LockOwner, record_session};
+pub use self::slots::{Slot, Slots};
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
 pub(crate) use self::snapshot::{OpenFile, Uncreated, Unreported};
@@ -77,12 +81,23 @@ impl HandOff<'_> {
         self.0.cx.is_uncached.store(!allowed, Ordering::SeqCst);
     }
 
-    /// While this is set, blocked lock calls leave the leader's queue and get no reply.
+    /// Starts to record the session and its locks, before the first request. Returns the file for
+    /// [`Snapshot::continue_session`].
+    ///
+    /// Errors: no memory or file descriptor is left.
+    pub fn record_session(self) -> io::Result<File> {
+        let (slots, file) = Slots::create()?;
+        self.0.kernel.record_locks(slots);
+        Ok(file)
+    }
+
+    /// While this is set, blocked lock calls leave the leader's queue, and new lock and unlock
+    /// calls do not begin. They get no reply.
     pub fn withdraw_lock_waits(self, withdrawn: bool) {
         self.0.kernel.lock_waits.withdraw(withdrawn);
     }
 
-    /// The number of lock calls that are blocked, and how many of them have been withdrawn.
+    /// The number of lock calls that are blocked or withdrawn, and how many are withdrawn.
     pub fn lock_waits(self) -> (usize, usize) {
         self.0.kernel.lock_waits.counts()
     }

@@ -14,7 +14,7 @@
 //! | 2n + 2 | slot n: 0 if it is free, or a kind in the top byte and a file handle below |
 //! | 2n + 3 | slot n: the inode |
 
-mod memory;
+pub(crate) mod memory;
 
 use std::collections::HashMap;
 use std::fs::File;

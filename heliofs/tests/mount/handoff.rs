@@ -2,7 +2,10 @@
 
 mod crash;
 mod deployments;
+mod giving_up;
+mod session;
 mod soak;
+mod without_resend;
 
 use crate::support;
 
@@ -72,7 +75,42 @@ fn lock_waiter(cluster: &Cluster, path: &Path) -> Process {
         let call = fs::read_to_string(format!("/proc/{}/syscall", waiter.pid())).unwrap();
         call.starts_with(&blocked).then_some(())
     });
+    // The worker reads requests in order, so it has the call once it has responded to a later one.
+    nix::sys::statvfs::statvfs(path).unwrap();
     waiter
+}
+
+/// Runs `call` on a thread, and returns when the worker has read its request, which must block in
+/// system call `number`. `log` is the mount's access log, for which the worker needs no leader.
+fn in_flight<T: Send + 'static>(
+    log: &File,
+    number: libc::c_long,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> std::thread::JoinHandle<T> {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let thread = std::thread::spawn(move || {
+        sender.send(nix::unistd::gettid()).unwrap();
+        call()
+    });
+    let state = format!("/proc/self/task/{}/syscall", receiver.recv().unwrap());
+    wait_for("the call to block", SOON, || {
+        let state = fs::read_to_string(&state).expect("the call has returned");
+        state.starts_with(&format!("{number} ")).then_some(())
+    });
+    log.metadata().unwrap();
+    thread
+}
+
+/// A new file that is locked, and has nothing that a crash could lose.
+fn locked_file(mount: &Mount, name: &str) -> File {
+    let file = File::create_new(mount.join(name)).unwrap();
+    file.sync_all().unwrap();
+    file.lock().unwrap();
+    file
+}
+
+fn wait_for_unlock(path: &Path) {
+    wait_for("the unlock", SOON, || (!is_locked(path)).then_some(()));
 }
 
 /// Puts a shell script in place by a rename, as a package manager would.

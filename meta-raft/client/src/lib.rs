@@ -31,11 +31,11 @@ pub use error::{AttachError, ClientError, ClusterError, ErrorKind};
 pub use meta_transport::{Dial, Refusal};
 pub use mirror::{ReplayHold, VolumeCopy};
 pub use regions::{Region, newest};
-#[doc(hidden)]
-pub use session::SessionState;
 pub use session::{
     Arrival, CacheTicket, Event, HolderNotice, Recalled, Session, SessionOptions, Watcher,
     position_of,
 };
+#[doc(hidden)]
+pub use session::{Recorder, SessionState};
 pub use token::{Token, TokenError};
 pub use url::{MetaUrl, UrlError};

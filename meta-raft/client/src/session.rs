@@ -5,7 +5,7 @@
 //! - `state`: what is unanswered, queued, open and locked, under one mutex; pure but for the clock it is handed
 //! - `outgoing`: the outgoing frames, built from everything queued at the moment they are polled
 //! - `driver`: reads frames, reconnects; `clock`: pings, deadlines, lost leases
-//! - `transfer`: moves the session to another process
+//! - `transfer`: moves the session to another process; `recovery`: continues it after a crash
 //! - [`window`], [`lease`], [`locks`], `opens`, `holds`, `read_leases`, `pulse` (pings): pure parts
 //!
 //! **Order.** Frames are taken in the order of the wire by one task. Of one frame, invalidations come before responses. A
@@ -25,6 +25,7 @@ mod opens;
 pub(crate) mod outgoing;
 mod pulse;
 mod read_leases;
+mod recovery;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -48,6 +49,8 @@ use crate::regions::{Region, RegionSet, Reign};
 pub use calls::position_of;
 use driver::{Driver, Shared};
 pub use holder::HolderNotice;
+#[doc(hidden)]
+pub use recovery::Recorder;
 #[doc(hidden)]
 pub use transfer::SessionState;
 

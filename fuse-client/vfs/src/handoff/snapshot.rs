@@ -115,7 +115,7 @@ impl Snapshot {
             let of_kind = facts.iter().filter(|fact| fact.kind == kind);
             of_kind.map(|fact| fact.ino).collect()
         };
-        let (data, locked) = (inos(Kind::Data), inos(Kind::Locked));
+        let data = inos(Kind::Data);
         let changed = &data | &inos(Kind::Operation);
         let file = |&Fact { kind, ino, handle }: &Fact| {
             let is_broken = match kind {
@@ -130,8 +130,7 @@ impl Snapshot {
                 handle,
                 ino,
                 is_writable: kind == Kind::Writer,
-                // As after a lost session: a process's fcntl locks cover all of its descriptors.
-                is_broken: is_broken || locked.contains(&ino),
+                is_broken,
                 is_unsyncable: kind == Kind::Unsyncable || changed.contains(&ino),
                 ..OpenFile::default()
             })
@@ -190,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crash_breaks_only_the_handles_that_lost_data_or_a_lock() {
+    fn a_crash_breaks_only_the_handles_that_lost_data() {
         let facts = [
             (Kind::Writer, 7, 1),
             (Kind::Writer, 8, 2),
@@ -210,7 +209,7 @@ mod tests {
             files.map(|file| file.handle).collect()
         };
         assert_eq!(those(|_| true), [1, 2, 3, 4, 5, 6]);
-        assert_eq!(those(|file| file.is_broken), [2, 4, 5, 6]);
+        assert_eq!(those(|file| file.is_broken), [2, 5, 6]);
         assert_eq!(those(|file| file.is_unsyncable), [2, 3, 5]);
         assert_eq!(snapshot.changed(), BTreeSet::from([8, 10]));
         assert_eq!(snapshot.shortened, [7, 8]);

@@ -12,7 +12,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap};
 
 /// Maps `count` zeroed words for the rest of the process's life.
-pub(super) fn shared_words(count: usize) -> io::Result<(&'static [AtomicU64], File)> {
+pub(crate) fn shared_words(count: usize) -> io::Result<(&'static [AtomicU64], File)> {
     let bytes = NonZeroUsize::new(count * size_of::<u64>()).ok_or(io::ErrorKind::InvalidInput)?;
     let flags = MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING;
     let file = File::from(memfd_create("heliofs-journal", flags)?);

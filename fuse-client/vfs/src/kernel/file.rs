@@ -377,6 +377,7 @@ impl Kernel {
 
     pub(crate) async fn release(&self, handle: u64) -> FsResult<()> {
         let file = self.files.remove(handle)?;
+        self.locks.will_end(handle);
         let inode = &file.inode;
         self.cx.coherence.views.released(inode.ino, handle);
         let forgotten = {

@@ -1,12 +1,13 @@
 //! fcntl and flock locks, across mounts.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use heliofs_proto::error::FsError;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1;
-use meta_client::ClientError;
+use meta_client::{ClientError, Session};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -15,11 +16,12 @@ use super::Kernel;
 use crate::cancel;
 use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
-use crate::handoff::OpenFile;
+use crate::handoff::{LockOwner, OpenFile, Slot, Slots, record_session};
 use crate::journal::Kind;
 
 /// A file of which a descriptor was closed may have another one, and then its locks stay. Whoever is refused because of them learns so
-/// after this time: the kernel tells of a last close long before, however busy the machine is.
+/// after this time: FUSE does not say whether a close was the last one. If its RELEASE takes longer, the
+/// lock is still held and the refusal is correct, if unexpected. No lock is granted or ended because of this time.
 const CLOSE_WAIT: Duration = Duration::from_millis(200);
 
 /// Locks that belong to open files, not to processes: of flock(2), and the open-file-description locks of fcntl(2). They end with the
@@ -30,16 +32,29 @@ pub(super) struct FileLocks {
     held: Mutex<HashMap<u64, Held>>,
     /// Counts handles whose locks have ended; also touched when those of one are about to.
     ended: watch::Sender<u64>,
+    /// Where locks are recorded for the next worker, if there can be one.
+    slots: OnceLock<Arc<Slots>>,
 }
 
 #[derive(Debug)]
 struct Held {
     ino: u64,
     /// The kernel's lock owners, and whether it is about flock; processes among them until they close the file.
-    owners: HashSet<(u64, bool)>,
+    owners: HashMap<(u64, bool), Option<Slot>>,
     /// One of them has had a write lock.
     was_exclusive: bool,
     open: Open,
+}
+
+impl Held {
+    fn of(ino: u64) -> Self {
+        Self {
+            ino,
+            owners: HashMap::new(),
+            was_exclusive: false,
+            open: Open::Yes,
+        }
+    }
 }
 
 /// Whether a file with locks has a descriptor.
@@ -54,15 +69,52 @@ enum Open {
 impl FileLocks {
     fn granted(&self, handle: u64, ino: u64, lock: &LockRange) {
         let mut held = self.held.lock();
-        let held = held.entry(handle).or_insert_with(|| Held {
-            ino,
-            owners: HashSet::new(),
-            was_exclusive: false,
-            open: Open::Yes,
-        });
-        held.owners.insert((lock.owner, lock.flock));
+        let held = held.entry(handle).or_insert_with(|| Held::of(ino));
         held.was_exclusive |= lock.kind == v1::LockKind::Write;
         held.open = Open::Yes;
+        let owner = (lock.owner, lock.flock);
+        let slot = self.record(handle, owner, held.was_exclusive);
+        held.owners.insert(owner, slot);
+    }
+
+    fn record(
+        &self,
+        handle: u64,
+        (owner, flock): (u64, bool),
+        was_exclusive: bool,
+    ) -> Option<Slot> {
+        let owner = LockOwner {
+            handle,
+            owner,
+            flock,
+            was_exclusive,
+        };
+        Some(owner.record_in(self.slots.get()?))
+    }
+
+    /// Keeps the late release of a closed file from ending the lock that `handle` is about to ask
+    /// for. The kernel names an owner by an address, which it may reuse before that release.
+    async fn claim_owner(&self, handle: u64, ino: u64, lock: &LockRange) {
+        let owner = (lock.owner, lock.flock);
+        loop {
+            let ended = *self.ended.borrow();
+            {
+                let mut all = self.held.lock();
+                let others = all.iter().filter(|(other, held)| {
+                    **other != handle && held.ino == ino && held.owners.contains_key(&owner)
+                });
+                let Some(open) = others.map(|(_, held)| held.open).max() else {
+                    return;
+                };
+                if open == Open::Yes {
+                    let held = all.entry(handle).or_insert_with(|| Held::of(ino));
+                    let slot = self.record(handle, owner, held.was_exclusive);
+                    held.owners.insert(owner, slot);
+                    return;
+                }
+            }
+            self.have_ended(ino, ended).await;
+        }
     }
 
     /// The fields of an open file that are about its locks.
@@ -71,7 +123,7 @@ impl FileLocks {
         let Some(held) = held.get(&handle) else {
             return OpenFile::default();
         };
-        let owners = |flock| held.owners.iter().filter(move |it| it.1 == flock);
+        let owners = |flock| held.owners.keys().filter(move |it| it.1 == flock);
         OpenFile {
             fcntl_owners: owners(false).map(|it| it.0).collect(),
             flock_owners: owners(true).map(|it| it.0).collect(),
@@ -85,7 +137,7 @@ impl FileLocks {
         let flock = file.flock_owners.iter().map(|owner| (*owner, true));
         let held = Held {
             ino: file.ino,
-            owners: fcntl.chain(flock).collect(),
+            owners: fcntl.chain(flock).map(|owner| (owner, None)).collect(),
             was_exclusive: file.was_locked_exclusively,
             // The release of its last descriptor may be waiting in the kernel.
             open: Open::Perhaps,
@@ -97,7 +149,7 @@ impl FileLocks {
 
     /// Whether `owner` has locked something of the file, by any descriptor.
     fn are_held(&self, ino: u64, owner: u64, flock: bool) -> bool {
-        let is_its_own = |held: &Held| held.ino == ino && held.owners.contains(&(owner, flock));
+        let is_its_own = |held: &Held| held.ino == ino && held.owners.contains_key(&(owner, flock));
         self.held.lock().values().any(is_its_own)
     }
 
@@ -147,16 +199,29 @@ impl FileLocks {
         }
     }
 
-    /// The last descriptor was closed. Whose locks end: [`FileLocks::end`] when they have.
-    fn ends(&self, handle: u64) -> HashSet<(u64, bool)> {
-        let owners = match self.held.lock().get_mut(&handle) {
-            Some(held) => {
-                held.open = Open::No;
-                held.owners.clone()
-            }
-            None => return HashSet::new(),
-        };
+    /// The last descriptor was closed, so whoever wants its locks waits for [`FileLocks::end`].
+    pub(super) fn will_end(&self, handle: u64) {
+        match self.held.lock().get_mut(&handle) {
+            Some(held) => held.open = Open::No,
+            None => return,
+        }
         self.ended.send_modify(|_| {});
+    }
+
+    /// Like [`FileLocks::will_end`]. Returns whose locks end: the owners that no open file has
+    /// [claimed](FileLocks::claim_owner).
+    fn ends(&self, handle: u64) -> HashSet<(u64, bool)> {
+        self.will_end(handle);
+        let all = self.held.lock();
+        let Some(closed) = all.get(&handle) else {
+            return HashSet::new();
+        };
+        let mut owners: HashSet<_> = closed.owners.keys().copied().collect();
+        for held in all.values() {
+            if held.ino == closed.ino && held.open != Open::No {
+                owners.retain(|owner| !held.owners.contains_key(owner));
+            }
+        }
         owners
     }
 
@@ -231,12 +296,31 @@ impl LockRange {
 }
 
 impl Kernel {
+    /// Records the session, its locks and their owners in `slots` from now on.
+    pub(crate) fn record_locks(&self, slots: Arc<Slots>) {
+        record_session(&self.cx.session(), self.locks.slots.get_or_init(|| slots));
+        for (handle, held) in &mut *self.locks.held.lock() {
+            for (owner, slot) in &mut held.owners {
+                *slot = self.locks.record(*handle, *owner, held.was_exclusive);
+            }
+        }
+    }
+
+    /// Records `next` in place of the session that has ended, whose locked files fail by now.
+    pub(crate) fn record_next_session(&self, next: &Session) {
+        if let Some(slots) = self.locks.slots.get() {
+            self.cx.session().record_in(None);
+            record_session(next, slots);
+        }
+    }
+
     pub(crate) async fn lock(
         &self,
         (handle, ino): (u64, u64),
         lock: LockRange,
         wait: bool,
     ) -> FsResult<()> {
+        self.lock_waits.admit().await;
         if lock.kind == v1::LockKind::Unlock {
             return self.unlock((handle, ino), lock).await;
         }
@@ -245,6 +329,7 @@ impl Kernel {
             return Err(Errno::IO);
         }
         self.outbox.settled(&[ino]).await?;
+        cancel::point(self.locks.claim_owner(handle, ino, &lock)).await?;
         // A write lock may become a read lock.
         let may_weaken = lock.kind == v1::LockKind::Read
             && self.locks.are_held(ino, lock.owner, lock.flock)
@@ -256,7 +341,7 @@ impl Kernel {
         match wait {
             true => {
                 self.lock_waits
-                    .wait(&self.cx, lock.to_wire(ino, true), may_weaken)
+                    .wait(&self.cx, lock.to_wire(ino, true))
                     .await?
             }
             false => self.try_lock(ino, lock).await?,
@@ -476,6 +561,17 @@ mod tests {
             assert!(!locks.have_ended(100, 0).await);
         }
         assert!((CLOSE_WAIT..CLOSE_WAIT * 2).contains(&asked.elapsed()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_release_does_not_end_the_lock_of_the_next_file_with_its_owner() {
+        let (locks, lock) = (FileLocks::default(), whole(2, true));
+        locks.granted(8, 100, &lock);
+        locks.closed(8, 1);
+        locks.claim_owner(9, 100, &lock).await;
+        assert!(locks.ends(8).is_empty());
+        locks.end(8);
+        assert_eq!(locks.ends(9), HashSet::from([(2, true)]));
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Blocked lock calls, which a hand-off cannot wait for. They are withdrawn from the leader without a
-//! reply, and the kernel sends them to the successor again.
+//! reply, and the successor gets them again. It also gets the calls that arrive meanwhile.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -44,30 +44,39 @@ impl LockWaits {
         changed.expect("the sender is at hand");
     }
 
-    /// Waits for a lock until it is granted or the caller is interrupted. A request that `may_weaken`
+    /// Keeps a new lock or unlock call from having any effect during a hand-off.
+    pub(super) async fn admit(&self) {
+        if *self.are_withdrawn.borrow() {
+            let _blocked = counted(&self.blocked);
+            self.park().await;
+        }
+    }
+
+    /// An interrupt does not end this wait, because the successor may have the call already.
+    async fn park(&self) {
+        let _withdrawn = counted(&self.withdrawn);
+        self.until(false).await;
+    }
+
+    /// Waits for a lock until it is granted or the caller is interrupted. A request that weakens
     /// a lock is not withdrawn, because a grant that crosses the withdrawal could not be undone.
-    pub(super) async fn wait(
-        &self,
-        cx: &Context,
-        lock: v1::Lock,
-        may_weaken: bool,
-    ) -> Result<(), ClientError> {
+    pub(super) async fn wait(&self, cx: &Context, lock: v1::Lock) -> Result<(), ClientError> {
         let _blocked = counted(&self.blocked);
+        let weakens = cx.session().would_weaken(&lock);
         loop {
             cancel::check().map_err(|_| INTERRUPTED)?;
             let interrupt = async {
                 tokio::select! {
                     () = cancel::requested() => {}
-                    () = self.until(true), if !may_weaken => {}
+                    () = self.until(true), if !weakens => {}
                 }
             };
             match cx.session().lock_until(lock, interrupt).await {
                 Err(ClientError::Verdict(FsError::Interrupted)) => {}
                 outcome => return outcome,
             }
-            let _withdrawn = counted(&self.withdrawn);
-            let resumed = cancel::point(self.until(false)).await;
-            resumed.map_err(|_| INTERRUPTED)?;
+            cancel::check().map_err(|_| INTERRUPTED)?;
+            self.park().await;
         }
     }
 }

@@ -82,6 +82,7 @@ impl Upkeep {
             self.data.give_over(inode, *why);
         }
         session.set_reopening(false);
+        self.kernel.record_next_session(session);
         self.cx.session.store(Arc::new(session.clone()));
         self.cx.renewals.notify_waiters();
         for (inode, _) in &lost {

@@ -25,10 +25,13 @@ use crate::commands::version;
 use crate::service::executor::{runtime, service_threads};
 use crate::service::log::{self, Role};
 use crate::service::mount::finish;
-use crate::service::mount::identity::{Identity, STATE_VERSION, Saved};
+use crate::service::mount::identity::{
+    Identity, STATE_VERSION, STATE_VERSION_WITHOUT_REQUESTS, Saved,
+};
 use crate::service::mount::link::{Descriptors, Link};
 use crate::service::mount::messages::{
-    DEVICE, JOURNAL, Message, Nothing, PROTOCOL_VERSION, READER, Ready, STAGING_LOCK, Start,
+    DEVICE, JOURNAL, Message, Nothing, PROTOCOL_VERSION, READER, REQUESTS, Ready, SESSION,
+    STAGING_LOCK, Start,
 };
 use crate::service::mount::options::check_mount_point;
 use crate::service::mount::upgrade::Upgrader;
@@ -92,7 +95,7 @@ pub(crate) fn run(socket: i32) -> Outcome {
 
 /// A panic of the main thread or of a thread that talks to the kernel would unmount or stall the
 /// volume, which the keeper can still save. A panic of a task fails only its operation, which is
-/// better than losing all unflushed data and locks.
+/// better than losing all unflushed data.
 fn crash_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -218,7 +221,7 @@ impl Starting {
             let mut identity = Identity::default();
             // If the cluster does not say so now, the session learns it with its first response.
             identity.epoch = epoch(&session).await.unwrap_or_default();
-            let connected = options
+            let mut connected = options
                 .serving
                 .connect(&attached, &note, None, true)
                 .await?;
@@ -226,7 +229,8 @@ impl Starting {
             identity.flags = Some(options.serving.flags(&attached));
             self.ready(
                 options,
-                (&attached, &connected),
+                (&attached, &mut connected),
+                None,
                 (&note, &journal),
                 &mut identity,
             )
@@ -297,14 +301,15 @@ impl Starting {
             staging_lock: descriptors.remove(STAGING_LOCK).map(File::from),
             generation: self.start.generation,
         };
-        let connected = options
+        let mut connected = options
             .serving
             .connect(&attached, &note, Some(inherited), true)
             .await?;
         identity.epoch = epoch;
         self.ready(
             options,
-            (&attached, &connected),
+            (&attached, &mut connected),
+            descriptors.remove(REQUESTS).map(File::from),
             (&note, &journal),
             &mut identity,
         )
@@ -374,7 +379,7 @@ impl Starting {
         Ok((attached, epoch))
     }
 
-    /// Begins a session that has the crashed worker's open files, and ends that worker's session.
+    /// Continues the crashed worker's session. If that has ended, it begins one with the open files.
     async fn recover(
         &self,
         template: &Session,
@@ -383,26 +388,29 @@ impl Starting {
     ) -> Outcome<(Session, Snapshot)> {
         let journal = descriptors
             .remove(JOURNAL)
+            .map(File::from)
             .ok_or_else(|| Failure::new("the mount's keeper has no crash journal"))?;
         let mut snapshot =
-            Snapshot::after_crash(&journal.into()).while_("find out what the crash has lost")?;
-        if epoch != identity.epoch {
-            // A forced promotion may have lost commits, and nobody remembers which were whose.
-            snapshot.break_writers();
-        }
-        // First, or open files without a name would be deleted with the old session.
-        let session = template.renew_with_opens(&snapshot.opens()).await?;
-        // Until then the old session keeps other clients from changing what the kernel has cached.
+            Snapshot::after_crash(&journal).while_("find out what the crash has lost")?;
+        // The leader takes a hello as the client's word that it has nothing cached any more.
         tokio::time::sleep_until(self.began + KERNEL_CACHES_FOR).await;
-        // After a recovery of the cluster, the id could be another client's.
-        if let Some(abandoned) = identity
-            .session
-            .as_ref()
-            .filter(|_| epoch == identity.epoch)
-            && let Err(error) = session.end_abandoned(abandoned).await
-        {
-            tracing::warn!(%error, "cannot end the session of the crashed worker; if it still exists, it will expire");
+        if epoch != identity.epoch {
+            // A forced promotion may have lost commits, and nobody remembers which were whose. The
+            // session's id could be another client's by now.
+            snapshot.break_writers();
+        } else if let Some(records) = descriptors.remove(SESSION).map(File::from) {
+            let continued = snapshot.continue_session(template, records, self.start.generation);
+            if let Some(session) = continued.await.while_("continue the mount's session")? {
+                return Ok((session, snapshot));
+            }
         }
+        tracing::error!(
+            "the session ended before the mount had recovered; files that were locked fail until they are closed"
+        );
+        snapshot
+            .lose_locks(&journal)
+            .while_("find out which locks are lost")?;
+        let session = template.renew_with_opens(&snapshot.opens()).await?;
         Ok((session, snapshot))
     }
 
@@ -410,12 +418,20 @@ impl Starting {
     async fn ready(
         &mut self,
         options: &Options,
-        (attached, connected): (&Attached, &Connected),
+        (attached, connected): (&Attached, &mut Connected),
+        unanswered: Option<File>,
         (note, journal): (&MountNote, &File),
         identity: &mut Identity,
     ) -> Outcome {
+        let session = connected.fs.hand_off().record_session();
+        let session = session.while_("record the session for the next worker")?;
+        let requests = connected.record_requests(unanswered.as_ref(), self.start.is_after_crash);
+        let requests = requests.while_("record requests for the next worker")?;
         let channel = &connected.channel;
-        identity.version = STATE_VERSION;
+        identity.version = match requests {
+            Some(_) => STATE_VERSION,
+            None => STATE_VERSION_WITHOUT_REQUESTS,
+        };
         identity.mount_point = note.mount_point.as_os_str().as_bytes().to_vec();
         (identity.init, identity.init_reply) = (channel.init.clone(), channel.init_reply.clone());
         (identity.root, identity.read_only) =
@@ -438,7 +454,7 @@ impl Starting {
             identity: identity.encode_to_vec().into(),
             mount_point: identity.mount_point.clone(),
             device: identity.device.clone(),
-            can_resend: channel.can_resend(),
+            can_resend: true,
         };
         let lock = connected
             .fs
@@ -446,6 +462,8 @@ impl Starting {
             .staging_lock()
             .while_("pass on the staging directory")?;
         let mut named = vec![(DEVICE, channel.device.as_fd()), (JOURNAL, journal.as_fd())];
+        named.push((SESSION, session.as_fd()));
+        named.extend(requests.as_ref().map(|it| (REQUESTS, it.as_fd())));
         named.extend(channel.reader.as_ref().map(|it| (READER, it.as_fd())));
         named.extend(lock.as_ref().map(|it| (STAGING_LOCK, it.as_fd())));
         match self.ask(Message::Ready(ready), &named).await? {

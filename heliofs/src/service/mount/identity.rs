@@ -13,7 +13,10 @@ use crate::target::connect::Target;
 
 /// The version of [`Identity`], [`Saved`] and the crash journal. A release that an earlier one must
 /// not take over from raises it, and keeps reading the lower versions.
-pub(crate) const STATE_VERSION: u32 = 1;
+pub(crate) const STATE_VERSION: u32 = 2;
+
+/// Version 2 only adds the unanswered requests, so a mount that records none can still go back.
+pub(crate) const STATE_VERSION_WITHOUT_REQUESTS: u32 = 1;
 
 /// What rarely changes. The keeper always has it, because a crash gives no warning.
 #[derive(Clone, PartialEq, Message)]
@@ -48,8 +51,9 @@ pub(crate) struct Identity {
     key_identity: String,
     #[prost(message, repeated, tag = "13")]
     regions: Vec<KnownRegion>,
+    /// For workers of earlier releases, which end this session after a crash.
     #[prost(message, optional, tag = "14")]
-    pub(crate) session: Option<SessionState>,
+    session: Option<SessionState>,
     #[prost(uint32, tag = "15")]
     pub(crate) epoch: u32,
     /// The directory that the token opens.

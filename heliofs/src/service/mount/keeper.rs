@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use self::child::{Child, End, Event};
 use super::link::Descriptors;
 use super::messages::{
-    DEVICE, Message, Nothing, PROTOCOL_VERSION, READER, Ready, Replaced, Start, Upgrade,
+    DEVICE, Message, Nothing, PROTOCOL_VERSION, Ready, Replaced, Start, Upgrade,
 };
 use super::program::Program;
 use crate::service::executor::runtime;
@@ -42,9 +42,6 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a paused mount waits for its successor to resume the session.
 const TAKE_OVER_WITHIN: Duration = Duration::from_secs(10);
-
-/// How long a killed worker may take to close its descriptors.
-const EXIT_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a worker is started with, besides the keeper's command line.
 struct Release {
@@ -83,6 +80,8 @@ struct Keeper {
     stop: Stop,
     /// The signal that ends the mount.
     stopping: Option<&'static str>,
+    /// A worker has served, so programs may rely on the mount.
+    has_run: bool,
     crashes: VecDeque<Instant>,
     /// A worker that is prepared to take over, and what it runs.
     successor: Option<(Child, Release)>,
@@ -106,6 +105,7 @@ pub(crate) fn run(program: PathBuf, label: OsString) -> Outcome {
             guard: None,
             stop: Stop::catch()?,
             stopping: None,
+            has_run: false,
             crashes: VecDeque::new(),
             successor: None,
             predecessor: None,
@@ -120,7 +120,6 @@ pub(crate) fn run(program: PathBuf, label: OsString) -> Outcome {
 impl Keeper {
     async fn keep(&mut self) -> Outcome<u8> {
         let mut worker = self.spawn(None, false).await?;
-        let mut has_run = false;
         loop {
             let event = tokio::select! {
                 event = worker.next() => Some(event),
@@ -135,7 +134,7 @@ impl Keeper {
                     tell(&mut worker, Message::Go(Nothing {})).await;
                 }
                 Some(Event::Said(Message::Running(version), _)) => {
-                    if !std::mem::replace(&mut has_run, true) && !background::is_child() {
+                    if !std::mem::replace(&mut self.has_run, true) && !background::is_child() {
                         service_manager::tell(service_manager::READY);
                     }
                     self.running(&worker, version).await;
@@ -143,7 +142,7 @@ impl Keeper {
                 Some(Event::Said(message, _)) => self.respond(&mut worker, message).await,
                 Some(Event::Ended(end)) => match (end.orderly(), self.stopping) {
                     (Some(status), _) => return Ok(status),
-                    (None, _) if has_run => worker = self.recover(worker, end).await?,
+                    (None, _) if self.has_run => worker = self.recover(worker, end).await?,
                     (None, Some(signal)) => {
                         let why = format!("interrupted by {signal} before the volume was mounted");
                         return Err(Failure::new(why));
@@ -320,15 +319,10 @@ impl Keeper {
     async fn recover(&mut self, crashed: Child, end: End) -> Outcome<Child> {
         tracing::error!(pid = crashed.pid, %end, "the mount's worker has crashed");
         self.dismiss_successor().await;
-        let mut dead = vec![crashed];
         if let Some((mut predecessor, _)) = self.predecessor.take() {
             predecessor.kill().await;
-            dead.push(predecessor);
         }
         self.count_crash(end)?;
-        if !self.kept.mount.can_resend {
-            self.fail_requests_in_flight(dead).await?;
-        }
         let deadline = Instant::now() + RECOVER_WITHIN;
         loop {
             if self.stopping.is_some() || !self.is_connected() {
@@ -371,24 +365,10 @@ impl Keeper {
             return Ok(());
         }
         let why = format!(
-            "the mount's worker has crashed {CRASHES_MAX} times within {CRASHES_WITHIN:?} (last: {end}), so the volume is unmounted"
+            "the mount's worker has crashed {CRASHES_MAX} times within {CRASHES_WITHIN:?} (last: {end}), so the mount has given up"
         );
         Err(Failure::new(why)
-            .hint("the mount's log may say why; data that was not synced may be lost"))
-    }
-
-    /// Nobody will answer what the dead workers have read, and this kernel cannot send it again. It
-    /// fails those requests when the last copy of the descriptor that read them is closed.
-    async fn fail_requests_in_flight(&mut self, dead: Vec<Child>) -> Outcome {
-        for mut worker in dead {
-            if !worker.exits_within(EXIT_WITHIN).await {
-                return Err(Failure::new(
-                    "the mount's worker has crashed and hangs in the kernel, which only Linux 6.9 and later can recover from",
-                ));
-            }
-        }
-        self.kept.descriptors.remove(READER);
-        Ok(())
+            .hint("the mount's log may say why; data that was not synced may be lost, and programs get ENOTCONN until you mount again or unmount"))
     }
 
     fn is_connected(&self) -> bool {
@@ -400,7 +380,8 @@ impl Keeper {
         OsString::from_vec(self.kept.mount.mount_point.clone()).into()
     }
 
-    /// Leaves no dead mount behind, and tells an unmount that waits why the mount has ended.
+    /// Ends the connection, and tells an unmount that waits why. A mount that programs may rely on
+    /// stays in place, because they would otherwise write to the disk beneath it.
     fn give_up(&self, failure: &Failure) {
         if self.kept.descriptors.is_empty() {
             return;
@@ -410,10 +391,16 @@ impl Keeper {
             ..MountNote::default()
         };
         note.leave_end(failure);
-        if self.is_connected()
-            && let Err(error) =
-                fuse_client::mount::abandon(&self.mount_point(), &self.kept.mount.device)
-        {
+        if !self.is_connected() {
+            return;
+        }
+        let (mount_point, device) = (self.mount_point(), &self.kept.mount.device);
+        if self.has_run && self.stopping.is_none() {
+            // Only root may always do so. The connection also ends when its descriptors are closed.
+            if let Err(error) = fuse_client::mount::abort(&mount_point, device) {
+                tracing::debug!(%error, "cannot abort the connection");
+            }
+        } else if let Err(error) = fuse_client::mount::abandon(&mount_point, device) {
             tracing::error!(%error, "cannot unmount");
         }
     }

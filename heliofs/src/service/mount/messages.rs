@@ -12,6 +12,8 @@ pub(crate) const PROTOCOL_VERSION: u32 = 1;
 pub(crate) const DEVICE: &str = "device";
 pub(crate) const READER: &str = "reader";
 pub(crate) const JOURNAL: &str = "journal";
+pub(crate) const SESSION: &str = "session";
+pub(crate) const REQUESTS: &str = "requests";
 pub(crate) const STAGING_LOCK: &str = "staging-lock";
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -105,7 +107,7 @@ pub(crate) struct Ready {
     /// The major and minor number of the mounted file system.
     #[prost(string, tag = "3")]
     pub(crate) device: String,
-    /// The kernel has FUSE_NOTIFY_RESEND.
+    /// Always true. Otherwise a keeper of an earlier release closes the reader after a crash.
     #[prost(bool, tag = "4")]
     pub(crate) can_resend: bool,
 }

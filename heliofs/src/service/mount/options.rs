@@ -120,17 +120,11 @@ pub(crate) fn check_mount_point(given: &str) -> Outcome<PathBuf> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Err(missing()),
         Err(error) => return Err(error).while_(format_args!("use {given} as a mount point")),
     };
-    let mut entries = std::fs::read_dir(&resolved);
-    if let Err(error) = &entries
-        // The second is for a call that was waiting when the last process of the mount died.
-        && matches!(error.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED))
-    {
-        tracing::warn!(mount_point = %resolved.display(), "detaching a mount whose process has died");
-        nix::mount::umount2(&resolved, nix::mount::MntFlags::MNT_DETACH)
-            .while_(format_args!("detach the dead mount at {given}"))?;
-        entries = std::fs::read_dir(&resolved);
+    // It is detached at the last moment, so that it still covers the directory if this mount fails.
+    if fuse_client::mount::is_dead(&resolved) {
+        return Ok(std::fs::canonicalize(&resolved).unwrap_or(resolved));
     }
-    match entries {
+    match std::fs::read_dir(&resolved) {
         Ok(mut entries) => match entries.next() {
             None => std::fs::canonicalize(&resolved)
                 .while_(format_args!("use {given} as a mount point")),

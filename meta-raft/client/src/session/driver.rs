@@ -15,11 +15,11 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
-use super::holder::{HolderNotice, real_recalls};
+use super::holder::HolderNotice;
 use super::lease::Lease;
 use super::opens::Ticket;
 use super::outgoing::Outgoing;
-use super::state::{AnswerReceiver, State, Wish};
+use super::state::{AnswerReceiver, Demands, State, Wish};
 use super::{Event, Recalled, SessionOptions};
 use crate::cluster::{Answer, Cluster, REFUSED_KEY, root_cause};
 use crate::dial::race;
@@ -244,6 +244,31 @@ impl Shared {
             match &self.options.watcher {
                 Some(watcher) => watcher.recalled(recall),
                 None => self.return_lease(recall),
+            }
+        }
+    }
+
+    /// Passes what the leader asks for on to the watcher.
+    pub(super) fn meet(&self, demands: Demands) {
+        self.tell_recalls(demands.recalls);
+        for recall in demands.withheld_recalls {
+            self.recall(recall);
+        }
+        if demands.is_revoked {
+            self.notify(HolderNotice::Revoked);
+        }
+        for query in demands.queries {
+            if !self.notify(HolderNotice::AttrQuery(query)) {
+                self.recall(query.into());
+            }
+        }
+        if let Some(call) = demands.store {
+            let watcher = self.options.watcher.as_ref();
+            if !watcher.is_some_and(|watcher| watcher.store_all(call)) {
+                self.stored(v1::Stored {
+                    call,
+                    ..v1::Stored::default()
+                });
             }
         }
     }
@@ -672,14 +697,8 @@ impl Driver {
         for response in frame.responses {
             gone |= state.answered(response, now, &mut completions);
         }
-        let is_revoked = frame
-            .recalls
-            .iter()
-            .any(|it| it.ino == heliofs_proto::ids::ALL_HOLDS);
-        let recalls = real_recalls(frame.recalls, &frame.attr_queries);
-        let recalls: Vec<Recalled> = recalls.flat_map(|it| state.recalled(it)).collect();
+        let demands = state.demanded(frame.recalls, frame.attr_queries, frame.store);
         let sent = (frame.pong != 0).then(|| state.pong(frame.pong)).flatten();
-        let store = (frame.store != 0).then(|| state.asked_to_store(frame.store));
         wake(state);
         if is_late {
             // Nobody takes the reply in, and the leader tells no session of its own changes.
@@ -689,26 +708,9 @@ impl Driver {
             // A caller that has gone away doesn't mind.
             let _: Result<(), _> = caller.send(outcome);
         }
-        shared.tell_recalls(recalls);
-        if is_revoked {
-            shared.notify(HolderNotice::Revoked);
-        }
-        for query in frame.attr_queries {
-            if !shared.notify(HolderNotice::AttrQuery(query)) {
-                shared.recall(query.into());
-            }
-        }
+        shared.meet(demands);
         if let Some(sent) = sent {
             shared.renew_lease(sent, frame.defer_ms);
-        }
-        if let Some(call) = store {
-            let watcher = shared.options.watcher.as_ref();
-            if !watcher.is_some_and(|watcher| watcher.store_all(call)) {
-                shared.stored(v1::Stored {
-                    call,
-                    ..v1::Stored::default()
-                });
-            }
         }
         if gone {
             return Err(Stop::Gone("the server ended it".to_owned()));

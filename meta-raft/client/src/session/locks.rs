@@ -134,6 +134,23 @@ impl HeldLocks {
         self.holders.contains_key(&Holder { ino, owner, flock })
     }
 
+    /// Only the locks of the owner of `lock`, in its inode and name space.
+    pub(super) fn of_owner(&self, lock: &Lock) -> Self {
+        let holder = Holder::of(lock);
+        let ranges = self.holders.get(&holder).cloned();
+        Self {
+            holders: ranges.map(|it| (holder, it)).into_iter().collect(),
+        }
+    }
+
+    /// Whether `lock` would turn a part of its owner's write locks into a read lock.
+    pub(super) fn would_weaken(&self, lock: &Lock) -> bool {
+        let (start, end) = span(lock);
+        let mut held = self.holders.get(&Holder::of(lock)).into_iter().flatten();
+        lock.kind() == LockKind::Read
+            && held.any(|range| range.write && range.start <= end && start <= range.end)
+    }
+
     /// Whether anybody holds anything on the inode.
     pub(super) fn has(&self, ino: u64) -> bool {
         let first = Holder {

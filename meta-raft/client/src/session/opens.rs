@@ -84,10 +84,10 @@ impl Opens {
     }
 
     /// One open of another process, which the first hello registers.
-    pub(super) fn restore(&mut self, ino: u64, is_new_session: bool) {
+    pub(super) fn restore(&mut self, ino: u64, is_inherited: bool) {
         let open = self.inodes.entry(ino).or_default();
         open.count += 1;
-        (open.registered, open.is_inherited) = (true, is_new_session);
+        (open.registered, open.is_inherited) = (true, is_inherited);
     }
 
     pub(super) fn is_inherited(&self, ino: u64) -> bool {

@@ -4,6 +4,7 @@
 //! - this file: requests are queued, streams begin and end; `frames`: what is sent; `answers`: what comes back
 
 mod answers;
+mod demands;
 mod frames;
 mod leases;
 mod saving;
@@ -22,13 +23,14 @@ use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
 use tokio::sync::{oneshot, watch};
 
+pub(super) use self::demands::Demands;
 use super::holds::{COVERED, Hold, Holds};
 use super::locks::HeldLocks;
 use super::opens::{Need, Opens, Ticket};
 use super::pulse::Pulse;
 use super::read_leases::ReadLeases;
 use super::window::Window;
-use super::{Recalled, SessionOptions};
+use super::{Recalled, Recorder, SessionOptions};
 use crate::error::ClientError;
 
 /// What a waiting caller gets.
@@ -154,6 +156,11 @@ pub(super) struct State {
     pub(super) is_reopening: bool,
     /// Another process may take the session back, so nothing but pings is sent.
     pub(super) is_provisional: bool,
+    /// What the leader has asked for on this stream, while a crash is being recovered from.
+    pub(super) withheld: Option<Vec<Demands>>,
+    /// See `Session::fence_predecessor`.
+    pub(super) record_sequence: Option<Box<dyn Fn(u64) + Send>>,
+    recorder: Option<Box<dyn Recorder>>,
     locks: HeldLocks,
     /// See [`State::asked_to_store`]; of the stream of now.
     calls: HashMap<u64, u64>,
@@ -191,6 +198,9 @@ impl State {
             accepts_unflushed: false,
             is_reopening: false,
             is_provisional: false,
+            withheld: None,
+            record_sequence: None,
+            recorder: None,
             locks: HeldLocks::default(),
             pulse: Pulse::new(now),
             proxies: None,
@@ -247,7 +257,11 @@ impl State {
             recalls: Vec::new(),
         };
         let is_parked = self.is_behind_given_up(&pending.body);
+        let owner = lock_owner(&pending.body);
         self.pending.insert(id, pending);
+        if let Some(owner) = owner {
+            self.record_locks(&owner);
+        }
         match is_parked {
             true => self.parked.push(id),
             false => self.push(Out::Request(id)),
@@ -440,7 +454,10 @@ impl State {
 
     /// What is locked here whatever became of the requests without an answer: of an unlock others may have got the lock already.
     fn surely_locked(&self) -> HeldLocks {
-        let mut locks = self.locks.clone();
+        self.without_doubtful(self.locks.clone())
+    }
+
+    fn without_doubtful(&self, mut locks: HeldLocks) -> HeldLocks {
         let mut asked: Vec<_> = self.pending.iter().filter(|(_, it)| !it.restores).collect();
         asked.sort_unstable_by_key(|(id, _)| **id);
         for (_, Pending { body, given_up, .. }) in asked {
@@ -498,6 +515,7 @@ impl State {
             self.locks.granted(&unlock);
             self.restore_lock(unlock, now);
         }
+        self.record_locks(lock);
     }
 
     fn restore_lock(&mut self, lock: v1::Lock, now: Instant) {
@@ -589,6 +607,10 @@ impl State {
         self.stalled.clear();
         self.parked.clear();
         self.calls.clear();
+        if let Some(withheld) = &mut self.withheld {
+            withheld.clear();
+        }
+        self.record_identity();
         self.pulse.begin(now);
         self.waker = None;
         // Reads that nobody waits for any more are not repeated, nor opens that were released before they were answered.
@@ -641,7 +663,7 @@ impl State {
     /// Begins the farewell; false when there is no stream to say it on.
     pub(super) fn leave(&mut self) -> bool {
         match self.phase {
-            _ if self.is_provisional => false,
+            _ if self.is_provisional || self.withheld.is_some() => false,
             Phase::Attached(line) => {
                 self.phase = Phase::Leaving(line);
                 true
@@ -731,6 +753,20 @@ fn changed_files(command: &v1::Command) -> Vec<u64> {
         Some(Op::Fallocate(op)) => vec![op.ino],
         Some(Op::CopyRange(op)) => vec![op.target],
         _ => Vec::new(),
+    }
+}
+
+/// A lock of the owner whose locks a request changes.
+fn lock_owner(body: &Body) -> Option<v1::Lock> {
+    match body {
+        Body::Lock(lock) => Some(*lock),
+        Body::ReleaseLocks(of) => Some(v1::Lock {
+            ino: of.ino,
+            owner: of.owner,
+            flock: of.flock,
+            ..v1::Lock::default()
+        }),
+        _ => None,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Moves a session to another process, and ends the session of a process that has crashed.
+//! Moves a session to another process.
 //!
 //! To the leader a transfer is an ordinary reconnect. The successor sends nothing but pings until
 //! [`Session::confirm_takeover`], so the predecessor can still reconnect as if it had never left.
@@ -21,6 +21,14 @@ const QUIET_POLL: Duration = Duration::from_millis(1);
 /// More connection attempts than a successor makes before it is given up. The leader rejects a
 /// hello whose number is below that of an earlier one.
 const ATTEMPTS_OF_SUCCESSOR: u64 = 1 << 20;
+
+/// How a session begins in this process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    New,
+    HandOff,
+    AfterCrash,
+}
 
 /// What another process needs to resume a session. Later releases read it, so fields are only added.
 #[doc(hidden)]
@@ -64,7 +72,12 @@ impl Session {
         self.shared().state.lock().has_locks(ino.0)
     }
 
-    /// Just enough for [`Session::end_abandoned`]. It changes only with the session.
+    /// Whether `lock` would turn a part of its owner's write locks into a read lock.
+    pub fn would_weaken(&self, lock: &v1::Lock) -> bool {
+        self.shared().state.lock().would_weaken(lock)
+    }
+
+    /// What names the session for [`Session::recover`].
     pub fn identity(&self) -> SessionState {
         self.shared().state.lock().identity()
     }
@@ -120,14 +133,20 @@ impl Session {
         opens: &[u64],
     ) -> Result<Self, AttachError> {
         let options = self.shared().options.clone();
-        self.beside(options, saved, opens, true).await
+        self.beside(options, saved, opens, Start::HandOff).await
     }
 
-    /// Lets a session from [`Session::take_over`] send requests.
+    /// Lets a session from [`Session::take_over`] send requests, and one from
+    /// [`Session::recover`] act on recalls.
     pub fn confirm_takeover(&self) {
         let mut state = self.shared().state.lock();
         state.is_provisional = false;
+        state.record_sequence = None;
+        let withheld = state.withheld.take();
         wake(state);
+        for demands in withheld.into_iter().flatten() {
+            self.shared().meet(demands);
+        }
     }
 
     /// A new session that has `opens` from its first moment, without waiting for any delegation.
@@ -142,42 +161,22 @@ impl Session {
             mount: self.mount().0,
             ..SessionState::default()
         };
-        self.beside(options, &fresh, opens, false).await
+        self.beside(options, &fresh, opens, Start::New).await
     }
 
-    /// Ends the session of a dead process, so that nobody waits for its locks and delegations to
-    /// expire, and none of its commands takes effect later.
-    ///
-    /// Errors: the leader is unreachable, or that session has ended already.
-    pub async fn end_abandoned(&self, identity: &SessionState) -> Result<(), AttachError> {
-        let options = SessionOptions {
-            watcher: None,
-            arrival: None,
-            ..self.shared().options.clone()
-        };
-        let latest = SessionState {
-            next_attempt: u64::MAX / 2,
-            ..identity.clone()
-        };
-        let abandoned = self.beside(options, &latest, &[], false).await?;
-        abandoned.detach().await;
-        Ok(())
-    }
-
-    fn beside(
+    pub(super) fn beside(
         &self,
         options: SessionOptions,
         saved: &SessionState,
         opens: &[u64],
-        is_provisional: bool,
+        start: Start,
     ) -> BoxFuture<'static, Result<Self, AttachError>> {
         let home = self.shared().home.lock().clone();
         let shared = super::driver::Shared::new(self.shared().regions.clone(), home, options);
         shared.skip_attempts(saved.next_attempt);
         {
             let mut state = shared.state.lock();
-            state.restore(saved, opens);
-            state.is_provisional = is_provisional;
+            state.restore(saved, opens, start);
         }
         Box::pin(async move {
             let stop = CancellationToken::new();

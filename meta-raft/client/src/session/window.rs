@@ -43,6 +43,11 @@ impl Window {
         Some(sequence)
     }
 
+    /// The highest sequence that was assigned, or 0.
+    pub(super) fn last(&self) -> u64 {
+        self.lowest + self.resolved.len() as u64 - 1
+    }
+
     /// The outcome of `sequence` is known. Repeating it, or naming one that was never assigned, changes nothing.
     pub fn resolve(&mut self, sequence: u64) {
         let index = sequence

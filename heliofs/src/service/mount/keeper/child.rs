@@ -120,11 +120,6 @@ impl Child {
         }
     }
 
-    /// Whether it has exited in time, and so has closed all of its descriptors.
-    pub(super) async fn exits_within(&mut self, within: Duration) -> bool {
-        matches!(timeout(within, self.process.wait()).await, Ok(Ok(_)))
-    }
-
     pub(super) fn signal(&self, signal: Signal) {
         // Once it has been waited for, its number may be another process's.
         if self.process.id().is_some()

@@ -7,7 +7,7 @@ use heliofs_proto::v1;
 use heliofs_proto::v1::command::Op;
 use heliofs_proto::v1::request::Body;
 
-use super::{Completion, Pending, Phase, State};
+use super::{Completion, Pending, Phase, State, lock_owner};
 use crate::error::ClientError;
 use crate::session::holds::Hold;
 
@@ -100,6 +100,9 @@ impl State {
             Body::Lock(lock) if response.error() == FsError::WouldBlock => self.locks.refused(lock),
             Body::ReleaseLocks(of) if ok => self.locks.released(of.ino, of.owner, of.flock),
             _ => {}
+        }
+        if let Some(owner) = lock_owner(&pending.body) {
+            self.record_locks(&owner);
         }
         for (need, ino) in needs {
             self.meet(need, ino, now);

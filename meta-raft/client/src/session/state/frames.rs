@@ -99,6 +99,12 @@ impl State {
                         return;
                     }
                 }
+                if let Some(recorder) = &mut self.recorder {
+                    recorder.sequence(command.sequence);
+                }
+                if let Some(record) = &self.record_sequence {
+                    record(command.sequence);
+                }
             }
             command.acknowledged_below = self.window.acknowledged_below();
             command.mount = self.mount.0;

@@ -1,4 +1,4 @@
-//! Saves a quiet session's state for another process, and restores it there.
+//! Saves a session's state for another process, and restores it there.
 
 use std::sync::Arc;
 
@@ -6,14 +6,49 @@ use heliofs_proto::ids::MountId;
 use heliofs_proto::limits::IN_FLIGHT_MAX;
 use heliofs_proto::v1;
 
-use super::{Phase, State};
+use super::{Phase, State, same_owner};
+use crate::session::Recorder;
 use crate::session::holds::{COVERED, Hold};
-use crate::session::transfer::SessionState;
+use crate::session::transfer::{SessionState, Start};
 use crate::session::window::Window;
 
 impl State {
     pub(in crate::session) fn has_locks(&self, ino: u64) -> bool {
         self.locks.has(ino)
+    }
+
+    pub(in crate::session) fn would_weaken(&self, lock: &v1::Lock) -> bool {
+        self.locks.would_weaken(lock)
+    }
+
+    pub(in crate::session) fn record_in(&mut self, recorder: Option<Box<dyn Recorder>>) {
+        self.recorder = recorder;
+        if let Some(recorder) = &mut self.recorder {
+            recorder.sequence(self.window.last());
+        }
+        let held = self.locks.held().into_iter();
+        let mut owners: Vec<_> = held.filter_map(|held| held.lock).collect();
+        owners.dedup_by(|one, other| same_owner(one, other));
+        for owner in owners {
+            self.record_locks(&owner);
+        }
+        self.record_identity();
+    }
+
+    pub(super) fn record_identity(&mut self) {
+        let identity = self.identity();
+        if let Some(recorder) = &mut self.recorder {
+            recorder.identity(identity);
+        }
+    }
+
+    /// Records what a hello would name for the owner of `lock`.
+    pub(super) fn record_locks(&mut self, lock: &v1::Lock) {
+        if let Some(mut recorder) = self.recorder.take() {
+            let held = self.without_doubtful(self.locks.of_owner(lock)).held();
+            recorder.locks(lock, held.into_iter().filter_map(|it| it.lock).collect());
+            self.recorder = Some(recorder);
+        }
     }
 
     /// Returns the delegations of all directories, and of the files that only those cover. The
@@ -42,6 +77,7 @@ impl State {
             proof: self.welcome.proof.clone(),
             directory: self.welcome.directory,
             is_at_mirror: self.welcome.mirror,
+            mount: self.mount.0,
             ..SessionState::default()
         }
     }
@@ -57,7 +93,6 @@ impl State {
         let locks = self.locks.held().into_iter().filter_map(|held| held.lock);
         SessionState {
             passed_over: self.welcome.passed_over,
-            mount: self.mount.0,
             seen: Some(self.seen.into()),
             next_attempt,
             next_sequence: self.window.acknowledged_below(),
@@ -68,7 +103,14 @@ impl State {
     }
 
     /// Before the first hello, which then resumes that session, or begins one if its id is 0.
-    pub(in crate::session) fn restore(&mut self, saved: &SessionState, opens: &[u64]) {
+    pub(in crate::session) fn restore(
+        &mut self,
+        saved: &SessionState,
+        opens: &[u64],
+        start: Start,
+    ) {
+        self.is_provisional = start == Start::HandOff;
+        self.withheld = (start == Start::AfterCrash).then(Vec::new);
         self.welcome = Arc::new(v1::Welcome {
             session: saved.session,
             proof: saved.proof.clone(),
@@ -81,7 +123,7 @@ impl State {
         self.saw(saved.seen);
         self.window = Window::starting_at(saved.next_sequence.max(1), IN_FLIGHT_MAX);
         for ino in opens {
-            self.opens.restore(*ino, saved.session == 0);
+            self.opens.restore(*ino, start != Start::HandOff);
         }
         for lock in &saved.locks {
             self.locks.granted(lock);
@@ -124,6 +166,41 @@ mod tests {
         frame.unwrap_or_default().requests
     }
 
+    impl Recorder for Arc<parking_lot::Mutex<Vec<v1::Lock>>> {
+        fn identity(&mut self, _: SessionState) {}
+
+        fn sequence(&mut self, _: u64) {}
+
+        fn locks(&mut self, _: &v1::Lock, locks: Vec<v1::Lock>) {
+            *self.lock() = locks;
+        }
+    }
+
+    #[test]
+    fn a_lock_is_recorded_with_its_grant_and_erased_before_its_unlock_is_sent() {
+        let mut state = State::new(BootInstant::now());
+        attach(&mut state, &[]);
+        let recorded = Arc::<parking_lot::Mutex<Vec<v1::Lock>>>::default();
+        state.record_in(Some(Box::new(recorded.clone())));
+        let lock = |kind: v1::LockKind, start, end| v1::Lock {
+            kind: kind.into(),
+            start,
+            end,
+            ..v1::Lock::default()
+        };
+        let (write, now) = (lock(v1::LockKind::Write, 0, 9), Instant::now());
+        let response = v1::Response {
+            id: state.submit(Body::Lock(write), None, now).unwrap(),
+            ..v1::Response::default()
+        };
+        assert_eq!(*recorded.lock(), []);
+        state.answered(response, now, &mut Vec::new());
+        assert_eq!(*recorded.lock(), [write]);
+        let unlock = lock(v1::LockKind::Unlock, 0, 4);
+        state.submit(Body::Lock(unlock), None, now).unwrap();
+        assert_eq!(*recorded.lock(), [lock(v1::LockKind::Write, 5, 9)]);
+    }
+
     #[test]
     fn a_successor_continues_the_sequence_and_sends_nothing_until_it_is_confirmed() {
         let mut old = State::new(BootInstant::now());
@@ -148,8 +225,7 @@ mod tests {
         }
 
         let mut new = State::new(BootInstant::now());
-        new.restore(&old.save(5), &[7, 7]);
-        new.is_provisional = true;
+        new.restore(&old.save(5), &[7, 7], Start::HandOff);
         let hello = new.hello(&SessionOptions::default(), String::new(), 5);
         assert_eq!((hello.session, &hello.opens), (9, &vec![7]));
         assert_eq!(hello.locks, [v1::HeldLock { lock: Some(lock) }]);

@@ -1,0 +1,49 @@
+//! What the leader asks of a session's delegations. After a crash, it waits for the recovery.
+
+use heliofs_proto::ids::ALL_HOLDS;
+use heliofs_proto::v1;
+
+use super::State;
+use crate::session::Recalled;
+use crate::session::holder::real_recalls;
+
+/// What one frame asks for.
+#[derive(Default)]
+pub(in crate::session) struct Demands {
+    /// The result of [`State::recalled`].
+    pub(in crate::session) recalls: Vec<Recalled>,
+    /// Recalls that [`State::recalled`] has yet to see.
+    pub(in crate::session) withheld_recalls: Vec<Recalled>,
+    pub(in crate::session) is_revoked: bool,
+    pub(in crate::session) queries: Vec<v1::AttrQuery>,
+    /// The result of [`State::asked_to_store`].
+    pub(in crate::session) store: Option<u64>,
+}
+
+impl State {
+    /// Takes in these fields of a frame, and returns what is to be done now.
+    pub(in crate::session) fn demanded(
+        &mut self,
+        recalls: Vec<v1::WriteLease>,
+        queries: Vec<v1::AttrQuery>,
+        store: u64,
+    ) -> Demands {
+        let is_revoked = recalls.iter().any(|it| it.ino == ALL_HOLDS);
+        let recalls: Vec<Recalled> = real_recalls(recalls, &queries).collect();
+        let mut demands = Demands {
+            is_revoked,
+            queries,
+            store: (store != 0).then(|| self.asked_to_store(store)),
+            ..Demands::default()
+        };
+        if let Some(withheld) = &mut self.withheld {
+            demands.withheld_recalls = recalls;
+            withheld.push(demands);
+            return Demands::default();
+        }
+        for recall in recalls {
+            demands.recalls.extend(self.recalled(recall));
+        }
+        demands
+    }
+}
