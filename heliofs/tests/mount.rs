@@ -23,6 +23,7 @@ mod quota;
 mod read_leases;
 mod revalidation;
 mod safe_close;
+mod shared_logs;
 mod shortened;
 mod snapshot;
 mod subdir;

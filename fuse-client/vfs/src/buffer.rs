@@ -2,6 +2,7 @@
 //!
 //! - [`extents`]: where the committed bytes are stored
 //! - [`pieces`]: the uncommitted bytes of one file
+//! - `tail`: which of them were appended
 //! - [`batches`]: the pieces that are being uploaded or wait for their commit
 //! - [`stored`]: uploaded segments that no commit refers to yet
 //! - [`budget`]: the memory limit for the uncommitted bytes of all files
@@ -12,3 +13,4 @@ pub mod extents;
 pub mod pieces;
 mod runs;
 pub mod stored;
+pub(crate) mod tail;

@@ -226,7 +226,7 @@ impl File {
     }
 
     /// Writes all of `data` at the end of the file. Appends through one `File` never interleave.
-    /// Appends from different clients at the same time can overwrite each other.
+    /// Appends from different clients at the same time are stored at the end, but may interleave.
     ///
     /// # Errors
     ///

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::pieces::{Frame, Pieces, Sent, SentPiece};
 use super::runs::reaching;
 use super::stored::Uploaded;
+use super::tail::Shift;
 
 /// An upload's result; `None` while it is on its way.
 pub(crate) type Awaited = watch::Receiver<Option<Arc<Uploaded>>>;
@@ -118,6 +119,13 @@ impl Batches {
         for number in first..=self.last {
             self.forget(number);
             pieces.unsend(number);
+        }
+    }
+
+    /// The buffer has moved. Uploads stay valid, because segments do not contain file offsets.
+    pub(crate) fn shift(&mut self, shift: Shift) {
+        for piece in self.sealed.values_mut().flat_map(|batch| &mut batch.pieces) {
+            piece.offset = shift.apply(piece.offset);
         }
     }
 

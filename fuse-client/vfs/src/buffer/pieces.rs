@@ -15,6 +15,7 @@ use bytes::Bytes;
 use heliofs_proto::limits::FRAME_BYTES_MAX;
 
 use super::runs::reaching;
+use super::tail::{Shift, Tail};
 use crate::staging::{RecordFile, StagedRecord};
 
 /// What the kernel reads at least, and from multiples of it.
@@ -299,6 +300,7 @@ pub struct Pieces {
     overwrites: u64,
     /// What was overwritten of batches that are on their way.
     passing: BTreeMap<u64, Passing>,
+    pub(crate) tail: Tail,
 }
 
 /// Overwritten bytes that will be committed all the same.
@@ -368,6 +370,7 @@ impl Pieces {
         if data.is_empty() {
             return 0;
         }
+        self.tail.pin();
         let end = offset + data.len() as u64;
         // In place, the most frequent overwrite: the same block again, or a part of an open run.
         if let Some((start, Content::Open(bytes))) = self.map.range_mut(..=offset).next_back() {
@@ -415,11 +418,41 @@ impl Pieces {
         filled.max(rest.len())
     }
 
+    /// Like [`Self::write`], for bytes that belong at the file's end, which `offset` is for now.
+    pub(crate) fn append(&mut self, offset: u64, data: &[u8], piece_bytes_max: usize) -> usize {
+        if self.is_empty() {
+            self.tail = Tail::default();
+        }
+        let continued = self.tail.from.filter(|_| offset == self.end());
+        let filled = self.write(offset, data, piece_bytes_max);
+        self.tail.from = continued.or(Some(offset));
+        filled
+    }
+
+    /// The offset of the first byte, if all bytes were appended.
+    pub(crate) fn appended_at(&self) -> Option<u64> {
+        let (&start, _) = self.map.first_key_value()?;
+        self.tail.covers(start).then_some(start)
+    }
+
+    /// Makes a buffer of appends begin at `to`. Returns the move, if there was one.
+    pub(crate) fn move_appends(&mut self, to: u64) -> Option<Shift> {
+        let from = self.appended_at().filter(|from| *from != to)?;
+        let shift = Shift { from, to };
+        let pieces = std::mem::take(&mut self.map).into_iter();
+        self.map = pieces
+            .map(|(at, content)| (shift.apply(at), content))
+            .collect();
+        self.tail.from = Some(to);
+        Some(shift)
+    }
+
     /// Drops what lies in `range`.
     pub fn cut(&mut self, range: Range<u64>) {
         if range.is_empty() {
             return;
         }
+        self.tail.pin();
         // A piece that begins before the range and reaches into it: keep its head, and its tail if it reaches beyond.
         if let Some((&start, content)) = self.map.range_mut(..range.start).next_back()
             && start + content.len() > range.start

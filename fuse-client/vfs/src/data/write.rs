@@ -9,11 +9,13 @@
 //! - [`stored`]: segments that no commit has named yet
 //! - [`inline`]: which files are stored in the metadata; `appends`: which synced writes are, for a while
 //! - `loss`: counts, logs and saves data that cannot be committed
+//! - `at_end`: keeps appends at the end of a file that other clients change
 //! - [`whole`]: files that are put whole
 //! - [`flush`]: uploads what is left and commits everything in order
 //! - [`flusher`]: what flushes by age and under pressure
 
 pub(crate) mod appends;
+pub(crate) mod at_end;
 pub(crate) mod backlog;
 pub mod conflict;
 pub mod flush;

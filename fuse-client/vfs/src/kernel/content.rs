@@ -15,6 +15,7 @@ use crate::buffer::extents::{Part, Source};
 use crate::cancel;
 use crate::context::Changed;
 use crate::data::handle::FileHandle;
+use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
 use crate::types::Caller;
@@ -124,7 +125,11 @@ impl Kernel {
             if how.append && state.content.is_none() {
                 return Ok(None);
             }
-            let offset = if how.append { state.size() } else { how.offset };
+            let offset = if how.append {
+                at_end::append_offset(&self.cx, inode, &mut state)
+            } else {
+                how.offset
+            };
             let end = offset.checked_add(data.len() as u64);
             if end.is_none_or(|end| end > FILE_BYTES_MAX) {
                 return Err(Errno::FBIG);
@@ -135,7 +140,11 @@ impl Kernel {
             inode.mark_unsynced(&self.journal);
             let first = state.pieces.is_empty();
             let segment_bytes = self.cx.options.segment_bytes;
-            let filled = state.pieces.write(offset, data, segment_bytes as usize);
+            let filled = if how.append {
+                state.append(&self.cx, inode.ino, offset, data)
+            } else {
+                state.pieces.write(offset, data, segment_bytes as usize)
+            };
             state.mtime = Some(self.cx.clock.now());
             if first || how.uid.is_some() {
                 state.writer = how.uid;

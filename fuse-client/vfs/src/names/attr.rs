@@ -149,6 +149,10 @@ impl Names {
             // The server limits a commit's time to its own: a time in the future must be set after the data is there.
             self.data.flush_locked(inode).await?;
         }
+        if change.size.is_some() {
+            // Earlier appends must not move behind the new end, even if the reply is lost.
+            inode.lock().pieces.tail.pin();
+        }
         let changed = self.propose_attr(ino, &change, caller).await?;
         self.forget_opened(&changed, &change, Some(inode));
         let attr = changed.reply.attr.ok_or(Errno::IO)?;

@@ -12,6 +12,7 @@ use crate::buffer::extents::{Part, Source};
 use crate::buffer::pieces::{Lent, Seen};
 use crate::data::Data;
 use crate::data::handle::FileHandle;
+use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 
@@ -146,6 +147,7 @@ impl Data {
         let mut unknown_from = 0;
         let mut in_vain = 0;
         while in_vain < FETCHES_MAX {
+            at_end::follow(&self.cx, inode, &mut inode.lock());
             let from = match plan(&inode.lock(), offset, length) {
                 Ok(plan) => return Ok(plan),
                 Err(from) => from,

@@ -141,7 +141,7 @@ impl Data {
     }
 
     /// The metadata nodes have no key, so encrypted volumes always upload (see [`super::inline`]).
-    fn may_append_inline(&self) -> bool {
+    pub(super) fn may_append_inline(&self) -> bool {
         !self.is_encrypted && self.feature_version.load(Ordering::Relaxed) >= CORE_LEVEL_FAST_PATHS
     }
 

@@ -4,6 +4,7 @@
 //! caller gets an error, and so does everybody who asks later, until a flush succeeds. Files that are flushed together share
 //! segments ([`super::pack`]) and commits.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,11 +14,13 @@ use heliofs_proto::limits::{COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX};
 use heliofs_proto::v1;
 use meta_client::ClientError;
 
+use super::at_end::Attempts;
 use super::conflict::Refused;
 use super::upload::uploaded;
 use crate::buffer::batches::Upload;
 use crate::buffer::pieces::{Frame, SentPiece};
 use crate::buffer::stored::Stored;
+use crate::buffer::tail::{End, Shift};
 use crate::cause::Overtaken;
 use crate::data::Data;
 use crate::errno::{Errno, FsResult};
@@ -36,6 +39,33 @@ struct FilePart<'a> {
     inode: &'a Arc<Inode>,
     extents: Vec<v1::Extent>,
     pieces: Vec<(u64, Vec<SentPiece>)>,
+    attempts: Attempts,
+}
+
+impl<'a> FilePart<'a> {
+    fn shift(&mut self, shift: Shift) {
+        for extent in &mut self.extents {
+            extent.offset = shift.apply(extent.offset);
+        }
+        for piece in self.pieces.iter_mut().flat_map(|(_, pieces)| pieces) {
+            piece.offset = shift.apply(piece.offset);
+        }
+    }
+
+    /// A commit of this file alone, with its share of `segments`.
+    fn alone(self, segments: &[v1::Segment]) -> Group<'a> {
+        // Not those of the others: what a commit brings and nothing names is freed at once.
+        let is_named = |id| self.extents.iter().any(|extent| extent.segment == id);
+        Group {
+            segments: segments
+                .iter()
+                .filter(|it| is_named(it.id))
+                .copied()
+                .collect(),
+            files: vec![self],
+            ..Group::default()
+        }
+    }
 }
 
 /// What one commit publishes.
@@ -49,10 +79,15 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     fn has_room(&self, inode: &Inode, extents: usize, inline_bytes: usize) -> bool {
-        let joins = matches!(self.files.last(), Some(file) if file.inode.ino == inode.ino);
+        let Some(last) = self.files.last() else {
+            return true;
+        };
+        let joins = last.inode.ino == inode.ino;
+        // A file that is rejected beside others that are accepted loses its uploads.
+        let shares = |inode: &Inode| !inode.lock().pieces.tail.is_contended;
         self.extents + extents <= COMMIT_EXTENTS_MAX
             && self.inline_bytes + inline_bytes <= COMMIT_INLINE_BYTES_MAX
-            && (joins || self.files.len() < COMMIT_FILES_MAX)
+            && (joins || self.files.len() < COMMIT_FILES_MAX && shares(inode) && shares(last.inode))
     }
 
     fn add(&mut self, inode: &'a Arc<Inode>, number: u64, placed: &Placed, part: &[SentPiece]) {
@@ -73,6 +108,7 @@ impl<'a> Group<'a> {
                 inode,
                 extents,
                 pieces: vec![(number, part.to_vec())],
+                attempts: Attempts::default(),
             }),
         }
     }
@@ -307,28 +343,39 @@ impl Data {
                     }
                 };
                 // None if the file lost its last name meanwhile; then nothing ever names its segment.
-                let pieces = inode.lock().batches.pieces(number);
-                for part in pieces.chunks(COMMIT_EXTENTS_MAX) {
-                    let inline_bytes = placed.inline_bytes(part);
-                    if !group.has_room(inode, part.len(), inline_bytes) {
-                        self.publish(&mut group, &mut files[first..=at]).await;
-                        first = at;
+                let mut left = inode.lock().batches.pieces(number);
+                while let Some(part) = left.chunks(COMMIT_EXTENTS_MAX).next() {
+                    let count = part.len();
+                    if group.has_room(inode, count, placed.inline_bytes(part)) {
+                        group.add(inode, number, &placed, part);
+                        left.drain(..count);
+                        continue;
                     }
+                    self.publish(&mut group, &mut files[first..=at]).await;
+                    first = at;
                     if files[at].outcome.is_err() {
                         break 'batches;
                     }
-                    group.add(inode, number, &placed, part);
+                    // That commit may have moved the file's appends.
+                    left = inode.lock().batches.pieces(number);
                 }
             }
         }
         self.publish(&mut group, &mut files[first..]).await;
     }
 
-    /// Proposes one commit and takes what it published out of the buffers. Files that were refused say so in `files`.
+    /// Commits a group and takes what it published out of the buffers. Files that were refused say so in `files`.
     async fn publish(&self, group: &mut Group<'_>, files: &mut [Flushed<'_>]) {
-        let mut group = std::mem::take(group);
+        let mut groups = VecDeque::from([std::mem::take(group)]);
+        while let Some(group) = groups.pop_front() {
+            groups.extend(self.propose(group, files).await);
+        }
+    }
+
+    /// Proposes one commit. Returns the commits that must be tried for files that it has left out.
+    async fn propose<'a>(&self, mut group: Group<'a>, files: &mut [Flushed<'_>]) -> Vec<Group<'a>> {
         if group.files.is_empty() {
-            return;
+            return Vec::new();
         }
         let inos: Vec<u64> = group.files.iter().map(|file| file.inode.ino).collect();
         let generation = self.cx.generation();
@@ -341,25 +388,28 @@ impl Data {
             segments: group.segments.clone(),
         };
         let committed = self.outbox.commit(&inos, build).await;
+        if let Ok((reply, _)) = &committed {
+            // Accepted data stays in doubt until it has left the buffer.
+            for (at, part) in group.files.iter().enumerate() {
+                if reply
+                    .files
+                    .get(at)
+                    .is_none_or(|it| it.error() != FsError::None)
+                {
+                    part.inode.lock().pieces.tail.answered();
+                }
+            }
+        }
         if let Ok((reply, _)) = &committed
             && reply.files.is_empty()
             && group.files.len() > 1
         {
             // Refused as a whole, say for lack of room or quota: one by one, what can be committed is.
-            for file in group.files {
-                // Not those of the others: what a commit brings and nothing names is freed at once.
-                let is_named = |id| file.extents.iter().any(|extent| extent.segment == id);
-                let segments = group.segments.iter().filter(|it| is_named(it.id));
-                let mut alone = Group {
-                    segments: segments.copied().collect(),
-                    files: vec![file],
-                    ..Group::default()
-                };
-                Box::pin(self.publish(&mut alone, files)).await;
-            }
-            return;
+            let parts = group.files.into_iter();
+            return parts.map(|part| part.alone(&group.segments)).collect();
         }
-        for (at, part) in group.files.iter().enumerate() {
+        let mut again = Vec::new();
+        for (at, mut part) in group.files.into_iter().enumerate() {
             let inode = part.inode;
             let verdict = match &committed {
                 Err(error) => Err(error.clone()),
@@ -378,8 +428,17 @@ impl Data {
             };
             let refused = match verdict {
                 Ok((attr, position)) => {
-                    self.committed(part, &attr, (position, generation));
+                    self.committed(&part, &attr, (position, generation));
                     continue;
+                }
+                Err(ClientError::Verdict(FsError::Changed))
+                    if part.attempts.condition().is_some() =>
+                {
+                    let Err(error) = part.attempts.rejected(&self.cx, inode).await else {
+                        again.push(part.alone(&group.segments));
+                        continue;
+                    };
+                    self.refused(inode, None, &error)
                 }
                 Err(ClientError::Verdict(FsError::Changed)) => self.overtaken(inode).await,
                 Err(error) => {
@@ -395,22 +454,37 @@ impl Data {
                 file.outcome = Err(refused);
             }
         }
+        again
     }
 
     fn file_commit(&self, file: &mut FilePart<'_>) -> v1::FileCommit {
         let leased = self.cx.session().owes_write_lease(Ino(file.inode.ino));
         file.extents.sort_unstable_by_key(|extent| extent.offset);
-        let ends = file.extents.iter().map(|it| it.offset + it.length);
-        let state = file.inode.lock();
-        let base = state.condition(leased);
+        let inode = file.inode;
+        let mut state = inode.lock();
+        // The buffer may have been dropped and filled again since these extents were taken from it.
+        if state
+            .pieces
+            .appended_at()
+            .is_some_and(|start| file.extents.first().is_none_or(|it| it.offset != start))
+        {
+            state.pieces.tail.pin();
+        }
+        if let Some(shift) = file.attempts.begin(&self.cx, inode.ino, &mut state, leased) {
+            file.shift(shift);
+        }
+        let end = file.extents.last().map_or(0, |it| it.offset + it.length);
+        state.pieces.tail.sent(end);
+        let at_end = file.attempts.condition();
+        let base = state.condition(leased).filter(|_| at_end.is_none());
         v1::FileCommit {
             ino: file.inode.ino,
             extents: file.extents.clone(),
-            size_min: ends.max().unwrap_or(0),
+            size_min: end,
             mtime: state.mtime_on_wire(),
             // Cleared at once when the write was made.
             kill_suidgid: false,
-            base_seq: base.map(|base| base.data_seq),
+            base_seq: at_end.or(base.map(|base| base.data_seq)),
             known_seq: base.map(|base| base.known_seq),
             uid: state.writer,
             reservation: self.reservation_of(file.inode),
@@ -425,7 +499,10 @@ impl Data {
         (at, generation): (Position, Generation),
     ) {
         let (inode, cache) = (part.inode, &self.cx.coherence.cache);
-        self.appends.committed(inode.ino, &part.extents);
+        // On an older volume, a small file's appends stay inline even if they have moved far.
+        if self.may_append_inline() {
+            self.appends.committed(inode.ino, &part.extents);
+        }
         let mut state = inode.lock();
         let current = generation == cache.generation();
 
@@ -442,6 +519,8 @@ impl Data {
             }
             state.batches.committed(*batch, pieces);
         }
+        state.pieces.tail.answered();
+        state.pieces.tail.end = End::of(attr);
         if state.pieces.is_empty() {
             state.mtime = None;
             state.dirty_since = None;

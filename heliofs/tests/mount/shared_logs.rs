@@ -1,0 +1,120 @@
+//! Appends without locks to a file that another host truncates or appends to.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+
+use crate::support::{Cluster, Mount, noise};
+
+/// Two mounts that flush only when a program asks.
+fn two_hosts() -> (Cluster, [Mount; 2]) {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("vol", &[]);
+    let mounts = [(); 2].map(|()| Mount::of(&cluster, "vol", &["--flush-age", "60s"]));
+    (cluster, mounts)
+}
+
+/// Opens a new log on both hosts, so that neither has its delegation.
+fn open_log(mounts: &[Mount; 2], name: &str, content: &[u8]) -> [File; 2] {
+    fs::write(mounts[0].join(name), content).unwrap();
+    let open = |mount: &Mount| File::options().append(true).open(mount.join(name)).unwrap();
+    mounts.each_ref().map(open)
+}
+
+fn assert_content(mounts: &[Mount; 2], name: &str, expected: &[u8]) {
+    for mount in mounts {
+        let found = fs::read(mount.join(name)).unwrap();
+        assert_eq!(found.len(), expected.len(), "the length of {name}");
+        assert!(found == expected, "the content of {name}");
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn buffered_appends_follow_a_truncation_or_an_append_on_another_host() {
+    let (cluster, mounts) = two_hosts();
+    // These are stored inline, in several inline extents, in a pack and in a segment of their own.
+    for length in [10, 20_000, 100_000, 5 << 20] {
+        let (name, lines) = (format!("log{length}"), noise(length, 1));
+        let [mut here, mut there] = open_log(&mounts, &name, &noise(50_000, 2));
+        here.write_all(&lines).unwrap();
+        there.set_len(0).unwrap();
+        here.sync_all().unwrap();
+        assert_content(&mounts, &name, &lines);
+
+        here.write_all(&lines).unwrap();
+        there.write_all(b"from the other host").unwrap();
+        there.sync_all().unwrap();
+        here.write_all(b"last").unwrap();
+        here.sync_all().unwrap();
+        let expected = [&lines[..], b"from the other host", &lines, b"last"];
+        assert_content(&mounts, &name, &expected.concat());
+    }
+    cluster.run(&["fsck", &cluster.volume_url("vol")]).success();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn appends_keep_their_place_when_their_own_host_extends_or_overwrites_the_file() {
+    let (_cluster, mounts) = two_hosts();
+    let [mut here, _there] = open_log(&mounts, "log", b"old");
+    let in_place = File::options()
+        .write(true)
+        .open(mounts[0].join("log"))
+        .unwrap();
+    here.write_all(b"one").unwrap();
+    here.set_len(8).unwrap();
+    here.write_all(b"two").unwrap();
+    here.sync_all().unwrap();
+    here.write_all(b"three").unwrap();
+    in_place.write_all_at(b"O", 0).unwrap();
+    here.sync_all().unwrap();
+    assert_content(&mounts, "log", b"Oldone\0\0twothree");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn appends_survive_a_delegation_that_is_granted_after_the_truncation() {
+    let (_cluster, mounts) = two_hosts();
+    let [mut here, there] = open_log(&mounts, "log", b"old lines");
+    here.write_all(b"one").unwrap();
+    there.set_len(0).unwrap();
+    drop(there);
+    let [mount, other] = mounts;
+    other.unmount();
+    let mut second = File::options()
+        .append(true)
+        .open(mount.join("log"))
+        .unwrap();
+    second.write_all(b"two").unwrap();
+    drop(second);
+    here.sync_all().unwrap();
+    assert_eq!(fs::read(mount.join("log")).unwrap(), b"onetwo");
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn synced_appends_of_two_hosts_are_each_stored_once_and_in_order() {
+    const RECORDS: u8 = 40;
+    let (_cluster, mounts) = two_hosts();
+    let files = open_log(&mounts, "log", b"");
+    std::thread::scope(|scope| {
+        for (mut file, host) in files.into_iter().zip(0..) {
+            scope.spawn(move || {
+                for number in 0..RECORDS {
+                    file.write_all(&[host, number].repeat(64)).unwrap();
+                    file.sync_data().unwrap();
+                }
+            });
+        }
+    });
+    let stored = fs::read(mounts[0].join("log")).unwrap();
+    let mut next = [0; 2];
+    for record in stored.chunks(128) {
+        let number = &mut next[usize::from(record[0])];
+        assert_eq!(record, [record[0], *number].repeat(64));
+        *number += 1;
+    }
+    assert_eq!(next, [RECORDS; 2]);
+    assert_content(&mounts, "log", &stored);
+}
