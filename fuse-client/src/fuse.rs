@@ -256,6 +256,7 @@ impl Filesystem for Adapter {
             reply::attr(reply, Recipient::Unlocked)(fs, entry);
         };
         self.answer(asked, answer, move |fs| async move {
+            fs.losses().check_size(ino.0, handle.map(|it| it.0))?;
             fs.refresher().get_attr(ino.0, query).await
         });
     }
@@ -498,6 +499,7 @@ impl Filesystem for Adapter {
         };
         let scope = Scope::of(kind).inode(ino);
         self.answer_in(scope, asked, reply::opened(reply), move |fs| async move {
+            fs.losses().check_open(ino.0, flags.0)?;
             let opened = fs.open(ino.0, how, caller).await?;
             let caching = fs
                 .refresher()
@@ -736,8 +738,7 @@ impl Filesystem for Adapter {
         };
         let scope = Scope::of(kind).inode(ino).handle(handle);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
-            let file = fs.file(handle.0)?;
-            fs.sync(&file).await
+            fs.losses().sync(handle.0).await
         });
     }
 

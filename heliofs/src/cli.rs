@@ -80,6 +80,8 @@ pub(crate) enum Command {
     Umount(commands::umount::Options),
     /// Replace a running mount with the installed release, without disturbing its programs.
     Upgrade(commands::upgrade::Options),
+    /// List the files whose acknowledged changes a mount has lost, or clear their errors.
+    Losses(commands::losses::Options),
     /// Show a cluster's nodes, volumes, mounts and health.
     Status(commands::status::Options),
     /// Serve a read-only web console that shows health, replication lag and what a failover loses.
@@ -198,6 +200,7 @@ pub(crate) fn run(cli: Cli) -> Outcome {
         Command::Format(options) => wait(commands::format::run(options, json)),
         Command::Umount(options) => commands::umount::run(&options, json),
         Command::Upgrade(options) => commands::upgrade::run(&options, json),
+        Command::Losses(options) => commands::losses::run(&options, json),
         Command::Status(options) => wait(commands::status::run(options, json)),
         Command::Stats(options) => commands::stats::run(&options, json),
         Command::Profile(options) => commands::profile::run(&options, json),

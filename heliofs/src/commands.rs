@@ -20,6 +20,7 @@ pub(crate) mod gc;
 pub(crate) mod info;
 pub(crate) mod init;
 pub(crate) mod load;
+pub(crate) mod losses;
 pub(crate) mod lsof;
 pub(crate) mod manual;
 pub(crate) mod meta;

@@ -119,6 +119,7 @@ impl KernelSide<'_> {
 
     /// Like [`Fs::read`], in pieces that the kernel can take without another copy.
     pub async fn read(self, file: &FileHandle, read: Read) -> FsResult<Vec<Bytes>> {
+        self.0.losses().check_read(file)?;
         let pieces = self.0.refresher().read(file, read).await?;
         self.0
             .kernel

@@ -21,7 +21,7 @@ pub(crate) enum Overtaken {
     Gone,
 }
 
-/// Why acknowledged data is lost.
+/// Why acknowledged data is lost. The ledger stores the position, so new causes go at the end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
     Conflict,
@@ -32,9 +32,14 @@ pub(crate) enum Cause {
     ForcedPromotion,
     ForcedUnmount,
     Damaged,
+    Crash,
+    RejectedOperation,
+    /// Another release has recorded the loss.
+    Unknown,
 }
 
 impl Cause {
+    /// The causes that `heliofs_fuse_data_lost_total` counts.
     pub(crate) const ALL: [Self; 8] = [
         Self::Conflict,
         Self::Removed,
@@ -45,6 +50,15 @@ impl Cause {
         Self::ForcedUnmount,
         Self::Damaged,
     ];
+
+    pub(crate) fn from_number(number: u8) -> Self {
+        let mut known = Self::ALL
+            .into_iter()
+            .chain([Self::Crash, Self::RejectedOperation]);
+        known
+            .find(|it| *it as u8 == number)
+            .unwrap_or(Self::Unknown)
+    }
 
     /// The value of the metric's label `reason`.
     pub(crate) fn label(self) -> &'static str {
@@ -57,6 +71,9 @@ impl Cause {
             Self::ForcedPromotion => "forced_promotion",
             Self::ForcedUnmount => "forced_unmount",
             Self::Damaged => "damaged",
+            Self::Crash => "crash",
+            Self::RejectedOperation => "operation_rejected",
+            Self::Unknown => "unknown",
         }
     }
 
@@ -70,6 +87,9 @@ impl Cause {
             Self::ForcedPromotion => "the volume is in a later epoch",
             Self::ForcedUnmount => "the unmount was forced",
             Self::Damaged => "its staged record is damaged",
+            Self::Crash => "the mount's worker crashed",
+            Self::RejectedOperation => "the cluster rejected a deferred operation",
+            Self::Unknown => "another release has recorded the loss",
         }
     }
 }

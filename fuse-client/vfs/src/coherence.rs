@@ -57,6 +57,7 @@ use crate::dir_handle::DirHandle;
 use crate::inode::{InodeTable, Privileges};
 use crate::invalidation::Device;
 use crate::journal::Journal;
+use crate::ledger::Ledger;
 use crate::meta_cache::{MetaCache, position_of};
 use crate::nameless::Nameless;
 use crate::notices::{Notices, Outdated};
@@ -146,6 +147,7 @@ pub struct Coherence {
     pub inodes: InodeTable,
     /// Directories that are this mount's alone.
     pub ahead: Ahead,
+    pub(crate) ledger: Arc<Ledger>,
     /// Memory for uncommitted data.
     pub budget: Arc<Budget>,
     open_dirs: Mutex<HashMap<u64, Vec<Weak<DirHandle>>>>,
@@ -189,11 +191,14 @@ impl Coherence {
         let budget = Arc::new(Budget::new(buffer_bytes_max));
         let (recalled, recalls) = mpsc::unbounded_channel();
         let (notified, holder_notices) = mpsc::unbounded_channel();
+        let ahead = Ahead::default();
+        let ledger = ahead.lock().ledger.clone();
         Arc::new(Self {
             cache: MetaCache::new(inodes_max, names_max),
             nameless: Nameless::default(),
-            inodes: InodeTable::new(budget.clone()),
-            ahead: Ahead::default(),
+            inodes: InodeTable::with_ledger(budget.clone(), ledger.clone()),
+            ahead,
+            ledger,
             budget,
             open_dirs: Mutex::default(),
             files: Notices::default(),

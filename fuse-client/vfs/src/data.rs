@@ -8,7 +8,7 @@ pub mod write;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
 use arc_swap::ArcSwap;
@@ -22,7 +22,6 @@ use self::write::backlog::Backlog;
 use self::write::pack::Packer;
 use self::write::segment_ids::SegmentIds;
 use crate::context::Context;
-use crate::deferred::gaps::Gap;
 use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 use crate::staging::Staging;
@@ -55,8 +54,6 @@ pub(crate) struct Data {
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
     /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
     pub(crate) dropped: Mutex<VecDeque<u64>>,
-    /// Data of some file was given up: see [`crate::inode::InodeTable::lost`].
-    pub(crate) has_lost: AtomicBool,
     losses: Arc<write::loss::Losses>,
     /// Notified when unflushed data may have lost its delegation.
     pub(crate) unprotected: tokio::sync::Notify,
@@ -93,7 +90,6 @@ impl Data {
             feature_version: AtomicU32::new(outbox.cx.session().settings().core_level),
             dirty: Mutex::default(),
             dropped: Mutex::default(),
-            has_lost: AtomicBool::new(false),
             losses: Arc::default(),
             unprotected: tokio::sync::Notify::new(),
             staging,
@@ -114,7 +110,7 @@ impl Data {
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it
     /// open, and wait for what can be stored.
     pub(crate) fn orphaned(&self, ino: u64) {
-        self.take_gap(Gap::of_file(ino));
+        self.cx.coherence.ledger.removed(ino);
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };

@@ -2,7 +2,7 @@
 //!
 //! | part | what it has |
 //! |---|---|
-//! | `types`, `meta_cache`, `staging`, `buffer`, `inode`, `deferred` | state, without network I/O |
+//! | `types`, `meta_cache`, `staging`, `buffer`, `ledger`, `inode`, `deferred` | state, without network I/O |
 //! | `coherence` | all cached state, and its invalidation |
 //! | `context` | session, caches, options |
 //! | `outbox` | held directories, and the changes on their way to the cluster |
@@ -29,13 +29,13 @@ use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::data::write::whole::Placed;
-use crate::deferred::gaps::Gap;
-use crate::errno::{Errno, FsResult};
+use crate::errno::FsResult;
 use crate::inode::Inode;
 use crate::kernel::Kernel;
 use crate::kernel::content::{Allocation, Seek, WriteHow};
 use crate::kernel::file::{OpenHow, Opened};
 use crate::kernel::lock::LockRange;
+use crate::ledger::{Created, Flag};
 use crate::metrics::Metrics;
 use crate::names::Names;
 use crate::names::dir::Listed;
@@ -212,9 +212,12 @@ impl Fs {
         let is_directory = node.kind == v1::FileKind::Directory;
         let made = self.names.make(parent, name, node, true, false, caller);
         let entry = made.await?.0;
-        if self.data.take_gap(Gap::of_name(parent, name)) && is_directory {
-            self.data.record_gap(Gap::of_directory(entry.attr.ino));
-        }
+        let created = if is_directory {
+            Created::Directory(entry.attr.ino)
+        } else {
+            Created::Afresh
+        };
+        self.cx.coherence.ledger.created((parent, name), created);
         Ok(entry)
     }
 
@@ -338,11 +341,10 @@ impl Fs {
             // An interrupted call has not looked for losses, so it must not succeed.
             cancel::check()?;
         }
-        let reported = self.data.report_gap(&file.inode);
-        match file.is_unsyncable {
-            true => Err(Errno::IO),
-            false => synced.and(reported),
-        }
+        synced.and(
+            self.data
+                .acknowledge(&file.inode, &[Flag::Write, Flag::Fsync]),
+        )
     }
 
     /// fallocate.
@@ -365,6 +367,7 @@ impl Fs {
         length: u64,
         caller: Caller,
     ) -> FsResult<u32> {
+        self.losses().check_read(source.0)?;
         self.kernel.copy_range(source, target, length, caller).await
     }
 
@@ -422,6 +425,9 @@ impl Fs {
         wait: bool,
         _caller: Caller,
     ) -> FsResult<()> {
+        if !lock.flock && lock.kind != v1::LockKind::Unlock {
+            self.losses().begin_recovery(file.1).await?;
+        }
         self.kernel.lock(file, lock, wait).await
     }
 

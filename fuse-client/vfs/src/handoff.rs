@@ -5,11 +5,11 @@
 //! successor never has to revoke an entry that it does not know. Open directories are not passed on
 //! either: they are listed by cookie, and are reopened at their next use.
 
+mod losses;
 mod session;
 mod slots;
 mod snapshot;
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::sync::atomic::Ordering;
@@ -20,9 +20,9 @@ use meta_client::{ClientError, SessionState};
 
 pub(crate) use self::session::{LockOwner, record_session};
 pub use self::slots::{Slot, Slots};
+pub(crate) use self::snapshot::OpenFile;
 use self::snapshot::SavedInode;
 pub use self::snapshot::Snapshot;
-pub(crate) use self::snapshot::{OpenFile, Uncreated, Unreported};
 use crate::coherence::Coherence;
 use crate::errno::Errno;
 use crate::fs::Fs;
@@ -59,7 +59,7 @@ impl Coherence {
         let journal = self.journal.get_or_init(|| journal);
         let mut ahead = self.ahead.lock();
         ahead.queue.marks = Marks::of(journal);
-        ahead.losses.keep_journal(journal);
+        self.ledger.keep_journal(journal);
         Ok(file)
     }
 }
@@ -138,12 +138,10 @@ impl HandOff<'_> {
                 ..with_loss(inode.ino, state.trouble)
             }
         });
-        let closed = coherence.inodes.closed_losses().into_iter();
-        let closed = closed.map(|(ino, trouble)| with_loss(ino, Some(trouble)));
         let reserved = fs.cx.space.of(fs.session().id()).reserved.clone();
         let mut snapshot = Snapshot {
             files: fs.kernel.save_files(),
-            inodes: open.chain(closed).collect(),
+            inodes: open.collect(),
             dropped: fs.data.dropped.lock().iter().copied().collect(),
             nameless: coherence.nameless.all(),
             has_reservations: reserved.is_none_or(|scopes| !scopes.is_empty()),
@@ -151,7 +149,7 @@ impl HandOff<'_> {
         };
         let ahead = coherence.ahead.lock();
         snapshot.has_reservations |= ahead.inodes_due().is_some();
-        ahead.losses.save(&mut snapshot);
+        snapshot.save_ledger(&coherence.ledger);
         snapshot
     }
 
@@ -163,34 +161,26 @@ impl HandOff<'_> {
         for file in &snapshot.files {
             fs.kernel.restore_file(file);
         }
-        let mut closed = HashMap::new();
+        // After the files, whose opens would end the losses that last until a file is reopened.
+        snapshot.restore_ledger(&coherence.ledger);
+        for (ino, loss) in coherence.ledger.all() {
+            if let (Some(inode), Some(trouble)) = (coherence.inodes.get(ino), Trouble::of(loss)) {
+                inode.lock().trouble = Some(trouble);
+            }
+        }
         for saved in &snapshot.inodes {
-            let trouble = Errno::from_number(saved.lost).map(match saved.is_superseded {
-                true => Trouble::Superseded,
-                false => Trouble::Lost,
-            });
             let Some(inode) = coherence.inodes.get(saved.ino) else {
-                closed.extend(trouble.map(|trouble| (saved.ino, trouble)));
                 continue;
             };
             inode.is_linked.store(saved.is_linked, Ordering::Relaxed);
             let mut state = inode.lock();
-            (state.trouble, state.unlinked) = (trouble, saved.is_unlinked);
+            state.unlinked = saved.is_unlinked;
             state.changed_at = saved.changed_at.map(Position::from).unwrap_or_default();
-            if trouble.is_some() {
-                inode.mark_unsynced(&coherence.journal());
-            }
-        }
-        coherence.inodes.restore_closed_losses(closed);
-        let has_lost = snapshot.inodes.iter().any(|it| it.lost != 0);
-        if has_lost || !snapshot.unreported.is_empty() || !snapshot.gaps.is_empty() {
-            fs.data.has_lost.store(true, Ordering::Relaxed);
         }
         fs.data.dropped.lock().extend(&snapshot.dropped);
         for attr in &snapshot.nameless {
             coherence.nameless.remember(*attr);
         }
-        coherence.ahead.lock().losses.restore(snapshot);
         if snapshot.has_reservations {
             fs.cx.space.of(fs.session().id()).reserved = None;
             fs.cx.space.activity.notify_one();
@@ -203,11 +193,11 @@ impl HandOff<'_> {
 
     /// Logs the files and directories whose acknowledged changes a crash may have lost.
     pub fn log_losses(self, snapshot: &Snapshot) {
-        for ino in snapshot.changed() {
+        for &ino in &snapshot.affected {
             self.0.cx.log_of(ino, |path| {
                 tracing::error!(
                     path,
-                    "changes that were not synced may be lost in the crash"
+                    "changes that were not synced may be lost in the crash; see `heliofs losses`"
                 );
             });
         }

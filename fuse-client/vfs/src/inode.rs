@@ -1,14 +1,12 @@
 //! An inode that this mount has open or holds uncommitted data of.
 
 use std::collections::{HashMap, VecDeque};
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::ids::{Position, SessionId};
 use heliofs_proto::v1;
-use lru::LruCache;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::base::Base;
@@ -18,6 +16,7 @@ use crate::buffer::extents::ExtentMap;
 use crate::buffer::pieces::Pieces;
 use crate::errno::Errno;
 use crate::journal::{Journal, Kind, Mark};
+use crate::ledger::{Flag, Ledger, Loss};
 use crate::staging::StagedRecord;
 
 pub use crate::buffer::stored::Uploaded;
@@ -104,6 +103,16 @@ pub enum Trouble {
 }
 
 impl Trouble {
+    /// What an open inode keeps of its entry in the ledger, so that a flush need not look there.
+    pub(crate) fn of(loss: Loss) -> Option<Self> {
+        let trouble = if loss.has(Flag::Use) {
+            Self::Lost
+        } else {
+            Self::Superseded
+        };
+        loss.rejection().map(trouble)
+    }
+
     pub(crate) fn lost(self) -> Option<Errno> {
         match self {
             Self::Lost(errno) | Self::Superseded(errno) => Some(errno),
@@ -193,12 +202,10 @@ impl Inode {
         unsynced.get_or_insert_with(|| journal.mark(Kind::Data, self.ino, 0));
     }
 
-    /// Erases that record, because everything that is left is committed or staged. It stays for
-    /// data that was lost, so that `fsync` does not start to succeed after a crash.
-    pub(crate) fn mark_synced(&self, state: &InodeState) {
-        if state.lost().is_none() {
-            *self.unsynced.lock() = None;
-        }
+    /// Erases that record, because everything is committed, staged or in the ledger. The caller has
+    /// locked the state.
+    pub(crate) fn mark_synced(&self) {
+        *self.unsynced.lock() = None;
     }
 
     /// Frees the memory of what is in records. Not while something is being staged: its record may yet turn out to be of no use.
@@ -461,17 +468,13 @@ impl InodeState {
 pub struct InodeTable {
     shards: Vec<Mutex<HashMap<u64, Arc<Inode>>>>,
     budget: Arc<Budget>,
-    /// Of inodes that have left the table: whoever opens or renames the file later is told as well.
-    lost: Mutex<LruCache<u64, Trouble>>,
+    ledger: Arc<Ledger>,
 }
-
-/// Files whose data was lost that are remembered after their last close.
-const LOST_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("the number is not 0");
 
 const SHARDS: usize = 16;
 
 impl InodeTable {
-    /// Changes an inode, and takes it out if it is neither open nor dirty then; that its data was lost stays.
+    /// Changes an inode, and takes it out if it is neither open nor dirty then.
     fn update<T>(&self, inode: &Inode, change: impl FnOnce(&mut InodeState) -> T) -> T {
         let mut shard = self.shard(inode.ino).lock();
         let mut state = inode.lock();
@@ -481,19 +484,20 @@ impl InodeTable {
         let is_listed = shard.get(&inode.ino).is_some_and(|known| inode.is(known));
         if is_listed && state.handles == 0 && state.pieces.is_empty() {
             shard.remove(&inode.ino);
-            if let Some(trouble) = state.trouble.filter(|it| it.lost().is_some()) {
-                self.lost.lock().put(inode.ino, trouble);
-            }
         }
         changed
     }
 
     /// An empty table whose inodes share `budget`.
     pub fn new(budget: Arc<Budget>) -> Self {
+        Self::with_ledger(budget, Arc::default())
+    }
+
+    pub(crate) fn with_ledger(budget: Arc<Budget>, ledger: Arc<Ledger>) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             budget,
-            lost: Mutex::new(LruCache::new(LOST_MAX)),
+            ledger,
         }
     }
 
@@ -510,21 +514,14 @@ impl InodeTable {
     pub fn lost(&self, ino: u64) -> Option<Errno> {
         match self.shard(ino).lock().get(&ino) {
             Some(inode) => inode.lock().lost(),
-            None => self.lost.lock().peek(&ino)?.lost(),
+            None => self.ledger.get(ino)?.rejection(),
         }
     }
 
-    /// The losses of inodes that have left the table.
-    pub(crate) fn closed_losses(&self) -> Vec<(u64, Trouble)> {
-        let lost = self.lost.lock();
-        lost.iter().map(|(ino, trouble)| (*ino, *trouble)).collect()
-    }
-
-    pub(crate) fn restore_closed_losses(&self, losses: HashMap<u64, Trouble>) {
-        let mut lost = self.lost.lock();
-        for (ino, trouble) in losses {
-            lost.put(ino, trouble);
-        }
+    /// Records a loss of the inode whose locked state this is.
+    pub(crate) fn record_loss(&self, ino: u64, state: &mut InodeState, loss: Loss) {
+        self.ledger.record(ino, loss);
+        state.trouble = self.ledger.get(ino).and_then(Trouble::of);
     }
 
     /// The inode with one more handle.
@@ -532,8 +529,7 @@ impl InodeTable {
         let mut shard = self.shard(ino).lock();
         let inode = shard.entry(ino).or_insert_with(|| {
             let inode = Inode::new(ino, self.budget.clone());
-            let trouble = self.lost.lock().pop(&ino);
-            inode.lock().trouble = trouble.filter(|it| matches!(it, Trouble::Lost(_)));
+            inode.lock().trouble = self.ledger.reopened(ino).map(Trouble::Lost);
             Arc::new(inode)
         });
         inode.lock().handles += 1;

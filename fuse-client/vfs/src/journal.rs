@@ -43,7 +43,7 @@ pub(crate) enum Kind {
     Writer = 2,
     /// It is open through a handle that already fails with EIO.
     Broken = 3,
-    /// It is open for reading only, through a handle whose `fsync` fails.
+    /// It is open for reading only, and `fsync` fails. Only earlier releases write this.
     Unsyncable = 4,
     /// It has acknowledged data that is neither committed nor staged.
     Data = 5,
@@ -51,15 +51,19 @@ pub(crate) enum Kind {
     Operation = 6,
     /// A program has locked it.
     Locked = 7,
-    /// It, or the name in it whose hash takes the place of the handle, would be a
-    /// [gap](crate::deferred::gaps) after a crash.
+    /// The name in it whose hash takes the place of the handle is lost after a crash. Earlier
+    /// releases write 0 for the inode itself.
     Gap = 8,
     /// An earlier crash may have shortened it, and the kernel may still have the former size.
     Shortened = 9,
+    /// Its entry in the ledger takes the place of the handle.
+    Loss = 16,
+    /// A deferred rename replaces it, so after a crash its name may show outdated content.
+    Replaced = 17,
 }
 
 impl Kind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 11] = [
         Self::Reader,
         Self::Writer,
         Self::Broken,
@@ -69,6 +73,8 @@ impl Kind {
         Self::Locked,
         Self::Gap,
         Self::Shortened,
+        Self::Loss,
+        Self::Replaced,
     ];
 }
 
@@ -77,7 +83,7 @@ impl Kind {
 pub(crate) struct Fact {
     pub(crate) kind: Kind,
     pub(crate) ino: u64,
-    /// 0 unless the fact is about an open file or a name.
+    /// 0 unless the fact is about an open file, a name or a loss.
     pub(crate) handle: u64,
 }
 

@@ -34,6 +34,7 @@ use crate::data::Data;
 use crate::data::handle::FileHandle;
 use crate::handles::Handles;
 use crate::journal::{Journal, Marks};
+use crate::ledger::Flag;
 use crate::names::Names;
 use crate::outbox::Outbox;
 use crate::types::{Entry, KERNEL_LIFETIME_MAX};
@@ -125,7 +126,8 @@ impl Kernel {
         let ino = entry.attr.ino;
         let cache = &self.cx.coherence.cache;
         let session = self.cx.session.load();
-        if session.lease_left().is_zero() {
+        // A read at the end of a damaged file must ask for the size, so that it can fail.
+        if session.lease_left().is_zero() || self.cx.coherence.ledger.has(ino, Flag::Read) {
             return Duration::ZERO;
         }
         // An entry has one position, and its name and attributes may be of two: what the cache says now is fresh at any.

@@ -34,6 +34,9 @@ pub mod inode;
 mod invalidation;
 mod journal;
 mod kernel;
+mod ledger;
+#[doc(hidden)]
+pub mod losses;
 pub mod meta_cache;
 pub mod metrics;
 pub mod nameless;

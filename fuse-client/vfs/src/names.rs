@@ -9,7 +9,7 @@ pub mod dir;
 pub mod namespace;
 mod publish;
 mod removed;
-mod sync;
+pub(crate) mod sync;
 mod walk;
 pub mod xattr;
 

@@ -27,7 +27,6 @@ pub(crate) use self::send::Fate;
 use crate::cancel;
 use crate::context::{Changed, Context};
 use crate::deferred::ahead::{Plan, State};
-use crate::deferred::losses::Lost;
 use crate::deferred::queue::Request;
 use crate::errno::{Errno, FsResult};
 use crate::meta_cache::pinned::Pins;
@@ -131,12 +130,6 @@ impl Outbox {
         turn.wait().await?;
         ahead.lock().ask_about(&inos);
         Ok((turn, proposing))
-    }
-
-    /// Acknowledged data of a file is lost. Syncs of its directory and of the mount report that.
-    pub(crate) fn data_lost(&self, ino: u64, errno: Errno) {
-        let mut state = self.cx.coherence.ahead.lock();
-        state.losses.record(Lost::Data(ino), errno, true);
     }
 
     /// Inodes that the names of a rename or a rmdir stand for, as far as known.

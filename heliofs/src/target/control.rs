@@ -53,6 +53,18 @@ pub(crate) enum Question {
     RootInode,
     /// Hand the mount to a new worker.
     Upgrade(UpgradeRequest),
+    /// What has the mount lost, at or below this inode or anywhere? `clear` also forgets it.
+    Losses { below: Option<u64>, clear: bool },
+}
+
+/// A file or directory that has lost acknowledged changes, as `heliofs losses --json` shows it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Loss {
+    pub(crate) inode: u64,
+    /// From the volume's root.
+    pub(crate) path: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) blocked: bool,
 }
 
 /// The arguments of `heliofs upgrade`.
@@ -113,6 +125,9 @@ pub(crate) struct Answer {
     /// To [`Question::RootInode`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) root_inode: Option<u64>,
+    /// To [`Question::Losses`], unless the cluster does not respond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) losses: Option<Vec<Loss>>,
     /// To [`Question::Upgrade`]: one of these two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     upgraded: Option<Upgraded>,
@@ -253,6 +268,7 @@ async fn answer(
     let mut reader = tokio::io::BufReader::new((&mut stream).take(QUESTION_BYTES_MAX));
     reader.read_line(&mut line).await?;
     let (mut counted, mut root, mut root_inode) = (None, None, None);
+    let mut losses = None;
     let missing = match serde_json::from_str(&line)? {
         Question::Store {
             within_ms,
@@ -282,6 +298,21 @@ async fn answer(
             });
             Vec::new()
         }
+        Question::Losses { below, clear } => {
+            match mounted.fs().losses().list(below, clear).await {
+                Ok(listed) => {
+                    let listed = listed.into_iter().map(|it| Loss {
+                        inode: it.ino,
+                        path: it.path,
+                        reason: it.reason.to_owned(),
+                        blocked: it.is_blocked,
+                    });
+                    losses = Some(listed.collect());
+                }
+                Err(error) => tracing::warn!(%error, "cannot list the losses below a directory"),
+            }
+            Vec::new()
+        }
         Question::Upgrade(mut request) => {
             request.within_ms = request.within_ms.min(UPGRADE_MS_MAX);
             return control.upgrade(PendingUpgrade { request, stream }).await;
@@ -297,6 +328,7 @@ async fn answer(
         counts: counted,
         root,
         root_inode,
+        losses,
         ..Answer::default()
     };
     answer.write(&mut stream).await
@@ -311,7 +343,7 @@ const FOREIGN_ANSWER_BYTES_MAX: u64 = 1 << 20;
 pub(crate) fn ask(note: &MountNote, question: Question) -> io::Result<Answer> {
     let within = match &question {
         Question::Store { within_ms, .. } => Duration::from_millis(*within_ms) + NAMED_WITHIN,
-        Question::Root | Question::RootInode => NAMED_WITHIN,
+        Question::Root | Question::RootInode | Question::Losses { .. } => NAMED_WITHIN,
         Question::Upgrade(request) => Duration::from_millis(request.within_ms) + UPGRADED_WITHIN,
         Question::GiveUp { .. } | Question::Counts => ANSWERED_WITHIN,
     };

@@ -186,6 +186,10 @@ fn after_a_forced_promotion_the_mount_goes_on_and_says_what_is_lost() {
     let mut again = File::open(mount.join("longer")).unwrap();
     again.read_to_string(&mut text).unwrap();
     assert_eq!(text, "mirrored");
+    let left = wait_for("the last close", WITHIN, || {
+        fs::read(mount.join("dirty")).ok()
+    });
+    assert_eq!(left, b"mirrored");
     there.unmount();
 }
 

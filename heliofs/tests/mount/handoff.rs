@@ -3,6 +3,7 @@
 mod crash;
 mod deployments;
 mod giving_up;
+mod losses;
 mod session;
 mod soak;
 mod without_resend;

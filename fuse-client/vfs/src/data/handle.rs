@@ -27,8 +27,6 @@ pub struct FileHandle {
     /// Its file was locked when the session ended, and others may have locked it since: it is of use for nothing but close.
     /// The same holds after a crash that lost its lock or its data.
     pub(crate) lost_lock: AtomicBool,
-    /// It was open when a crash lost what other handles had written, so `fsync` fails.
-    pub(crate) is_unsyncable: bool,
     /// The number by which the kernel knows it.
     pub(crate) number: u64,
     pub(crate) mark: Mark,

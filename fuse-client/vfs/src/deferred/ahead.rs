@@ -23,10 +23,10 @@ use meta_client::Recalled;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::losses::{Losses, Lost, Observer};
 use super::queue::Queue;
 use super::rejection::{Rejected, reject};
 use crate::errno::Errno;
+use crate::ledger::{Flag, Ledger};
 use crate::meta_cache::pinned::{Entries, Entry, Pins};
 use crate::types::Caller;
 use crate::types::NewNode;
@@ -101,7 +101,7 @@ pub struct State {
     time: i64,
     /// Everything that this mount was told reflects this position or an earlier one.
     at: Position,
-    pub(crate) losses: Losses,
+    pub(crate) ledger: Arc<Ledger>,
     /// Which directories are worth asking for.
     pub(crate) wishes: holding::Wishes,
     pub(crate) slices: slices::Slices,
@@ -466,8 +466,7 @@ impl State {
     /// See [`State::refused_from`].
     pub(crate) fn reject(&mut self, rejected: Rejected, errno: Errno) -> (Vec<Queued>, Vec<u64>) {
         let parent_of = |ino| Some(self.nodes.get(&ino)?.parent).filter(|it| *it != 0);
-        let (queue, losses) = (&mut self.queue, &mut self.losses);
-        let lost = reject(queue, losses, (rejected, errno), parent_of, Instant::now());
+        let lost = reject(&mut self.queue, &self.ledger, (rejected, errno), parent_of);
         let leased = self.leased();
         self.directories.clear();
         self.nodes.clear();
@@ -485,7 +484,8 @@ impl State {
 
     /// Inodes and directories of which answered changes were lost, and those of which it isn't known yet.
     pub fn lost(&self) -> Vec<u64> {
-        self.losses.affected().chain(self.queue.pending()).collect()
+        let lost = self.ledger.with(Flag::Unmount).into_iter();
+        lost.chain(self.queue.pending()).collect()
     }
 
     /// Inodes and directories of which changes were answered that have no outcome yet.
@@ -500,13 +500,12 @@ impl State {
 
     /// The error that `fsync` has yet to report for lost changes of this inode or of names in it.
     pub fn failure(&self, ino: u64) -> Option<Errno> {
-        let unreported = self.losses.unreported(Observer::Fsync);
-        unreported.get(&Lost::Operation(ino)).copied()
+        self.ledger.check(ino, Flag::Flush).err()
     }
 
     /// Like [`State::failure`], but the error counts as reported.
     pub fn failure_once(&mut self, ino: u64) -> Option<Errno> {
-        self.losses.report(Observer::Fsync, Lost::Operation(ino))
+        self.ledger.report(ino, &[Flag::Flush]).err()
     }
 
     // ---- what is known
@@ -585,7 +584,7 @@ impl State {
 
     /// Directory and name of each inode that is in a leased directory or was never created.
     pub fn names(&self) -> HashMap<u64, (u64, Bytes)> {
-        let mut names = self.losses.names();
+        let mut names = self.ledger.uncreated();
         for &parent in self.directories.keys() {
             self.pins.read(parent, |entries| {
                 names.extend(

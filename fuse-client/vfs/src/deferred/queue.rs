@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use super::gaps::Gap;
 use crate::journal::{Kind, Mark, Marks};
+use crate::ledger::LostName;
 
 #[cfg(test)]
 mod tests;
@@ -74,6 +74,8 @@ struct Entry {
     commits: Vec<u64>,
     /// The name that a deferred operation makes, in the crash journal.
     _name: Option<Mark>,
+    /// The file that a deferred rename replaces, in the crash journal.
+    _replaced: Option<Mark>,
 }
 
 /// See the module.
@@ -123,8 +125,10 @@ impl Queue {
             self.marks.set(Kind::Operation, ino);
         }
         let name = queued.new_name();
-        let name = name.map(|(parent, name)| Gap::of_name(parent, &name));
+        let name = name.map(|(parent, name)| LostName::of(parent, &name));
+        let replaced = name.and(queued.unnamed());
         let entry = Entry {
+            _replaced: replaced.map(|ino| self.marks.journal().mark(Kind::Replaced, ino, 0)),
             _name: name.map(|name| name.mark(self.marks.journal())),
             after: std::mem::replace(&mut self.last_deferred, number),
             commits: self.commits_of(&queued.inos),
@@ -157,6 +161,7 @@ impl Queue {
                 after,
                 commits,
                 _name: None,
+                _replaced: None,
             },
         );
         number

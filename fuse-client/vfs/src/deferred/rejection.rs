@@ -9,14 +9,14 @@
 //! - the removal of a file that may be the source of a lost copy.
 
 use std::collections::HashSet;
-use std::time::Instant;
 
 use heliofs_proto::v1::{self, AttrFlag, FileKind, change::Op};
 
-use super::losses::{Losses, Lost};
 use super::queue::Queue;
 use super::queue::Queued;
+use crate::cause::Cause;
 use crate::errno::Errno;
+use crate::ledger::{Flag, Ledger, Loss};
 
 /// What the cluster has rejected.
 #[derive(Clone, Copy, Debug)]
@@ -33,10 +33,9 @@ pub(crate) enum Rejected {
 /// parent of a directory as far as it is known.
 pub(crate) fn reject(
     queue: &mut Queue,
-    losses: &mut Losses,
+    ledger: &Ledger,
     (rejected, errno): (Rejected, Errno),
     parent_of: impl Fn(u64) -> Option<u64>,
-    now: Instant,
 ) -> Vec<Queued> {
     let (first, merged) = match rejected {
         Rejected::All => (None, None),
@@ -46,6 +45,7 @@ pub(crate) fn reject(
             (Some(number), loser.map(|loser| (loser, winner.ino)))
         }
     };
+    let loss = Loss::of_operation(Cause::RejectedOperation, errno);
     let mut incomplete = HashSet::new();
     queue.revise(|queued| {
         if let Some((loser, winner)) = merged {
@@ -53,9 +53,14 @@ pub(crate) fn reject(
         }
         let ino = queued.inos[0];
         let depends = match &queued.change.op {
-            _ if queued.all_inos().any(|ino| losses.is_uncreated(ino)) => true,
+            _ if queued
+                .all_inos()
+                .any(|ino| ledger.has(ino, Flag::Uncreated)) =>
+            {
+                true
+            }
             Some(Op::Rename(_)) => incomplete.contains(&ino),
-            Some(Op::Unlink(_)) => losses.sources(now).is_some_and(|it| it.remove(&ino)),
+            Some(Op::Unlink(_)) => ledger.report_source(ino),
             _ => false,
         };
         if !depends && first.is_some_and(|first| first != queued.number) {
@@ -63,23 +68,23 @@ pub(crate) fn reject(
         }
         incomplete.insert(ino);
         for ino in queued.all_inos() {
-            losses.record(Lost::Operation(ino), errno, false);
+            ledger.record(ino, loss);
         }
         let Some((parent, name)) = queued.new_name() else {
             return false;
         };
         if let Some(Op::Create(create)) = &queued.change.op {
-            losses.not_created(ino, (parent, name));
+            ledger.not_created(ino, (parent, name));
             if create.kind() == FileKind::File {
-                losses.copy_lost(now);
+                ledger.copy_lost(parent);
             }
-        } else if losses.is_uncreated(ino) {
-            losses.not_created(ino, (parent, name));
+        } else if ledger.has(ino, Flag::Uncreated) {
+            ledger.not_created(ino, (parent, name));
         } else {
-            losses.copy_lost(now);
+            ledger.copy_lost(parent);
         }
         if merged.is_none_or(|(loser, _)| loser != ino) {
-            losses.record(Lost::Operation(parent), errno, true);
+            ledger.record(parent, loss.with(&[Flag::RenameTree]));
             incomplete.extend(std::iter::successors(Some(parent), |it| parent_of(*it)));
         }
         false

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
-use crate::deferred::gaps::Gap;
-use crate::deferred::losses::{Lost, Observer};
-use crate::errno::Errno;
+use crate::cause::Cause;
 use crate::journal::{Fact, Kind};
+use crate::ledger::{Loss, LostName};
 
 /// What the kernel still refers to, and the errors that programs have yet to get.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -36,10 +35,16 @@ pub struct Snapshot {
     #[prost(bool, tag = "8")]
     pub(crate) has_reservations: bool,
     #[prost(message, repeated, tag = "9")]
-    pub(crate) gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<LostName>,
     /// The files that a recent crash may have made shorter than the kernel believes.
     #[prost(uint64, repeated, tag = "10")]
     pub(crate) shortened: Vec<u64>,
+    /// The ledger. `unreported`, `affected` and the errors in `inodes` repeat it for earlier releases.
+    #[prost(message, repeated, tag = "16")]
+    pub(crate) losses: Vec<SavedLoss>,
+    /// The files that had unsynced data in the crash that has just happened.
+    #[prost(uint64, repeated, tag = "17")]
+    pub(crate) unsynced: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -55,7 +60,7 @@ pub(crate) struct OpenFile {
     /// Every call but `close` fails.
     #[prost(bool, tag = "5")]
     pub(crate) is_broken: bool,
-    /// `fsync` fails.
+    /// `fsync` fails. Only releases without a ledger set this.
     #[prost(bool, tag = "6")]
     pub(crate) is_unsyncable: bool,
     #[prost(uint64, repeated, tag = "7")]
@@ -85,10 +90,38 @@ pub(crate) struct SavedInode {
     pub(crate) changed_at: Option<v1::Position>,
 }
 
-/// A loss that one kind of system call has yet to report.
+/// An entry of the ledger.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct SavedLoss {
+    #[prost(uint64, tag = "1")]
+    pub(crate) ino: u64,
+    /// See [`Loss::encode`].
+    #[prost(uint64, tag = "2")]
+    pub(crate) loss: u64,
+}
+
+impl SavedLoss {
+    pub(super) fn of(ino: u64, loss: Loss) -> Self {
+        let loss = loss.encode();
+        Self { ino, loss }
+    }
+}
+
+/// What an inode has lost: an operation, rejected data, or data in a crash.
+#[derive(Clone, Copy, PartialEq, prost::Oneof)]
+pub(crate) enum Lost {
+    #[prost(uint64, tag = "2")]
+    Operation(u64),
+    #[prost(uint64, tag = "3")]
+    Data(u64),
+    #[prost(uint64, tag = "4")]
+    InCrash(u64),
+}
+
+/// A loss that one kind of system call has yet to report, in releases without a ledger.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Unreported {
-    /// An index into [`Observer::ALL`].
+    /// `fsync`, `syncfs` or `rename`.
     #[prost(uint32, tag = "1")]
     pub(crate) observer: u32,
     #[prost(oneof = "Lost", tags = "2, 3, 4")]
@@ -119,41 +152,39 @@ impl Snapshot {
         let changed = &data | &inos(Kind::Operation);
         let file = |&Fact { kind, ino, handle }: &Fact| {
             let is_broken = match kind {
-                Kind::Reader | Kind::Unsyncable => false,
+                Kind::Reader | Kind::Unsyncable => data.contains(&ino),
                 Kind::Writer => changed.contains(&ino),
                 Kind::Broken => true,
-                Kind::Data | Kind::Operation | Kind::Locked | Kind::Gap | Kind::Shortened => {
-                    return None;
-                }
+                _ => return None,
             };
             Some(OpenFile {
                 handle,
                 ino,
                 is_writable: kind == Kind::Writer,
                 is_broken,
-                is_unsyncable: kind == Kind::Unsyncable || changed.contains(&ino),
                 ..OpenFile::default()
             })
         };
-        let losses = changed.iter().copied().map(Lost::Operation);
-        let losses = losses.chain(data.iter().copied().map(Lost::InCrash));
-        let unreported = losses.flat_map(|lost| {
-            Observer::ALL.map(|observer| Unreported {
-                observer: observer as u32,
-                lost: Some(lost),
-                errno: Errno::IO.number(),
-            })
-        });
+        let loss = |fact: &Fact| {
+            let loss = match fact.kind {
+                Kind::Loss => Loss::decode(fact.handle),
+                Kind::Replaced => Loss::of_content(Cause::Crash),
+                Kind::Operation | Kind::Unsyncable => Loss::of_crashed_operation(),
+                Kind::Gap if fact.handle == 0 => Loss::of_crashed_operation(),
+                _ => return None,
+            };
+            Some(SavedLoss::of(fact.ino, loss))
+        };
         let gaps = facts.iter().filter(|fact| fact.kind == Kind::Gap);
-        let gaps = gaps.map(|fact| Gap {
+        let gaps = gaps.map(|fact| LostName {
             ino: fact.ino,
-            name_hash: fact.handle,
+            hash: fact.handle,
         });
-        let gaps = gaps.chain(changed.iter().copied().map(Gap::of_file));
         Self {
             gaps: gaps.collect(),
             files: facts.iter().filter_map(file).collect(),
-            unreported: unreported.collect(),
+            losses: facts.iter().filter_map(loss).collect(),
+            unsynced: data.iter().copied().collect(),
             affected: changed.iter().copied().collect(),
             shortened: data.union(&inos(Kind::Shortened)).copied().collect(),
             ..Self::default()
@@ -175,12 +206,6 @@ impl Snapshot {
     /// The number of open files that fail with EIO.
     pub fn broken_count(&self) -> usize {
         self.files.iter().filter(|file| file.is_broken).count()
-    }
-
-    /// The inodes for which `fsync` has yet to report a lost change.
-    pub(super) fn changed(&self) -> BTreeSet<u64> {
-        let losses = self.unreported.iter().filter_map(|it| it.lost);
-        losses.map(Lost::ino).collect()
     }
 }
 
@@ -209,9 +234,8 @@ mod tests {
             files.map(|file| file.handle).collect()
         };
         assert_eq!(those(|_| true), [1, 2, 3, 4, 5, 6]);
-        assert_eq!(those(|file| file.is_broken), [2, 5, 6]);
-        assert_eq!(those(|file| file.is_unsyncable), [2, 3, 5]);
-        assert_eq!(snapshot.changed(), BTreeSet::from([8, 10]));
+        assert_eq!(those(|file| file.is_broken), [2, 3, 5, 6]);
+        assert_eq!(snapshot.affected, [8, 10]);
         assert_eq!(snapshot.shortened, [7, 8]);
     }
 }

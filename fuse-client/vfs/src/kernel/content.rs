@@ -18,6 +18,7 @@ use crate::data::handle::FileHandle;
 use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, Privileges};
+use crate::ledger::Flag;
 use crate::types::Caller;
 
 /// Extents per request when a seek walks through them.
@@ -99,7 +100,7 @@ impl Kernel {
         self.cx.writable()?;
         // Nobody would get the error for a mapped page.
         if how.uid.is_some() {
-            self.data.report_gap(inode)?;
+            self.data.acknowledge(inode, &[Flag::Write])?;
         }
         let (first, moved) = {
             let mut state = inode.lock();
@@ -281,7 +282,7 @@ impl Kernel {
     ) -> FsResult<()> {
         self.cx.writable()?;
         let inode = &file.inode;
-        self.data.report_gap(inode)?;
+        self.data.acknowledge(inode, &[Flag::Write])?;
         let changing = inode.changing.lock().await;
         let _staging = inode.staging.lock().await;
         self.data.flush_locked(inode).await?;
@@ -332,7 +333,7 @@ impl Kernel {
         if length.min(left.saturating_sub(source_offset)) < SHARED_MIN {
             return Err(Errno::NOTSUP);
         }
-        self.data.report_gap(target)?;
+        self.data.acknowledge(target, &[Flag::Write])?;
         // The answer has 32 bits, and whole pages keep the kernel's copies aligned.
         let length = length.min(u64::from(u32::MAX) & !0xfff);
         let same = source.ino == target.ino;

@@ -12,11 +12,11 @@ use scopeguard::ScopeGuard;
 use super::Kernel;
 use super::reopen::Again;
 use crate::context::Context;
-use crate::deferred::gaps::Gap;
 use crate::errno::{Errno, FsResult};
 use crate::handoff::OpenFile;
 use crate::inode::{Content, Inode, Trouble};
 use crate::journal::Kind;
+use crate::ledger::{Created, Flag};
 use crate::names::attr::OnLoss;
 use crate::types::NewNode;
 use crate::types::{AttrChange, SetTime};
@@ -78,10 +78,6 @@ impl Kernel {
             OpenFile {
                 is_writable: true, ..
             } => Kind::Writer,
-            OpenFile {
-                is_unsyncable: true,
-                ..
-            } => Kind::Unsyncable,
             _ => Kind::Reader,
         };
         let handle = FileHandle {
@@ -92,7 +88,6 @@ impl Kernel {
             syncs_writes: AtomicBool::new(file.syncs_writes),
             atime_done: AtomicBool::default(),
             lost_lock: AtomicBool::new(file.is_broken),
-            is_unsyncable: file.is_unsyncable,
             number: file.handle,
             read_failure: Mutex::default(),
         };
@@ -107,7 +102,6 @@ impl Kernel {
             is_writable: file.is_writable,
             syncs_writes: file.syncs_writes.load(Ordering::Relaxed),
             is_broken: file.lost_lock().is_some(),
-            is_unsyncable: file.is_unsyncable,
             ..self.locks.save(file.number)
         };
         self.files.all().into_iter().map(save).collect()
@@ -258,6 +252,9 @@ impl Kernel {
         if let Some(lost) = trouble.and_then(Trouble::lost) {
             return Err(lost);
         }
+        if !how.write && !how.truncate {
+            self.cx.coherence.ledger.check(ino, Flag::Read)?;
+        }
         if trouble.is_some() {
             // Whoever opens the file must not believe in data that could not be stored.
             self.data.flush(inode).await?;
@@ -283,10 +280,9 @@ impl Kernel {
                 .names
                 .set_attr_with(ino, change, caller, OnLoss::Forget);
             data_seq = emptied.await?.attr.data_seq;
-            self.cx.coherence.ahead.lock().losses.replaced(ino);
         }
         if !how.truncate {
-            self.cx.coherence.ahead.lock().losses.opened(ino);
+            self.cx.coherence.ledger.opened(ino);
         }
         // It stays open.
         ScopeGuard::into_inner(opened);
@@ -313,10 +309,12 @@ impl Kernel {
             made => made?,
         };
         let ino = entry.attr.ino;
-        // With O_EXCL or O_TRUNC, the program expects an empty file.
-        if self.data.take_gap(Gap::of_name(parent, name)) && !exclusive && !how.truncate {
-            self.data.record_gap(Gap::of_file(ino));
-        }
+        let expected = if exclusive || how.truncate || !how.write {
+            Created::Afresh
+        } else {
+            Created::Continued(ino)
+        };
+        self.cx.coherence.ledger.created((parent, name), expected);
         if created && let Some(opened) = self.open_made(&entry, quota_room) {
             let name = bytes::Bytes::copy_from_slice(name);
             *self.files.get(opened.handle)?.inode.created_as.lock() = Some((parent, name));

@@ -423,7 +423,12 @@ impl Kernel {
     /// Before a lock of `ino` ends. A read lock protects no writes, so it waits for no uploads.
     async fn store_closed(&self, ino: u64) -> FsResult<()> {
         if self.locks.were_exclusive(ino) {
-            return self.data.store_closed().await;
+            let lost = self
+                .cx
+                .coherence
+                .ledger
+                .report(ino, &[crate::ledger::Flag::Unlock]);
+            return self.data.store_closed().await.and(lost);
         }
         self.data.lock_ends();
         Ok(())

@@ -117,6 +117,9 @@ impl Names {
                 changed => changed?,
             };
             self.forget_opened(&changed, &change, None);
+            if change.size == Some(0) {
+                self.cx.coherence.ledger.emptied(ino);
+            }
             return changed.entry(&self.cx);
         };
         // A commit under way would bring back a time or a length that this replaces.
@@ -160,6 +163,9 @@ impl Names {
             let mut state = inode.lock();
             if on_loss == OnLoss::Forget {
                 state.trouble.take_if(|it| it.lost().is_some());
+            }
+            if change.size == Some(0) && state.lost().is_none() {
+                self.cx.coherence.ledger.emptied(ino);
             }
             if let Some(size) = change.size {
                 state.pieces.cut(size..u64::MAX);

@@ -1,8 +1,6 @@
 //! Commits data before the rename or link that publishes it, and keeps the source of a lost copy.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use heliofs_proto::v1::FileKind;
 
@@ -10,8 +8,8 @@ use super::Names;
 use super::namespace::Looked;
 use super::sync::Scope;
 use crate::cancel;
-use crate::deferred::losses::Observer;
 use crate::errno::{Errno, FsResult};
+use crate::ledger::Flag;
 
 impl Names {
     /// Runs a flush in its own task, so that an interrupt cancels only the rename or link. That
@@ -26,10 +24,8 @@ impl Names {
 
     /// Commits a file's data. Fails if that is impossible now, or if the data has been lost.
     pub(super) async fn commit_file(&self, ino: u64) -> FsResult<()> {
-        let (inodes, ahead) = (&self.cx.coherence.inodes, &self.cx.coherence.ahead);
-        if ahead.lock().losses.is_incomplete(ino) {
-            return Err(Errno::IO);
-        }
+        let inodes = &self.cx.coherence.inodes;
+        self.cx.coherence.ledger.check(ino, Flag::Publish)?;
         match inodes.get(ino) {
             Some(inode) if inode.lock().pieces.is_empty() => self.data.flush(&inode).await,
             Some(inode) => {
@@ -48,8 +44,8 @@ impl Names {
         (parent, name): (u64, &[u8]),
     ) -> FsResult<()> {
         let is_clean = self.data.dirty.lock().is_empty();
-        if is_clean && !self.data.has_lost.load(Ordering::Relaxed) {
-            return self.check_complete((parent, name)).await;
+        if is_clean && self.cx.coherence.ledger.is_empty() {
+            return Ok(());
         }
         let Looked::Found(found) = self.lookup(parent, name).await? else {
             return Ok(());
@@ -64,9 +60,16 @@ impl Names {
         let committed = self
             .wait_for(async move { names.commit_files(files).await })
             .await?;
-        self.report_losses(tree, Observer::Rename)
+        self.report_losses(tree, Flag::RenameTree)
             .await
-            .and(committed)
+            .and(committed)?;
+        // A program that tries again must not publish what is left of a damaged file.
+        let damaged = self.cx.coherence.ledger.with(Flag::Publish);
+        if self.select(tree, damaged).await?.is_empty() {
+            Ok(())
+        } else {
+            Err(Errno::IO)
+        }
     }
 
     /// Fails once if the name stands for a directory below which something was lost.
@@ -74,39 +77,33 @@ impl Names {
         self: &Arc<Self>,
         (parent, name): (u64, &[u8]),
     ) -> FsResult<()> {
-        let ahead = &self.cx.coherence.ahead;
-        if ahead.lock().losses.unreported(Observer::Rename).is_empty() {
+        if self.cx.coherence.ledger.with(Flag::RenameTree).is_empty() {
             return Ok(());
         }
         match self.lookup(parent, name).await? {
             Looked::Found(found) if found.attr.kind() == FileKind::Directory => {
-                self.report_losses(Scope::Tree(found.attr.ino), Observer::Rename)
+                self.report_losses(Scope::Tree(found.attr.ino), Flag::RenameTree)
                     .await
             }
             _ => Ok(()),
         }
     }
 
-    /// Fails once if the name stands for a file whose copy may just have been lost.
+    /// Fails once if the name stands for a file whose copy may have been lost.
     pub(super) async fn check_removable(
         self: &Arc<Self>,
         parent: u64,
         name: &[u8],
     ) -> FsResult<()> {
-        let (ahead, now) = (&self.cx.coherence.ahead, Instant::now());
-        if ahead.lock().losses.sources(now).is_none() {
+        let ledger = &self.cx.coherence.ledger;
+        if ledger.with(Flag::RemoveSource).is_empty() {
             return Ok(());
         }
         let Looked::Found(found) = self.lookup(parent, name).await? else {
             return Ok(());
         };
         let ino = found.attr.ino;
-        if !ahead
-            .lock()
-            .losses
-            .sources(now)
-            .is_some_and(|it| it.remove(&ino))
-        {
+        if !ledger.report_source(ino) {
             return Ok(());
         }
         self.cx.log_of(ino, |path| {

@@ -9,16 +9,16 @@ use heliofs_proto::ids::Ino;
 
 use super::Names;
 use crate::cancel;
-use crate::deferred::losses::{Lost, Observer};
 use crate::errno::{Errno, FsResult};
 use crate::inode::Inode;
+use crate::ledger::Flag;
 
 /// Files that are staged at once, and groups of files that are flushed at once.
 const PARALLEL: usize = 8;
 
 /// The part of the namespace that a call covers.
 #[derive(Clone, Copy)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     /// The entries of a directory.
     Directory(u64),
     /// Everything below a directory.
@@ -132,16 +132,22 @@ impl Names {
             state.handles == 0 || state.is_held_back()
         });
         let synced = self.sync_files(closed).await;
-        let lost = self.report_losses(scope, Observer::Fsync).await;
+        let lost = self.report_losses(scope, Flag::FsyncParent).await;
         cancel::check()?;
-        let rejected = self.cx.coherence.ahead.lock().losses.fsync(ino);
-        rejected.map_or(lost, Err).and(synced)
+        let ledger = &self.cx.coherence.ledger;
+        ledger.lift(ino, &[Flag::RemoveSource]);
+        let crashed = ledger.report(ino, &[Flag::Fsync]);
+        ledger
+            .report_operations(ino)
+            .and(crashed)
+            .and(lost)
+            .and(synced)
     }
 
     pub(crate) async fn sync_fs(&self) -> FsResult<()> {
         self.outbox.settled_all(None).await?;
         let synced = self.sync_files(self.dirty_files(Scope::Mount).await?).await;
-        self.report_losses(Scope::Mount, Observer::Syncfs)
+        self.report_losses(Scope::Mount, Flag::Syncfs)
             .await
             .and(synced)
     }
@@ -210,39 +216,39 @@ impl Names {
         }
     }
 
-    /// Fails if something in the scope was lost that this observer has not reported yet.
-    pub(super) async fn report_losses(&self, scope: Scope, observer: Observer) -> FsResult<()> {
-        let coherence = &self.cx.coherence;
-        let unreported = coherence.ahead.lock().losses.unreported(observer).clone();
-        let (mut search, mut outcome) = (self.search(scope), Ok(()));
-        let mut reported = Vec::new();
-        for (lost, errno) in unreported {
-            let is_obsolete = match (scope, lost) {
-                (Scope::Mount, _) | (Scope::Directory(_), Lost::Operation(_)) => false,
-                // The file has been rewritten since.
-                (_, Lost::Data(ino)) if coherence.inodes.lost(ino).is_none() => true,
-                (_, lost) => search.place(lost.ino()).await?.is_none(),
-            };
-            let is_in_scope = match lost {
-                _ if is_obsolete => false,
-                Lost::Operation(ino) => search.has_entries_of(ino).await?,
-                Lost::Data(ino) | Lost::InCrash(ino) => search.has_file(ino).await?,
-            };
-            // A program that tries again must not publish what a crash has left of a file.
-            let lasts = matches!((observer, lost), (Observer::Rename, Lost::InCrash(_)));
-            if is_obsolete || (is_in_scope && !lasts) {
-                reported.push(lost);
-            }
-            if is_in_scope {
-                outcome = outcome.and(Err(errno));
+    /// Those of these inodes of the ledger that are in the scope. A tree includes its top.
+    pub(crate) async fn select(&self, scope: Scope, inos: Vec<u64>) -> FsResult<Vec<u64>> {
+        let (mut search, mut selected) = (self.search(scope), Vec::new());
+        for ino in inos {
+            if matches!(scope, Scope::Tree(top) if top == ino) || search.has_file(ino).await? {
+                selected.push(ino);
+            } else if self.cx.coherence.inodes.get(ino).is_none()
+                && search.place(ino).await?.is_none()
+            {
+                // It is in no directory, so later calls need not ask the cluster again.
+                let flags = [
+                    Flag::FsyncParent,
+                    Flag::RenameTree,
+                    Flag::Publish,
+                    Flag::WasOpen,
+                ];
+                self.cx.coherence.ledger.lift(ino, &flags);
             }
         }
-        if !reported.is_empty() {
+        Ok(selected)
+    }
+
+    /// Fails once if something in the scope has a loss with this flag.
+    pub(super) async fn report_losses(&self, scope: Scope, flag: Flag) -> FsResult<()> {
+        let ledger = &self.cx.coherence.ledger;
+        let lost = self.select(scope, ledger.with(flag)).await?;
+        if !lost.is_empty() {
             // Nobody may get the result of an interrupted call, so the next one reports these.
             cancel::check()?;
         }
-        for lost in reported {
-            coherence.ahead.lock().losses.report(observer, lost);
+        let mut outcome = Ok(());
+        for ino in lost {
+            outcome = outcome.and(ledger.report(ino, &[flag]));
         }
         outcome
     }

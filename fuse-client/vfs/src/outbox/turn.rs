@@ -91,7 +91,8 @@ impl Outbox {
         self.enqueue(Request::Barrier(last)).wait().await?;
         // Nobody gets the result of an interrupted call, so the next one has to report the loss.
         let ino = ino.filter(|_| cancel::check().is_ok());
-        let failure = ino.and_then(|ino| ahead.lock().losses.fsync(ino));
-        failure.map_or(Ok(()), Err)
+        ino.map_or(Ok(()), |ino| {
+            self.cx.coherence.ledger.report_operations(ino)
+        })
     }
 }

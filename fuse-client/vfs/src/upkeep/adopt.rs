@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use meta_client::{ClientError, Session};
 
@@ -11,7 +10,8 @@ use crate::cause::Cause;
 use crate::cause::Overtaken;
 use crate::data::write::resume::{Reopened, reopen};
 use crate::errno::Errno;
-use crate::inode::{InodeState, Trouble};
+use crate::inode::InodeState;
+use crate::ledger::{Flag, Loss};
 
 impl Upkeep {
     /// Goes on with a new session: changes of names that were answered are sent, what is open or dirty here is opened there, and
@@ -57,13 +57,14 @@ impl Upkeep {
             }
             let is_dirty = {
                 let mut state = inode.lock();
+                let inodes = &self.cx.coherence.inodes;
                 if found.is_none() {
-                    state.trouble = Some(Trouble::Lost(Errno::STALE));
-                    inode.mark_unsynced(&self.cx.coherence.journal());
+                    let loss = Loss::new(Cause::Removed, Errno::STALE, &[Flag::Use]);
+                    inodes.record_loss(inode.ino, &mut state, loss);
                 } else if !session.has(state.changed_at) {
-                    state.trouble = Some(Trouble::Superseded(Errno::STALE));
-                    inode.mark_unsynced(&self.cx.coherence.journal());
-                    self.data.has_lost.store(true, Ordering::Relaxed);
+                    let flags = [Flag::UseUntilReopened, Flag::List];
+                    let loss = Loss::new(Cause::ForcedPromotion, Errno::STALE, &flags);
+                    inodes.record_loss(inode.ino, &mut state, loss);
                     let committed_only = InodeState::default();
                     self.data
                         .report_loss(&inode, &committed_only, Cause::ForcedPromotion);

@@ -89,6 +89,7 @@ fn run_all(site: &Site, mount: &Mount, root: &str, has_trash: bool) {
     assert!(quotas.contains(&format!("\"{data}\"")), "{quotas}");
     run("quota rm", "@/data").success();
 
+    assert_eq!(json(run("losses", "@/data"))["losses"][0], Value::Null);
     run("upgrade", "@").success();
     site.assert_means(&mount.join("data"), &data[1..]);
     run("umount", "@").success();

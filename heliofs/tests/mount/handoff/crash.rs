@@ -11,6 +11,7 @@ use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::gettid;
 
+use super::losses::{appender, losses};
 use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, read_at, upgrade};
 use crate::support::{Mount, Process, noise, wait_for};
 
@@ -55,7 +56,7 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
 
     // A shell ignores the error of `close`, so that must not count as the report.
     drop(ignored);
-    let reopened = File::open(mount.join("ignored")).unwrap();
+    let reopened = appender(&mount.join("ignored"));
     assert_eq!(errno(reopened.sync_all()), EIO);
 
     for file in [&synced, &removed] {
@@ -67,7 +68,7 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     assert!(fs::read(other.join("synced")).unwrap() == [&data[..], b"more"].concat());
     // The kernel must not keep showing data that no longer exists.
     wait_for("the lost pages to go", SOON, || {
-        (read_at(&reader, 0, 4).unwrap() == data[..4]).then_some(())
+        (errno(read_at(&reader, 0, 4)) == EIO).then_some(())
     });
     locked.write_all_at(b"x", 0).unwrap();
     assert!(is_locked(&other.join("locked")));
@@ -117,7 +118,7 @@ fn a_file_that_was_closed_and_lost_is_not_silently_synced_continued_or_published
     kill(mount.process.pid(), Signal::SIGCONT).unwrap();
     mount.crash_worker();
 
-    let synced = File::open(mount.join("synced")).unwrap();
+    let synced = appender(&mount.join("synced"));
     assert_eq!(errno(synced.sync_all()), EIO);
     assert_eq!(errno(append(&mount.join("log"))), EIO);
     append(&mount.join("log")).unwrap();
@@ -254,7 +255,9 @@ fn a_read_of_data_that_a_crash_loses_does_not_return_zeros() {
         assert_eq!(errno(write.join().unwrap()), EIO);
         read.join().unwrap().map_err(|error| error.raw_os_error())
     });
-    assert!(matches!(read, Ok(0) | Err(EIO)), "{read:?}");
+    assert_eq!(read, Err(EIO));
+    losses(&path, &["--clear"]);
+    let reader = File::open(&path).unwrap();
     wait_for("the rest of the file", SOON, || {
         (read_at(&reader, 99_000, 1000).ok()? == data[99_000..100_000]).then_some(())
     });
@@ -312,8 +315,9 @@ fn a_file_that_is_opened_after_a_crash_has_no_zeros_in_place_of_lost_data() {
     });
     other.process.signal(Signal::SIGCONT);
     let read = read.map_err(|error| error.raw_os_error());
-    assert!(matches!(read, Ok(100) | Err(EIO)), "{read:?}");
+    assert_eq!(read, Err(EIO));
     assert!(!writer.wait(SOON).success());
+    losses(&path, &["--clear"]);
     let left = wait_for("the rest of the file", SOON, || fs::read(&path).ok());
     assert_eq!(left, [b'a'; 100]);
 }

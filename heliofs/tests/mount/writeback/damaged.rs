@@ -28,9 +28,10 @@ fn a_damaged_record_is_put_aside_and_the_rest_is_stored() {
     fs::write(&records[1], bytes).unwrap();
     let mount = set.mount(HELD);
     assert!(fs::read(mount.join("f0")).unwrap() == content(0, 100_000));
+    let refused = fs::read(mount.join("f1")).unwrap_err();
+    assert_eq!(refused.raw_os_error(), Some(libc::EIO));
+    assert_eq!(sync(&mount.join("f1")), Err(Some(libc::EIO)));
     assert_eq!(fs::read(mount.join("f1")).unwrap(), b"");
-    let synced = File::open(mount.join("f1")).unwrap().sync_all();
-    assert_eq!(synced.unwrap_err().raw_os_error(), Some(libc::EIO));
     assert!(fs::read(mount.join("f2")).unwrap() == content(2, 100_000));
     assert_eq!(set.staged("conflicts").len(), 1);
     assert!(mount.process.log().contains("it is damaged"));
@@ -78,7 +79,9 @@ fn empty_a_record(set: &Writeback) -> PathBuf {
 }
 
 fn sync(path: &Path) -> Result<(), Option<i32>> {
-    let synced = File::open(path).unwrap().sync_all();
+    // As `sync FILE` does, which also works for a file that cannot be read.
+    let file = File::open(path).or_else(|_| File::options().write(true).open(path));
+    let synced = file.unwrap().sync_all();
     synced.map_err(|error| error.raw_os_error())
 }
 

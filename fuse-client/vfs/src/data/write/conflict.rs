@@ -1,14 +1,12 @@
 //! What becomes of uncommitted data when its file is found changed, or gone.
 
-use std::sync::atomic::Ordering;
-
 use heliofs_proto::ids::Ino;
 
 use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
-use crate::deferred::gaps::Gap;
 use crate::errno::Errno;
-use crate::inode::{Inode, Trouble};
+use crate::inode::{Inode, InodeState};
+use crate::ledger::{Flag, Loss};
 
 pub use crate::base::Base;
 
@@ -78,6 +76,11 @@ impl Data {
         if let Some(cause) = cause.filter(|_| !state.pieces.is_empty()) {
             self.report_loss(inode, &state, cause);
         }
+        let loss = loss_of(&state, why, cause);
+        self.cx
+            .coherence
+            .inodes
+            .record_loss(inode.ino, &mut state, loss);
         let records = std::mem::take(&mut state.records);
         let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
         if let Some(why) = cause.map(Cause::explanation) {
@@ -105,24 +108,39 @@ impl Data {
         state.pieces.clear();
         state.batches.clear();
         state.is_late = false;
-        let lost = match why {
-            Overtaken::Refused(errno) => Some(errno),
-            // Whoever has the file open learns it from every call.
-            Overtaken::Unlocked if state.owed_releases == 0 => None,
-            _ => Some(Errno::STALE),
-        };
-        self.has_lost.store(true, Ordering::Relaxed);
-        state.trouble = lost.map(match staged {
-            0 => Trouble::Lost,
-            _ => Trouble::Superseded,
-        });
-        drop(state);
-        if let Some(errno) = lost.filter(|_| cause.is_some() && bytes > 0) {
-            self.outbox.data_lost(ino, errno);
-            if staged > 0 {
-                // The trouble ends with the last close, which may have happened already.
-                self.record_gap(Gap::of_file(ino));
-            }
+    }
+}
+
+/// The ledger's entry for the uncommitted data in `state`.
+fn loss_of(state: &InodeState, why: Overtaken, cause: Option<Cause>) -> Loss {
+    let errno = match why {
+        Overtaken::Refused(errno) => errno,
+        _ => Errno::STALE,
+    };
+    let Some(cause) = cause else {
+        return Loss::new(Cause::Removed, errno, &[Flag::Use]);
+    };
+    let mut loss = Loss::new(cause, errno, &[Flag::List]);
+    if why == Overtaken::Unlocked && state.owed_releases == 0 {
+        // Whoever has the file open learns it from every call.
+        return loss;
+    }
+    let is_staged = !state.records.is_empty();
+    let is_open = state.handles > 0 && !state.is_held_back();
+    let ends_at_close = is_staged || why == Overtaken::Superseded && is_open;
+    if !state.pieces.is_empty() {
+        loss = loss.with(&[Flag::FsyncParent, Flag::Syncfs, Flag::RenameTree]);
+        // The last close may have happened already, or its error may be ignored.
+        if ends_at_close {
+            loss = loss.with(&[Flag::Write]);
+        }
+        if is_staged {
+            loss = loss.with(&[Flag::Unmount]);
         }
     }
+    loss.with(&[if ends_at_close {
+        Flag::UseUntilReopened
+    } else {
+        Flag::Use
+    }])
 }

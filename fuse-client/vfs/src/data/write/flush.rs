@@ -525,7 +525,7 @@ impl Data {
             state.mtime = None;
             state.dirty_since = None;
             state.retry = None;
-            inode.mark_synced(&state);
+            inode.mark_synced();
         }
         self.remove_loose_records(&mut state);
         drop(state);
@@ -633,7 +633,7 @@ impl Data {
             }
             state.set_failure(None);
             state.dirty_since = None;
-            inode.mark_synced(&state);
+            inode.mark_synced();
             if dirty.get(&inode.ino).is_some_and(|known| inode.is(known)) {
                 dirty.remove(&inode.ino);
             }

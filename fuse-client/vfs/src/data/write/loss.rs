@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use blockstore::SegmentStore;
 use bytes::Bytes;
@@ -16,10 +15,9 @@ use crate::cancel;
 use crate::cause::{Cause, Overtaken};
 use crate::context::{Context, paths};
 use crate::data::Data;
-use crate::deferred::gaps::Gap;
-use crate::deferred::losses::Lost;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
+use crate::ledger::{self, Flag};
 use crate::options::StagingOptions;
 use crate::staging::record::{Header, Remains};
 use crate::staging::{RECORD_BYTES_MAX, conflicts};
@@ -82,16 +80,21 @@ impl Data {
         match remains {
             Remains::Header(header) => return self.report_lost_record(header, Cause::Damaged),
             Remains::Inode(ino) => {
-                self.record_gap(Gap::of_file(ino));
+                self.cx
+                    .coherence
+                    .ledger
+                    .record(ino, ledger::Loss::of_content(Cause::Damaged));
                 self.cx.log_of(ino, |path| {
                     tracing::error!(path, "staged data is damaged and is not stored");
                 });
             }
             // Any file may lack the data, so the loss counts as one of the whole mount.
             Remains::Nothing => {
-                let lost = Lost::Operation(self.cx.coherence.root());
-                let mut state = self.cx.coherence.ahead.lock();
-                state.losses.record(lost, Errno::IO, false);
+                let loss = ledger::Loss::of_operation(Cause::Damaged, Errno::IO);
+                self.cx
+                    .coherence
+                    .ledger
+                    .record(self.cx.coherence.root(), loss);
             }
         }
         self.cx.metrics.lost_data(Cause::Damaged);
@@ -99,7 +102,12 @@ impl Data {
 
     /// Reports a record that an earlier mount staged and that was moved to `conflicts`.
     pub(super) fn report_lost_record(&self, header: Header, cause: Cause) {
-        self.record_gap(Gap::of_file(header.ino));
+        let mut loss = ledger::Loss::of_content(cause);
+        if cause == Cause::Conflict {
+            // The file has the complete version of another mount.
+            loss = loss.without(&[Flag::Read, Flag::Publish]);
+        }
+        self.cx.coherence.ledger.record(header.ino, loss);
         self.queue_loss(Loss {
             cause,
             bytes: header.ranges.iter().map(|(_, length)| length).sum(),
@@ -110,23 +118,14 @@ impl Data {
         });
     }
 
-    pub(crate) fn record_gap(&self, gap: Gap) {
-        self.has_lost.store(true, Ordering::Relaxed);
-        self.cx.coherence.ahead.lock().losses.gaps.record(gap);
-    }
-
-    /// Fails once if the file has a gap. An interrupted call reports nothing: its caller is gone.
-    pub(crate) fn report_gap(&self, inode: &Inode) -> FsResult<()> {
-        match cancel::check().is_ok() && self.take_gap(Gap::of_file(inode.ino)) {
-            true => Err(inode.lock().lost().unwrap_or(Errno::IO)),
-            false => Ok(()),
+    /// Fails once if the file has a loss with one of these flags. An interrupted call reports
+    /// nothing, because its caller is gone.
+    pub(crate) fn acknowledge(&self, inode: &Inode, flags: &[Flag]) -> FsResult<()> {
+        if cancel::check().is_err() {
+            return Ok(());
         }
-    }
-
-    /// Forgets a gap, and returns whether there was one.
-    pub(crate) fn take_gap(&self, gap: Gap) -> bool {
-        let ahead = &self.cx.coherence.ahead;
-        self.has_lost.load(Ordering::Relaxed) && ahead.lock().losses.gaps.take(gap)
+        let reported = self.cx.coherence.ledger.acknowledge(inode.ino, flags);
+        reported.map_err(|errno| inode.lock().lost().unwrap_or(errno))
     }
 
     fn queue_loss(&self, loss: Loss) {

@@ -4,7 +4,6 @@
 
 use crate::cause::Overtaken;
 use crate::data::Data;
-use crate::deferred::gaps::Gap;
 use crate::inode::{Inode, InodeState};
 
 impl Inode {
@@ -24,7 +23,7 @@ impl Data {
     /// Drops the rejected data of a file that has moved to the trash, where it would take the
     /// space that the user is trying to free.
     pub(crate) fn trashed(&self, ino: u64) {
-        self.take_gap(Gap::of_file(ino));
+        self.cx.coherence.ledger.removed(ino);
         let Some(inode) = self.cx.coherence.inodes.get(ino) else {
             return;
         };

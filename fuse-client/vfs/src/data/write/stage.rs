@@ -269,7 +269,7 @@ impl Data {
             self.remove_loose_records(&mut state);
             state.staged_at = Some(Instant::now());
             if !state.is_unsafe() {
-                inode.mark_synced(&state);
+                inode.mark_synced();
             }
             return Ok(Next::Done);
         }

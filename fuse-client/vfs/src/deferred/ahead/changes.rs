@@ -220,11 +220,7 @@ impl State {
         let Some(entry) = self.pins.get(parent, name) else {
             return Plan::Answered(Err(Errno::NOENT));
         };
-        let sources = self.losses.sources(Instant::now());
-        if sources.is_some_and(|it| it.contains(&entry.ino))
-            || !self.covers(entry)
-            || !self.may_remove(name)
-        {
+        if self.ledger.is_source(entry.ino) || !self.covers(entry) || !self.may_remove(name) {
             return Plan::Usual;
         }
         match (directory, entry.kind == FileKind::Directory) {

@@ -170,11 +170,11 @@ fn changes_are_settled_in_order_and_fail_from_the_first_on() {
         [Some(Errno::IO), Some(Errno::IO), None]
     );
     assert_eq!(
-        [10, 10].map(|ino| state.losses.fsync(ino)),
+        [10, 10].map(|ino| state.ledger.report_operations(ino).err()),
         [Some(Errno::IO), None]
     );
     assert_eq!(
-        [102, 102].map(|ino| state.losses.fsync(ino)),
+        [102, 102].map(|ino| state.ledger.report_operations(ino).err()),
         [Some(Errno::IO); 2]
     );
 }
@@ -306,7 +306,7 @@ fn a_lost_file_cancels_the_removal_of_its_source_and_the_rename_of_its_ancestors
     let sub = create(&mut state, top, "sub", FileKind::Directory).ino;
     let sent = state.take(64);
     state.took_effect(&sent, at(2));
-    state.losses.opened(source);
+    state.ledger.opened(source);
     create(&mut state, sub, "copy", FileKind::File);
     for file in ["source", "other"] {
         answered(state.unlink((10, &name(file)), false, BY)).unwrap();

@@ -1,0 +1,173 @@
+//! Writes the ledger into a snapshot, and reads it from those of all releases. Pure.
+
+use super::snapshot::{Lost, SavedInode, SavedLoss, Snapshot, Uncreated, Unreported};
+use crate::cause::Cause;
+use crate::errno::Errno;
+use crate::ledger::{Flag, Ledger, Loss, LostName};
+
+/// Releases without a ledger list a file whose next write fails as a name with this hash.
+const WHOLE_FILE: u64 = 0;
+
+/// The values of [`Unreported::observer`].
+const FSYNC: u32 = 0;
+const SYNCFS: u32 = 1;
+const RENAME: u32 = 2;
+
+impl Snapshot {
+    pub(super) fn save_ledger(&mut self, ledger: &Ledger) {
+        self.gaps = ledger.names();
+        for (ino, (parent, name)) in ledger.uncreated() {
+            self.uncreated.push(Uncreated { ino, parent, name });
+        }
+        for (ino, loss) in ledger.all() {
+            self.losses.push(SavedLoss::of(ino, loss));
+            self.save_for_downgrade(ino, loss);
+        }
+    }
+
+    /// A release without a ledger reports the loss by its own rules.
+    fn save_for_downgrade(&mut self, ino: u64, loss: Loss) {
+        if let Some(errno) = loss.rejection()
+            && !self.files.iter().any(|file| file.ino == ino)
+        {
+            self.inodes.push(SavedInode {
+                ino,
+                lost: errno.number(),
+                is_superseded: !loss.has(Flag::Use),
+                ..SavedInode::default()
+            });
+        }
+        for (flag, observer, lost) in [
+            (Flag::Flush, FSYNC, Lost::Operation(ino)),
+            (Flag::Fsync, FSYNC, Lost::Operation(ino)),
+            (Flag::FsyncParent, FSYNC, Lost::InCrash(ino)),
+            (Flag::Syncfs, SYNCFS, Lost::Operation(ino)),
+            (Flag::RenameTree, RENAME, Lost::Operation(ino)),
+            (Flag::Publish, RENAME, Lost::InCrash(ino)),
+        ] {
+            self.unreported.extend(loss.has(flag).then_some(Unreported {
+                observer,
+                lost: Some(lost),
+                errno: Errno::IO.number(),
+            }));
+        }
+        if loss.has(Flag::Write) {
+            let hash = WHOLE_FILE;
+            self.gaps.push(LostName { ino, hash });
+        }
+        self.affected.extend(loss.has(Flag::Unmount).then_some(ino));
+    }
+
+    pub(super) fn restore_ledger(&self, ledger: &Ledger) {
+        if self.losses.is_empty() {
+            self.restore_from_earlier_release(ledger);
+        }
+        for saved in &self.losses {
+            ledger.record(saved.ino, Loss::decode(saved.loss));
+        }
+        for name in self.gaps.iter().filter(|name| name.hash != WHOLE_FILE) {
+            ledger.record_name(*name);
+        }
+        for saved in &self.uncreated {
+            ledger.not_created(saved.ino, (saved.parent, saved.name.clone()));
+        }
+        self.record_crashed_data(ledger);
+    }
+
+    /// This waits until now because the journal does not say which handles have locks.
+    fn record_crashed_data(&self, ledger: &Ledger) {
+        for &ino in &self.unsynced {
+            let mut loss = Loss::of_crashed_data();
+            for file in self
+                .files
+                .iter()
+                .filter(|it| it.ino == ino && it.is_writable)
+            {
+                loss = loss.with(&[Flag::WasOpen]);
+                if !file.fcntl_owners.is_empty() {
+                    loss = loss.with(&[Flag::WasLocked]);
+                }
+            }
+            ledger.record(ino, loss);
+        }
+        if !self.unsynced.is_empty() {
+            // An unlock promises the next holder the files that were closed under the lock.
+            // A file that counts as open may be closed, because the kernel releases it later.
+            let locked = self.files.iter().filter(|file| {
+                let has_lock = !file.fcntl_owners.is_empty() || !file.flock_owners.is_empty();
+                has_lock && file.was_locked_exclusively && !file.is_broken
+            });
+            for file in locked {
+                ledger.record(
+                    file.ino,
+                    Loss::new(Cause::Crash, Errno::IO, &[Flag::Unlock]),
+                );
+            }
+        }
+    }
+
+    fn restore_from_earlier_release(&self, ledger: &Ledger) {
+        let record = |ino, errno, flags: &[Flag]| {
+            let errno = Errno::from_number(errno).unwrap_or(Errno::IO);
+            let loss = Loss::new(Cause::Unknown, errno, flags);
+            ledger.record(ino, loss.with(&[Flag::List]));
+        };
+        for &ino in &self.affected {
+            record(ino, 0, &[Flag::Unmount]);
+        }
+        for gap in self.gaps.iter().filter(|gap| gap.hash == WHOLE_FILE) {
+            record(gap.ino, 0, &[Flag::Write, Flag::Unmount]);
+        }
+        for file in self.files.iter().filter(|file| file.is_unsyncable) {
+            record(file.ino, 0, &[Flag::Fsync]);
+        }
+        for saved in &self.unreported {
+            let Some(lost) = saved.lost else { continue };
+            let (Lost::Operation(ino) | Lost::Data(ino) | Lost::InCrash(ino)) = lost;
+            let flags: &[Flag] = match (saved.observer, lost) {
+                (FSYNC, Lost::Operation(_)) => &[Flag::Flush],
+                (FSYNC, _) => &[Flag::FsyncParent],
+                (RENAME, Lost::InCrash(_)) if ledger.has(ino, Flag::Write) => {
+                    &[Flag::Read, Flag::Publish]
+                }
+                // A program has been told, and has continued the file since.
+                (RENAME, Lost::InCrash(_)) => &[],
+                (RENAME, _) => &[Flag::RenameTree],
+                _ => &[Flag::Syncfs],
+            };
+            record(ino, saved.errno, flags);
+        }
+        for saved in self.inodes.iter().filter(|saved| saved.lost != 0) {
+            if saved.is_superseded {
+                record(saved.ino, saved.lost, &[Flag::UseUntilReopened]);
+            } else {
+                record(saved.ino, saved.lost, &[Flag::Use]);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn losses_survive_a_hand_off_and_one_through_a_release_without_a_ledger() {
+        let [first, second, third] = [(); 3].map(|()| Ledger::default());
+        first.record(7, Loss::of_crashed_data());
+        first.record(8, Loss::new(Cause::Conflict, Errno::STALE, &[Flag::Use]));
+        first.record_name(LostName::of(1, b"log"));
+        let mut snapshot = Snapshot::default();
+        snapshot.save_ledger(&first);
+        snapshot.restore_ledger(&second);
+        assert_eq!((first.all(), first.names()), (second.all(), second.names()));
+
+        snapshot.losses.clear();
+        snapshot.restore_ledger(&third);
+        for flag in [Flag::Read, Flag::Publish, Flag::Write, Flag::Unmount] {
+            assert!(third.has(7, flag), "{flag:?}");
+        }
+        assert_eq!(third.reopened(8), Some(Errno::STALE));
+        assert_eq!(first.names(), third.names());
+    }
+}
