@@ -1,64 +1,58 @@
 //! The content of files: reads, and what was written until the cluster has it.
 //!
-//! - [`read`] and [`write`]: the two ways; `handle`: an open file
+//! - [`read`] and [`write`]: the two ways; `handle`: an open file; `storage`: the bucket and the disk
 
 pub(crate) mod handle;
 pub mod read;
+mod storage;
 pub mod write;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Instant;
 
-use arc_swap::ArcSwap;
 use blockstore::SegmentStore;
 use heliofs_proto::ids::SegmentId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
-use self::write::appends::Appends;
+use self::read::gather::Reader;
+use self::storage::Storage;
+use self::write::appends::Appender;
 use self::write::backlog::Backlog;
-use self::write::pack::Packer;
-use self::write::segment_ids::SegmentIds;
+use self::write::inline::InlinePolicy;
+use self::write::loss::LossLog;
+use self::write::reserve::Reservations;
+use self::write::stage::Stager;
+use self::write::upload::Uploader;
 use crate::context::Context;
 use crate::inode::{Inode, InodeState};
 use crate::outbox::Outbox;
 use crate::staging::Staging;
 
-/// Segments that are encoded or loaded from staging take memory beside the write buffer. So many
-/// may be uploaded at once, or as many as a quarter of the buffer's size has room for.
-const COPIED_UPLOADS: u64 = 16;
-
 /// Files in [`Data::dropped`], which each open looks through. They are needed until the leader has heard that they are closed.
 const DROPPED_MAX: usize = 4096;
 
-/// See the module.
+/// The files with uncommitted data, and their commits. Its parts do not know of it, and each uses
+/// only those that are listed before it.
 pub(crate) struct Data {
     pub(crate) cx: Arc<Context>,
     pub(crate) outbox: Arc<Outbox>,
-    /// Another one when the volume has moved to a region with another bucket.
-    store: ArcSwap<SegmentStore>,
-    pub(crate) segment_ids: SegmentIds,
-    abandoned: UnboundedSender<SegmentId>,
-    packer: Packer,
-    /// Segments that are built and uploaded at once.
-    upload_turns: tokio::sync::Semaphore,
-    backlog: Backlog,
-    appends: Appends,
-    /// Whether the volume is encrypted, which never changes.
-    is_encrypted: bool,
-    /// The highest feature version that the volume is known to have.
-    feature_version: AtomicU32,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) inline: Arc<InlinePolicy>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) backlog: Arc<Backlog>,
+    pub(crate) uploader: Arc<Uploader>,
+    pub(crate) stager: Arc<Stager>,
+    pub(crate) reservations: Arc<Reservations>,
+    pub(crate) appender: Arc<Appender>,
+    pub(crate) loss_log: Arc<LossLog>,
     /// Inodes with uncommitted data.
     pub(crate) dirty: Mutex<HashMap<u64, Arc<Inode>>>,
     /// The last removed files whose data was never stored: the cluster would let a slow program open them without it.
     pub(crate) dropped: Mutex<VecDeque<u64>>,
-    losses: Arc<write::loss::Losses>,
     /// Notified when unflushed data may have lost its delegation.
     pub(crate) unprotected: tokio::sync::Notify,
-    /// With writeback, or when an earlier mount has left something there.
-    pub(crate) staging: Option<Arc<Staging>>,
 }
 
 impl Data {
@@ -72,39 +66,39 @@ impl Data {
         if let Some(staging) = &staging {
             outbox.cx.session().act_as(staging.mount());
         }
-        let spare_bytes = outbox.cx.coherence.budget.bytes_max() / 4;
-        let copies = (spare_bytes / outbox.cx.options.segment_bytes.max(1)).max(COPIED_UPLOADS);
-        let is_staged = staging.as_ref().is_some_and(|staging| staging.is_active());
-        let uploads = store.uploads_at_once(is_staged, copies as usize);
+        let cx = &outbox.cx;
+        let storage = Storage::new(cx, store, staging);
+        let inline = InlinePolicy::new(cx);
+        let reader = Reader::new(cx, outbox, &storage);
+        let backlog = Backlog::new(cx, &storage, &inline);
+        let uploader = Uploader::new(cx, &storage, &backlog, abandoned);
         Arc::new(Self {
-            cx: outbox.cx.clone(),
+            cx: cx.clone(),
             outbox: outbox.clone(),
-            store: ArcSwap::new(store),
-            segment_ids: SegmentIds::default(),
-            abandoned,
-            packer: Packer::default(),
-            upload_turns: tokio::sync::Semaphore::new(uploads),
-            backlog: Backlog::default(),
-            appends: Appends::default(),
-            is_encrypted: outbox.cx.session().storage().encryption.is_some(),
-            feature_version: AtomicU32::new(outbox.cx.session().settings().core_level),
+            stager: Stager::new(cx, &storage, &inline, &reader),
+            reservations: Reservations::new(cx, outbox, &inline),
+            appender: Appender::new(cx, &storage, &inline, &uploader),
+            loss_log: LossLog::new(cx, &storage),
+            storage,
+            inline,
+            reader,
+            backlog,
+            uploader,
             dirty: Mutex::default(),
             dropped: Mutex::default(),
-            losses: Arc::default(),
             unprotected: tokio::sync::Notify::new(),
-            staging,
         })
     }
 
     pub(crate) fn move_to(&self, store: Arc<SegmentStore>) {
-        self.store.store(store);
+        self.storage.store.store(store);
         // Each id of the former epoch becomes a copy task, since its object may be in the old bucket.
         // Using up the range would keep that backlog open, and other mirrors wait for it to drain.
-        self.segment_ids.retire();
+        self.uploader.segment_ids.retire();
     }
 
     pub(crate) fn store(&self) -> Arc<SegmentStore> {
-        self.store.load_full()
+        self.storage.store()
     }
 
     /// An inode lost its last name: data that nobody has open can be forgotten. Without the write lease somebody else may have it
@@ -156,15 +150,6 @@ impl Data {
             let state = inode.lock();
             state.lost().is_none() && !state.pieces.is_empty()
         })
-    }
-
-    /// Files of which the next mount would find records that are older than what is stored.
-    pub(crate) async fn left_outdated(&self) -> Vec<u64> {
-        let mut left = Vec::new();
-        for ino in self.staging.iter().flat_map(|staging| staging.leaving()) {
-            left.extend(self.sync_removed(ino).await.err().map(|_| ino));
-        }
-        left
     }
 
     /// Files with data that was written before `began` and is not stored.

@@ -28,6 +28,7 @@ use crate::coherence::Coherence;
 use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
+use crate::data::write::resume::Recovery;
 use crate::data::write::whole::Placed;
 use crate::errno::FsResult;
 use crate::inode::Inode;
@@ -101,7 +102,7 @@ impl Fs {
     ///
     /// Errors: the session is gone, or nobody answers; the records stay where they are, and the file system is to be stopped.
     pub async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
-        self.data.resume(found).await
+        Recovery::new(&self.data).resume(found).await
     }
 
     /// Ends the background. Call it after [`Fs::flush_all`].
@@ -473,7 +474,7 @@ impl Fs {
     ///
     /// Errors: `IO` when the bytes can't be had or are not what was written; `STALE` when the inode is gone.
     pub async fn read(&self, file: &FileHandle, offset: u64, length: u64) -> FsResult<Bytes> {
-        let read = self.data.read(file, offset, length).await?;
+        let read = self.data.reader.read(file, offset, length).await?;
         self.names.touch_atime(file.inode.ino, &file.atime_done);
         Ok(read)
     }
@@ -492,7 +493,7 @@ impl Fs {
 
     /// Shows in the metrics what is not stored, as of now. For whoever reads them: it looks at every file that is not stored.
     pub fn show_unsaved(&self) {
-        self.data.show_conflicts();
+        self.data.loss_log.show_conflicts();
         self.data.show_unsaved()
     }
 
@@ -504,7 +505,7 @@ impl Fs {
     /// The size of the largest file that may be stored inline, in bytes. It is 0 on encrypted
     /// volumes from feature version 12 on.
     pub fn inline_bytes_max(&self) -> u64 {
-        self.data.inline_bytes_max()
+        self.data.inline.inline_bytes_max()
     }
 
     /// Stores a file's bytes from `offset` on, at most a frame of them. What fills no segment shares one with what comes at the same
@@ -512,6 +513,6 @@ impl Fs {
     ///
     /// Errors: as of fsync.
     pub async fn place(&self, offset: u64, bytes: Vec<Bytes>) -> FsResult<Placed> {
-        self.data.place(offset, bytes).await
+        self.data.uploader.place(offset, bytes).await
     }
 }

@@ -207,7 +207,7 @@ impl HandOff<'_> {
     ///
     /// Errors: no file descriptor is left.
     pub fn staging_lock(self) -> io::Result<Option<File>> {
-        let staging = self.0.data.staging.as_ref();
+        let staging = self.0.data.storage.staging.as_ref();
         staging.map(|it| it.lock.try_clone()).transpose()
     }
 }

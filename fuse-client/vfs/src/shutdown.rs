@@ -86,7 +86,7 @@ impl Shutdown {
             if missing.is_empty() {
                 fs.close_all().await;
                 give_up
-                    .run_until_cancelled(fs.data.move_last_appends())
+                    .run_until_cancelled(fs.data.appender.move_last_appends())
                     .await;
             }
             lost.extend(left(fs, missing, false).await);
@@ -98,7 +98,10 @@ impl Shutdown {
             lost.extend(fs.coherence().ahead.lock().lost());
             lost.sort_unstable();
             lost.dedup();
-            let (lost, ()) = futures::join!(describe(fs, &lost), fs.data.report_last_losses(&lost));
+            let (lost, ()) = futures::join!(
+                describe(fs, &lost),
+                fs.data.loss_log.report_last_losses(&lost)
+            );
             fs.stop();
             fs.coherence().close();
             let joined = tokio::task::spawn_blocking(move || {
@@ -147,7 +150,7 @@ async fn left(fs: &Fs, mut held: Vec<u64>, in_bucket: bool) -> Vec<u64> {
     if !in_bucket {
         held = fs.data.left_unstaged(held).await;
     }
-    held.extend(fs.data.left_outdated().await);
+    held.extend(fs.data.storage.left_outdated().await);
     held
 }
 

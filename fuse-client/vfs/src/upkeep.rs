@@ -29,6 +29,7 @@ use tokio::time::sleep;
 
 use crate::context::Context;
 use crate::data::Data;
+use crate::data::write::flusher::Flusher;
 use crate::kernel::Kernel;
 use crate::outbox::{Fate, Outbox};
 use crate::types::KERNEL_LIFETIME_MAX;
@@ -77,8 +78,8 @@ impl Upkeep {
             Fate::Trashed(ino) => files.trashed(ino),
             Fate::NotCreated(op) => files.create_rejected(op.ino, op.parent, &op.name),
         }));
-        runtime.spawn(data.clone().run_flusher());
-        cx.spawn_until_stop(data.clone().run_append_mover());
+        runtime.spawn(Flusher::new(data).run());
+        cx.spawn_until_stop(data.appender.clone().run_append_mover());
         cx.spawn_until_stop(upkeep.clone().run_recalls());
         cx.spawn_until_stop(upkeep.clone().run_holder_notices());
         cx.spawn_until_stop(upkeep.clone().run_reclaims());

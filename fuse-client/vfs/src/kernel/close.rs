@@ -35,7 +35,9 @@ impl Kernel {
             return false;
         }
         // The delegation may be recalled during either wait.
-        if !(data.backlog_admits(inode).await && data.reserve(inode).await && self.may_defer(inode))
+        if !(data.backlog.backlog_admits(inode).await
+            && data.reservations.reserve(inode).await
+            && self.may_defer(inode))
         {
             return false;
         }
@@ -45,7 +47,7 @@ impl Kernel {
         }
         let mut state = inode.lock();
         // The file may have been flushed and written again since.
-        if state.pieces.is_empty() || data.reservation_of(inode).is_none() {
+        if state.pieces.is_empty() || data.reservations.reservation_of(inode).is_none() {
             return false;
         }
         state.early_closes += 1;

@@ -135,7 +135,11 @@ impl Kernel {
             if end.is_none_or(|end| end > FILE_BYTES_MAX) {
                 return Err(Errno::FBIG);
             }
-            if !self.data.admit_write(inode, &state, length.into()) {
+            if !self
+                .data
+                .reservations
+                .admit_write(inode, &state, length.into())
+            {
                 return Ok(None);
             }
             inode.mark_unsynced(&self.journal);
@@ -191,7 +195,7 @@ impl Kernel {
                     .await?;
             }
             if how.append && inode.lock().content.is_none() {
-                self.data.fetch_extents(inode, 0).await?;
+                self.data.reader.fetch_extents(inode, 0).await?;
             }
             if how.uid.is_some() && self.fits_after_all(inode).await {
                 self.data.flush(inode).await?;
@@ -235,7 +239,7 @@ impl Kernel {
             // With a lock its data is lost, and then nothing is left to be staged.
             return file.lost_lock().map_or(Ok(()), Err);
         }
-        self.data.seal_small_sync(&file.inode);
+        self.data.appender.seal_small_sync(&file.inode);
         loop {
             let session = self.cx.session();
             let mut flushed = self.data.flush(&file.inode).await;
@@ -255,13 +259,17 @@ impl Kernel {
     /// Stages the file if the mount has writeback and the data is sure to fit. Returns whether it has.
     async fn stage_reserved(&self, inode: &Arc<Inode>) -> FsResult<bool> {
         let data = &self.data;
-        let is_staged = data.staging.as_ref().is_some_and(|it| it.is_active())
+        let is_staged = data
+            .storage
+            .staging
+            .as_ref()
+            .is_some_and(|it| it.is_active())
             && self.cx.holds_write_lease(inode.ino)
-            && data.reserve(inode).await
-            && data.stage_for_sync(inode).await?;
+            && data.reservations.reserve(inode).await
+            && data.stager.stage_for_sync(inode).await?;
         let _state = inode.lock();
         // Without a reservation, the file was flushed meanwhile and the dirty data is newer.
-        if is_staged && data.reservation_of(inode).is_some() {
+        if is_staged && data.reservations.reservation_of(inode).is_some() {
             inode.promise.lock().is_unacknowledged = false;
         }
         Ok(is_staged)
@@ -270,7 +278,7 @@ impl Kernel {
     /// Whether the file's data was rejected for lack of space, which is reserved for it now.
     async fn fits_after_all(&self, inode: &Inode) -> bool {
         let is_refused = inode.lock().is_refused();
-        is_refused && self.data.reserve_rejected(inode).await
+        is_refused && self.data.reservations.reserve_rejected(inode).await
     }
 
     pub(crate) async fn fallocate(

@@ -27,6 +27,7 @@ impl Kernel {
         self.cx.writable()?;
         if !self
             .data
+            .inline
             .reaches_feature_version(CORE_LEVEL_SAFE_CLOSE)
             .await?
         {

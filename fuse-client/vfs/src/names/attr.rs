@@ -181,11 +181,11 @@ impl Names {
             }
             state.mtime = (!state.pieces.is_empty()).then_some(attr.mtime);
             // Before anything new is written: records of what was cut off must not outlive it.
-            self.data.remove_loose_records(&mut state);
+            self.data.storage.remove_loose_records(&mut state);
         }
         drop(changing);
         self.data.settle(inode);
-        self.data.sync_removed(ino).await?;
+        self.data.storage.sync_removed(ino).await?;
         changed.entry(&self.cx)
     }
 
@@ -250,7 +250,7 @@ impl Names {
         caller: Caller,
     ) -> FsResult<Changed> {
         if change.size.is_some() {
-            self.data.sync_removed(ino).await?;
+            self.data.storage.sync_removed(ino).await?;
             // The caller may have been killed while its open waited for another host's data.
             cancel::check()?;
         }

@@ -183,7 +183,7 @@ impl Names {
         // Their `close` has reported that there is no space.
         files.retain(|inode| !inode.is_abandoned(&inode.lock()));
         let unstaged = futures::stream::iter(files).map(|inode| async move {
-            (self.data.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
+            (self.data.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
         });
         let unstaged: Vec<_> = unstaged.buffered(PARALLEL).collect().await;
         self.commit_files(unstaged.into_iter().flatten().collect())

@@ -30,7 +30,7 @@ impl Upkeep {
         session.set_reopening(true);
         // Nobody opens or closes meanwhile: each handle is to be counted once.
         let _adoption = self.kernel.adoption.write().await;
-        self.data.segment_ids.discard().await;
+        self.data.uploader.segment_ids.discard().await;
         let epoch = self.cx.epoch();
         let locked: HashSet<u64> = self.cx.session().locked().iter().map(|ino| ino.0).collect();
         for file in self.kernel.files.all() {
@@ -67,6 +67,7 @@ impl Upkeep {
                     inodes.record_loss(inode.ino, &mut state, loss);
                     let committed_only = InodeState::default();
                     self.data
+                        .loss_log
                         .report_loss(&inode, &committed_only, Cause::ForcedPromotion);
                 }
                 !state.pieces.is_empty()

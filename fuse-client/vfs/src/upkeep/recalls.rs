@@ -114,7 +114,13 @@ impl Upkeep {
             let Some(wait) = self.recall_wait() else {
                 return drained.await;
             };
-            if self.data.while_data_moves(wait, drained).await.is_some() {
+            if self
+                .data
+                .storage
+                .while_data_moves(wait, drained)
+                .await
+                .is_some()
+            {
                 return;
             }
             for inode in inodes {
@@ -130,7 +136,12 @@ impl Upkeep {
 
     /// The explicit `--recall-wait` of a mount with writeback.
     pub(super) fn recall_wait(&self) -> Option<Duration> {
-        let staging = self.data.staging.as_ref().filter(|it| it.is_active())?;
+        let staging = self
+            .data
+            .storage
+            .staging
+            .as_ref()
+            .filter(|it| it.is_active())?;
         Some(staging.recall_wait()).filter(|wait| *wait != Duration::MAX)
     }
 

@@ -170,7 +170,7 @@ impl Upkeep {
         let compactor = Compactor {
             session: &session,
             store: &store,
-            ids: &self.data.segment_ids,
+            ids: &self.data.uploader.segment_ids,
             segment_bytes: self.cx.options.segment_bytes,
             bytes_per_second: match urgent {
                 true => options.urgent_bytes_per_second,
@@ -202,7 +202,10 @@ impl Upkeep {
     /// Moves the inline appends that no writer will move, because it has crashed or because they
     /// are copies. After an error they are left for the next turn.
     async fn sweep_inline(&self, compactor: &Compactor<'_>) {
-        let is_indexed = self.data.reaches_feature_version(CORE_LEVEL_FAST_PATHS);
+        let is_indexed = self
+            .data
+            .inline
+            .reaches_feature_version(CORE_LEVEL_FAST_PATHS);
         if is_indexed.await == Ok(true)
             && let Err(error) = compactor.move_all_inline().await
         {

@@ -14,8 +14,8 @@ impl Upkeep {
         loop {
             let session = self.cx.session();
             let round = async {
-                self.data.refresh_limits(&session).await?;
-                self.data.return_unused_space(&session).await
+                self.data.reservations.refresh_limits(&session).await?;
+                self.data.reservations.return_unused_space(&session).await
             };
             let was_dirty = !self.data.dirty.lock().is_empty();
             let has_work = round.await.unwrap_or_else(|error| {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::future::poll_immediate;
 
+use super::gather::Reader;
 use crate::buffer::extents::Part;
-use crate::data::Data;
 use crate::data::handle::FileHandle;
 
-impl Data {
+impl Reader {
     /// Prefetches ahead of a read of `range`, in a file of `size` bytes.
     pub(super) fn read_ahead(self: &Arc<Self>, file: &FileHandle, range: &Range<u64>, size: u64) {
         let locate = |ahead: Range<u64>| {
@@ -22,7 +22,7 @@ impl Data {
             let parts = content.extents.plan(committed)?;
             Ok(parts.iter().filter_map(|it| it.source.frame()).collect())
         };
-        let unknown_from = self.store().read_ahead(
+        let unknown_from = self.storage.store().read_ahead(
             &mut file.read_ahead.lock(),
             (range.clone(), size),
             self.cx.options.read_ahead_bytes_max,
@@ -30,9 +30,9 @@ impl Data {
         );
         let Some(from) = unknown_from else { return };
         // If the reader had to ask for them itself, the window would run empty first.
-        let (data, inode) = (Arc::clone(self), Arc::clone(&file.inode));
+        let (reader, inode) = (Arc::clone(self), Arc::clone(&file.inode));
         self.cx.runtime.spawn(async move {
-            if let Err(error) = data.fetch_extents(&inode, from).await {
+            if let Err(error) = reader.fetch_extents(&inode, from).await {
                 tracing::debug!(ino = inode.ino, %error, "cannot fetch extents for read-ahead");
             }
         });
@@ -53,7 +53,8 @@ impl Data {
             .iter()
             .filter_map(|it| Some((it.offset, it.source.frame()?)));
         if let Some((offset, frame)) = frames.next() {
-            self.store()
+            self.storage
+                .store()
                 .note_wait(&mut file.read_ahead.lock(), offset, &frame);
         }
         read.await

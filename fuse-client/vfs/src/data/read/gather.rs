@@ -10,11 +10,13 @@ use heliofs_proto::ids::Ino;
 
 use crate::buffer::extents::{Part, Source};
 use crate::buffer::pieces::{Lent, Seen};
-use crate::data::Data;
+use crate::context::Context;
 use crate::data::handle::FileHandle;
+use crate::data::storage::Storage;
 use crate::data::write::at_end;
 use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
+use crate::outbox::Outbox;
 
 /// Extents per request when a part of the file isn't known.
 const PAGE_EXTENTS: u32 = 1024;
@@ -78,7 +80,26 @@ impl Source {
     }
 }
 
-impl Data {
+/// Reads files, and fetches their extents.
+pub(crate) struct Reader {
+    pub(super) cx: Arc<Context>,
+    outbox: Arc<Outbox>,
+    pub(super) storage: Arc<Storage>,
+}
+
+impl Reader {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        outbox: &Arc<Outbox>,
+        storage: &Arc<Storage>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            outbox: outbox.clone(),
+            storage: storage.clone(),
+        })
+    }
+
     pub(crate) async fn read(
         self: &Arc<Self>,
         file: &FileHandle,
@@ -99,7 +120,7 @@ impl Data {
     ) -> FsResult<Vec<Bytes>> {
         let mut refreshed = false;
         loop {
-            let (session, store) = (self.cx.session(), self.store());
+            let (session, store) = (self.cx.session(), self.storage.store());
             let plan = match self.plan_read(&file.inode, offset, length).await {
                 Ok(plan) => plan,
                 Err(_) if self.cx.renewed(&session).await => continue,
@@ -107,7 +128,7 @@ impl Data {
             };
             self.read_ahead(file, &plan.range, plan.size);
             let loaded = plan.buffered.into_iter().map(|(offset, lent)| async move {
-                Ok::<_, StoreError>((offset, self.load(lent).await?))
+                Ok::<_, StoreError>((offset, self.storage.load(lent).await?))
             });
             let gathered = match try_join_all(loaded).await {
                 Ok(buffered) => {
@@ -124,7 +145,7 @@ impl Data {
                     file.inode.lock().forget();
                 }
                 // The volume has moved to another region meanwhile, and this one's bucket may be gone.
-                Err(_) if !Arc::ptr_eq(&store, &self.store()) => file.inode.lock().forget(),
+                Err(_) if !Arc::ptr_eq(&store, &self.storage.store()) => file.inode.lock().forget(),
                 Err(error) => {
                     let (ino, why) = (file.inode.ino, error.clone());
                     self.cx.log_of(ino, move |path| {
@@ -174,7 +195,7 @@ impl Data {
             .get_extents(Ino(inode.ino), from, u64::MAX - from, PAGE_EXTENTS)
             .await?;
         let attr = page.attr.ok_or(Errno::IO)?;
-        self.store().note_elsewhere(&page.elsewhere);
+        self.storage.store().note_elsewhere(&page.elsewhere);
         let mut state = inode.lock();
         state.learn(&attr, at, from..page.complete_to, &page.extents);
         Ok(())
@@ -192,7 +213,7 @@ impl Data {
         {
             return Ok(vec![bytes.clone()]);
         }
-        let store = self.store();
+        let store = self.storage.store();
         let stored = try_join_all(parts.iter().map(|part| async {
             match &part.source {
                 Source::Hole => Ok(Vec::new()),

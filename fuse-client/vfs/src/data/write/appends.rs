@@ -10,17 +10,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use heliofs_proto::limits::{
-    COMMIT_EXTENTS_MAX, CORE_LEVEL_FAST_PATHS, INLINE_BYTES_MAX, INLINE_FILE_CHARGE_MAX,
-    inline_charge,
+    COMMIT_EXTENTS_MAX, INLINE_BYTES_MAX, INLINE_FILE_CHARGE_MAX, inline_charge,
 };
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::inline::InlinePolicy;
+use super::upload::Uploader;
 use crate::buffer::batches::Upload;
 use crate::buffer::pieces::SentPiece;
 use crate::compact::{CompactError, Compactor};
-use crate::data::Data;
+use crate::context::Context;
+use crate::data::storage::Storage;
 use crate::inode::{Inode, InodeState};
 
 /// The most that one sync commits inline. This covers a few pages of a database's log. Larger
@@ -120,7 +122,31 @@ impl Pending {
     }
 }
 
-impl Data {
+/// See the module.
+pub(crate) struct Appender {
+    cx: Arc<Context>,
+    storage: Arc<Storage>,
+    inline: Arc<InlinePolicy>,
+    uploader: Arc<Uploader>,
+    pub(super) appends: Appends,
+}
+
+impl Appender {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        storage: &Arc<Storage>,
+        inline: &Arc<InlinePolicy>,
+        uploader: &Arc<Uploader>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            storage: storage.clone(),
+            inline: inline.clone(),
+            uploader: uploader.clone(),
+            appends: Appends::default(),
+        })
+    }
+
     /// Called before the flush of a sync. If the file looks like a log and little has been written,
     /// this seals the data so that the flush commits it inline.
     pub(crate) fn seal_small_sync(&self, inode: &Inode) {
@@ -134,15 +160,10 @@ impl Data {
         // After a failed upload, the sync must find out whether the bucket works again.
         let is_healthy = state.trouble.is_none() && !self.appends.is_full(inode.ino);
         // Recovery from staged records recognizes its own commits by their segments.
-        let is_staged = self.stages() || !state.records.is_empty();
-        if is_log && is_small && is_healthy && !is_staged && self.may_append_inline() {
+        let is_staged = self.storage.stages() || !state.records.is_empty();
+        if is_log && is_small && is_healthy && !is_staged && self.inline.may_append_inline() {
             state.seal_inline();
         }
-    }
-
-    /// The metadata nodes have no key, so encrypted volumes always upload (see [`super::inline`]).
-    pub(super) fn may_append_inline(&self) -> bool {
-        !self.is_encrypted && self.feature_version.load(Ordering::Relaxed) >= CORE_LEVEL_FAST_PATHS
     }
 
     /// Moves this client's appends when they are due. Never returns, and retries after an error.
@@ -178,14 +199,14 @@ impl Data {
             return Ok(());
         }
         let inos: Vec<u64> = due.iter().map(|(ino, _)| *ino).collect();
-        let (session, store) = (self.cx.session(), self.store());
+        let (session, store) = (self.cx.session(), self.storage.store());
         let compactor = Compactor {
             session: &session,
             store: &store,
-            ids: &self.segment_ids,
+            ids: &self.uploader.segment_ids,
             segment_bytes: self.cx.options.segment_bytes,
             bytes_per_second: 0,
-            leased: Some(&|| Arc::ptr_eq(&store, &self.store())),
+            leased: Some(&|| Arc::ptr_eq(&store, &self.storage.store())),
         };
         compactor.move_inline(&inos).await?;
         for (ino, charge) in due {

@@ -1,13 +1,16 @@
 //! Keeps the data that `close` has acknowledged to what the bucket takes in about a second.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::inline::InlinePolicy;
 use super::rate::{HORIZON, UploadRate};
-use crate::data::Data;
+use crate::context::Context;
+use crate::data::storage::Storage;
 use crate::inode::Inode;
 
 /// How long a small file waits for running uploads to raise the estimate before it is flushed.
@@ -15,6 +18,9 @@ const SAMPLE_WAIT: Duration = Duration::from_millis(150);
 
 /// See the module.
 pub(crate) struct Backlog {
+    cx: Arc<Context>,
+    storage: Arc<Storage>,
+    inline: Arc<InlinePolicy>,
     rate: Mutex<UploadRate>,
     /// Until when `--upload-limit` delays further uploads.
     throttled_until: Mutex<Instant>,
@@ -26,34 +32,39 @@ pub(crate) struct Backlog {
     pub(super) is_urgent: AtomicBool,
 }
 
-impl Default for Backlog {
-    fn default() -> Self {
-        Self {
+impl Backlog {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        storage: &Arc<Storage>,
+        inline: &Arc<InlinePolicy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            storage: storage.clone(),
+            inline: inline.clone(),
             rate: Mutex::new(UploadRate::new(Instant::now())),
             throttled_until: Mutex::new(Instant::now()),
             sampled: Notify::new(),
             closed: AtomicU64::new(0),
             is_urgent: AtomicBool::new(false),
-        }
+        })
     }
-}
 
-impl Data {
     /// Runs and measures an upload of `bytes` of file data, which are `stored_bytes` on the wire.
     pub(super) async fn measured<T, E>(
         &self,
         (bytes, stored_bytes): (u64, u64),
         upload: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let (backlog, began) = (&self.backlog, Instant::now());
+        let began = Instant::now();
         {
-            let mut until = backlog.throttled_until.lock();
-            *until = began.max(*until) + self.store().bucket().held_back(stored_bytes);
+            let mut until = self.throttled_until.lock();
+            *until = began.max(*until) + self.storage.store().bucket().held_back(stored_bytes);
         }
-        backlog.rate.lock().begin(began);
+        self.rate.lock().begin(began);
         let mut uploaded = scopeguard::guard(None, |uploaded| {
-            backlog.rate.lock().end(began, Instant::now(), uploaded);
-            backlog.sampled.notify_waiters();
+            self.rate.lock().end(began, Instant::now(), uploaded);
+            self.sampled.notify_waiters();
         });
         let outcome = upload.await;
         *uploaded = outcome.is_ok().then_some(bytes);
@@ -62,9 +73,9 @@ impl Data {
 
     fn uploads_in_time(&self, bytes: u64) -> bool {
         let now = Instant::now();
-        let throttled = *self.backlog.throttled_until.lock() - now;
-        throttled + self.store().bucket().held_back(bytes) <= HORIZON
-            && bytes <= self.backlog.rate.lock().get(now)
+        let throttled = *self.throttled_until.lock() - now;
+        throttled + self.storage.store().bucket().held_back(bytes) <= HORIZON
+            && bytes <= self.rate.lock().get(now)
     }
 
     /// Whether the backlog is short enough for this file's `close` to return early.
@@ -73,18 +84,18 @@ impl Data {
             let state = inode.lock();
             (
                 state.pieces.bytes(),
-                !state.needs_the_bucket(self.inline_bytes_max()),
+                !state.needs_the_bucket(self.inline.inline_bytes_max()),
             )
         };
         // With writeback, the backlog goes to the local disk.
-        if is_inline || self.stages() {
+        if is_inline || self.storage.stages() {
             return true;
         }
-        let (backlog, budget) = (&self.backlog, &self.cx.coherence.budget);
-        let sampled = backlog.sampled.notified();
+        let budget = &self.cx.coherence.budget;
+        let sampled = self.sampled.notified();
         if !self.uploads_in_time(budget.used()) {
             // The estimate grows only with the uploads, so a burst outruns it at first.
-            let expects_sample = self.hurry() || backlog.rate.lock().is_busy();
+            let expects_sample = self.hurry() || self.rate.lock().is_busy();
             if !expects_sample
                 || bytes >= self.cx.options.segment_bytes
                 || tokio::time::timeout(SAMPLE_WAIT, sampled).await.is_err()
@@ -93,7 +104,7 @@ impl Data {
                 return false;
             }
         }
-        let closed = backlog.closed.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let closed = self.closed.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if self.is_backlog_long() && !self.uploads_in_time(closed * 4) {
             self.hurry();
         }
@@ -107,8 +118,8 @@ impl Data {
 
     /// Starts the flush of closed files. Returns whether any were closed since the last time.
     pub(super) fn hurry(&self) -> bool {
-        self.backlog.is_urgent.store(true, Ordering::Relaxed);
+        self.is_urgent.store(true, Ordering::Relaxed);
         self.cx.coherence.budget.press();
-        self.backlog.closed.swap(0, Ordering::Relaxed) > 0
+        self.closed.swap(0, Ordering::Relaxed) > 0
     }
 }

@@ -1,10 +1,12 @@
 //! What becomes of uncommitted data when its file is found changed, or gone.
 
+use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 
+use crate::cancel;
 use crate::cause::{Cause, Overtaken};
 use crate::data::Data;
-use crate::errno::Errno;
+use crate::errno::{Errno, FsResult};
 use crate::inode::{Inode, InodeState};
 use crate::ledger::{Flag, Loss};
 
@@ -28,7 +30,7 @@ impl Data {
         let condition = {
             let mut state = inode.lock();
             // Those that a reader still had when the lease was returned: they say nothing of what is uncommitted now.
-            self.remove_loose_records(&mut state);
+            self.storage.remove_loose_records(&mut state);
             state.condition(leased)
         };
         let Some(base) = condition else {
@@ -74,7 +76,7 @@ impl Data {
             Overtaken::Gone => None,
         };
         if let Some(cause) = cause.filter(|_| !state.pieces.is_empty()) {
-            self.report_loss(inode, &state, cause);
+            self.loss_log.report_loss(inode, &state, cause);
         }
         let loss = loss_of(&state, why, cause);
         self.cx
@@ -84,7 +86,7 @@ impl Data {
         let records = std::mem::take(&mut state.records);
         let (ino, bytes, staged) = (inode.ino, state.pieces.bytes(), records.len());
         if let Some(why) = cause.map(Cause::explanation) {
-            if let Some(staging) = &self.staging {
+            if let Some(staging) = &self.storage.staging {
                 for record in records {
                     staging.dismiss(&record, Some(format!("inode {ino}: {why}")));
                 }
@@ -101,13 +103,32 @@ impl Data {
                 staged,
                 "another client removed a file, so the data that was not stored yet is discarded"
             );
-            if let Some(staging) = &self.staging {
+            if let Some(staging) = &self.storage.staging {
                 staging.remove(&Vec::from(records));
             }
         }
         state.pieces.clear();
         state.batches.clear();
         state.is_late = false;
+    }
+
+    /// Fails once if the file has a loss with one of these flags. An interrupted call reports
+    /// nothing, because its caller is gone.
+    pub(crate) fn acknowledge(&self, inode: &Inode, flags: &[Flag]) -> FsResult<()> {
+        if cancel::check().is_err() {
+            return Ok(());
+        }
+        let reported = self.cx.coherence.ledger.acknowledge(inode.ino, flags);
+        reported.map_err(|errno| inode.lock().lost().unwrap_or(errno))
+    }
+
+    /// The cluster has rejected the deferred create of `name` in `parent`.
+    pub(crate) fn create_rejected(&self, ino: u64, parent: u64, name: &[u8]) {
+        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
+            *inode.created_as.lock() = Some((parent, Bytes::copy_from_slice(name)));
+            self.give_over(&inode, Overtaken::NotCreated);
+            self.settle(&inode);
+        }
     }
 }
 

@@ -184,7 +184,7 @@ impl Data {
         };
         if let Some(done) = nothing_left {
             // Perhaps others have just stored it.
-            return done.and(self.sync_removed(inode.ino).await);
+            return done.and(self.storage.sync_removed(inode.ino).await);
         }
         let changing = inode.changing.lock().await;
         let flushed = self.flush_locked(inode).await;
@@ -242,7 +242,7 @@ impl Data {
             if under_way.is_empty() {
                 break;
             }
-            self.pack();
+            self.uploader.pack();
             self.commit_sealed(&mut under_way).await;
             let (mut fenced, mut again) = (false, false);
             for (place, flushed) in places.into_iter().zip(under_way) {
@@ -254,7 +254,7 @@ impl Data {
                     }
                     Err(_) => state.pieces.hide(flushed.hidden),
                 }
-                self.remove_loose_records(&mut state);
+                self.storage.remove_loose_records(&mut state);
                 match flushed.outcome {
                     Ok(()) => {
                         state.set_failure(None);
@@ -274,7 +274,7 @@ impl Data {
                 }
             }
             if fenced {
-                self.segment_ids.discard().await;
+                self.uploader.segment_ids.discard().await;
             } else if !again {
                 break;
             }
@@ -291,7 +291,7 @@ impl Data {
                 inode.lock().set_failure(Some(Errno::IO));
                 Err(Errno::IO)
             });
-            flushed.push(outcome.and(self.sync_removed(inode.ino).await));
+            flushed.push(outcome.and(self.storage.sync_removed(inode.ino).await));
         }
         flushed
     }
@@ -304,7 +304,7 @@ impl Data {
         if one.outcome.is_ok() {
             let mut state = inode.lock();
             state.pieces.passed(last);
-            self.remove_loose_records(&mut state);
+            self.storage.remove_loose_records(&mut state);
         }
         one.outcome
     }
@@ -316,7 +316,7 @@ impl Data {
         let mut first = 0;
         for at in 0..files.len() {
             let inode = files[at].inode;
-            if let Err(error) = self.sync_removed(inode.ino).await {
+            if let Err(error) = self.storage.sync_removed(inode.ino).await {
                 let mut state = inode.lock();
                 let failure = (!state.pieces.is_empty()).then_some(error);
                 state.set_failure(failure);
@@ -335,7 +335,7 @@ impl Data {
                         // What was uploaded before it is published all the same.
                         let mut state = inode.lock();
                         state.take_back(number);
-                        if !self.goes_on_without_the_bucket(&state) {
+                        if !self.storage.goes_on_without_the_bucket(&state) {
                             state.set_failure(Some(error));
                         }
                         files[at].outcome = Err(Refused::Failed(error));
@@ -487,7 +487,7 @@ impl Data {
             base_seq: at_end.or(base.map(|base| base.data_seq)),
             known_seq: base.map(|base| base.known_seq),
             uid: state.writer,
-            reservation: self.reservation_of(file.inode),
+            reservation: self.reservations.reservation_of(file.inode),
         }
     }
 
@@ -500,8 +500,8 @@ impl Data {
     ) {
         let (inode, cache) = (part.inode, &self.cx.coherence.cache);
         // On an older volume, a small file's appends stay inline even if they have moved far.
-        if self.may_append_inline() {
-            self.appends.committed(inode.ino, &part.extents);
+        if self.inline.may_append_inline() {
+            self.appender.appends.committed(inode.ino, &part.extents);
         }
         let mut state = inode.lock();
         let current = generation == cache.generation();
@@ -527,7 +527,7 @@ impl Data {
             state.retry = None;
             inode.mark_synced();
         }
-        self.remove_loose_records(&mut state);
+        self.storage.remove_loose_records(&mut state);
         drop(state);
         cache.pages_moved(inode.ino, before.unwrap_or(u64::MAX), attr.data_seq);
     }
@@ -550,7 +550,7 @@ impl Data {
             // There are too many inline appends, so the next attempt uploads the data.
             ClientError::Verdict(FsError::NotSupported) if let Some(first) = first => {
                 state.take_back(first);
-                self.appends.rejected(inode.ino);
+                self.appender.appends.rejected(inode.ino);
                 Refused::Again
             }
             ClientError::Verdict(FsError::Stale | FsError::NotFound) => {
@@ -579,7 +579,7 @@ impl Data {
                 });
                 // A verdict (no space, say) is for programs to know; the rest passes.
                 if matches!(error, ClientError::Verdict(_))
-                    || !self.goes_on_without_the_bucket(&state)
+                    || !self.storage.goes_on_without_the_bucket(&state)
                 {
                     state.set_failure(Some(errno));
                 }
@@ -638,7 +638,7 @@ impl Data {
                 dirty.remove(&inode.ino);
             }
             drop(dirty);
-            self.remove_loose_records(&mut state);
+            self.storage.remove_loose_records(&mut state);
         }
         let owed = self.cx.coherence.inodes.settled(inode);
         let session = self.cx.session();

@@ -19,6 +19,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// Groups of files flushed at once.
 const PARALLEL: usize = 8;
 
+/// Files staged at once to free memory.
+const RELIEVED: usize = 4;
+
 /// Files in a group at most; they wait for each other.
 const GROUP_FILES_MAX: usize = 512;
 
@@ -40,78 +43,75 @@ impl InodeState {
     }
 }
 
-impl Data {
+/// The background task.
+pub(crate) struct Flusher {
+    data: Arc<Data>,
+    /// One for each group that is being flushed.
+    turns: Arc<Semaphore>,
+    /// Held while memory is freed by staging.
+    relief: Arc<Semaphore>,
+}
+
+impl Flusher {
+    pub(crate) fn new(data: &Arc<Data>) -> Arc<Self> {
+        Arc::new(Self {
+            data: data.clone(),
+            turns: Arc::new(Semaphore::new(PARALLEL)),
+            relief: Arc::new(Semaphore::new(1)),
+        })
+    }
+
     /// Runs until the file system stops.
-    pub(crate) async fn run_flusher(self: Arc<Self>) {
-        let stop = self.cx.stop.clone();
+    pub(crate) async fn run(self: Arc<Self>) {
+        let stop = self.data.cx.stop.clone();
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let turns = Arc::new(Semaphore::new(PARALLEL));
-        let relief = Arc::new(Semaphore::new(1));
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = tick.tick() => {}
-                () = self.cx.coherence.budget.pressure() => {}
+                () = self.data.cx.coherence.budget.pressure() => {}
             }
             // Under pressure every write wakes this up, and a look goes through all dirty files: not before something can be done
             // about them. Meanwhile memory can be freed by staging.
             let mut turn = loop {
-                self.show_kept();
-                self.begin_relief(&relief);
+                self.data.storage.show_kept();
+                self.begin_relief();
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    turn = Arc::clone(&turns).acquire_owned() => break turn.ok(),
+                    turn = Arc::clone(&self.turns).acquire_owned() => break turn.ok(),
                     _ = tick.tick() => {}
                 }
             };
-            let is_urgent = self.backlog.is_urgent.swap(false, Ordering::Relaxed);
-            for inodes in self.groups(self.due(is_urgent)) {
+            let is_urgent = self.data.backlog.is_urgent.swap(false, Ordering::Relaxed);
+            for inodes in self.data.groups(self.due(is_urgent)) {
                 // Groups that are held up hold up no others; with all turns taken there is enough to do.
-                let another = || Arc::clone(&turns).try_acquire_owned().ok();
+                let another = || Arc::clone(&self.turns).try_acquire_owned().ok();
                 let Some(turn) = turn.take().or_else(another) else {
-                    if is_urgent && self.is_backlog_long() {
-                        self.hurry();
+                    if is_urgent && self.data.backlog.is_backlog_long() {
+                        self.data.backlog.hurry();
                     }
                     break;
                 };
                 let group = Flushing::new(inodes);
-                let data = self.clone();
-                self.cx.runtime.spawn(async move {
-                    data.flush_in_background(group).await;
+                let flusher = self.clone();
+                self.data.cx.runtime.spawn(async move {
+                    flusher.flush_in_background(group).await;
                     drop(turn);
                 });
             }
         }
     }
 
-    /// Calls [`groups`] with this volume's limits.
-    pub(crate) fn groups(&self, files: Vec<(Arc<Inode>, u64)>) -> Vec<Vec<Arc<Inode>>> {
-        groups(
-            files,
-            self.cx.options.segment_bytes,
-            self.inline_bytes_max(),
-        )
-    }
-
-    pub(crate) fn show_unsaved(&self) {
-        let dirty = self.dirty.lock();
-        let oldest = dirty.values().filter_map(|it| it.lock().dirty_since).min();
-        drop(dirty);
-        let age = oldest.map_or(0, |since| since.elapsed().as_secs());
-        self.cx.metrics.unsaved_oldest_seconds.set(age as i64);
-        self.show_kept();
-    }
-
     /// Frees memory by staging, if it runs short and nobody does so already.
-    fn begin_relief(self: &Arc<Self>, relief: &Arc<Semaphore>) {
-        if self.cx.coherence.budget.is_pressed()
-            && self.stages()
-            && let Ok(turn) = Arc::clone(relief).try_acquire_owned()
+    fn begin_relief(self: &Arc<Self>) {
+        if self.data.cx.coherence.budget.is_pressed()
+            && self.data.storage.stages()
+            && let Ok(turn) = Arc::clone(&self.relief).try_acquire_owned()
         {
-            let data = self.clone();
-            self.cx.runtime.spawn(async move {
-                data.relieve().await;
+            let flusher = self.clone();
+            self.data.cx.runtime.spawn(async move {
+                flusher.relieve().await;
                 drop(turn);
             });
         }
@@ -120,10 +120,10 @@ impl Data {
     /// The files to flush now, oldest data first, and how much each holds. `is_urgent`: all closed ones are due.
     fn due(&self, is_urgent: bool) -> Vec<(Arc<Inode>, u64)> {
         let now = Instant::now();
-        let flush_age = self.cx.options.flush_age;
-        let stages = self.stages();
+        let flush_age = self.data.cx.options.flush_age;
+        let stages = self.data.storage.stages();
         let mut waiting: Vec<(Reverse<Duration>, u64, Arc<Inode>)> = Vec::new();
-        for inode in self.dirty.lock().values() {
+        for inode in self.data.dirty.lock().values() {
             let state = inode.lock();
             if state.flushing {
                 continue;
@@ -138,7 +138,7 @@ impl Data {
             }
         }
         waiting.sort_by_key(|(age, _, inode)| (*age, inode.ino));
-        let budget = &self.cx.coherence.budget;
+        let budget = &self.data.cx.coherence.budget;
         // With a staging folder memory is freed by staging.
         let frees_memory = budget.is_pressed() && !stages;
         let mut excess = if frees_memory { budget.used() / 2 } else { 0 };
@@ -157,27 +157,27 @@ impl Data {
 
     /// Whether something would not survive a crash, and it is time to stage it.
     fn is_to_be_staged(&self, state: &InodeState, now: Instant) -> bool {
-        let flush_age = self.cx.options.flush_age;
+        let flush_age = self.data.cx.options.flush_age;
         state.staged_at.is_none_or(|at| now - at >= flush_age) && state.is_unsafe()
     }
 
     /// Whether data of this age is to be stored, whatever its file's flush age says: staged data may wait longer.
     fn is_to_be_uploaded(&self, inode: &Inode, state: &InodeState, age: Duration) -> bool {
-        let Some(staging) = self.staging.as_ref() else {
+        let Some(staging) = self.data.storage.staging.as_ref() else {
             return true;
         };
         age >= staging.upload_delay()
-            || state.is_unsafe() && !self.stages()
+            || state.is_unsafe() && !self.data.storage.stages()
             // Nobody would ask here before he looks at the file.
-            || !self.cx.holds_write_lease(inode.ino)
+            || !self.data.cx.holds_write_lease(inode.ino)
     }
 
     async fn flush_in_background(self: &Arc<Self>, group: Flushing) {
         let mut inodes = group.0.clone();
-        if self.stages() {
+        if self.data.storage.stages() {
             for inode in &inodes {
                 // What can't be staged is stored.
-                if let Err(error) = self.stage(inode, Stage::Private).await {
+                if let Err(error) = self.data.stager.stage(inode, Stage::Private).await {
                     tracing::debug!(ino = inode.ino, %error, "not staged");
                 }
             }
@@ -191,7 +191,7 @@ impl Data {
         }
         // What somebody is at is left to the next look: others would wait for it.
         inodes.retain(|inode| inode.changing.try_lock().is_ok());
-        let flushed = self.flush_many(&inodes).await;
+        let flushed = self.data.flush_many(&inodes).await;
         for (inode, flushed) in inodes.iter().zip(flushed) {
             let mut state = inode.lock();
             let Err(error) = flushed else { continue };
@@ -199,33 +199,46 @@ impl Data {
                 (pause * 2).clamp(RETRY_MIN, RETRY_MAX)
             });
             state.retry = Some((Instant::now() + pause, pause));
-            self.cx.log_of(inode.ino, move |path| {
+            self.data.cx.log_of(inode.ino, move |path| {
                 tracing::warn!(path, %error, ?pause, "cannot flush a file; retrying after a pause");
             });
         }
     }
 
-    /// Waits for `work` for as long as the bucket takes anything of this mount, and `longest` more. `None`: it takes nothing.
-    pub(crate) async fn while_data_moves<T>(
-        &self,
-        longest: Duration,
-        work: impl Future<Output = T>,
-    ) -> Option<T> {
-        let mut work = std::pin::pin!(work);
-        let segment_bytes = self.cx.options.segment_bytes;
-        let longest = longest + self.store().bucket().held_back(segment_bytes);
-        let (mut taken, mut since) = (self.store().taken_bytes(), Instant::now());
-        while let Some(left) = longest.checked_sub(since.elapsed()) {
-            tokio::select! {
-                done = &mut work => return Some(done),
-                () = tokio::time::sleep(left.min(RETRY_MIN)) => {}
-            }
-            let now = self.store().taken_bytes();
-            if now > taken {
-                (taken, since) = (now, Instant::now());
-            }
-        }
-        None
+    /// Memory runs short: stages the oldest data and leaves it to the disk.
+    async fn relieve(self: &Arc<Self>) {
+        let mut dirty = self.data.all_dirty();
+        dirty.sort_by_cached_key(|inode| inode.lock().dirty_since);
+        futures::stream::iter(dirty)
+            .for_each_concurrent(RELIEVED, |inode| async move {
+                let is_pressed = self.data.cx.coherence.budget.is_pressed();
+                // What could not be staged is flushed by the flusher.
+                if is_pressed && let Ok(true) = self.data.stager.stage(&inode, Stage::Private).await
+                {
+                    inode.release_staged();
+                }
+            })
+            .await;
+    }
+}
+
+impl Data {
+    /// Calls [`groups`] with this volume's limits.
+    pub(crate) fn groups(&self, files: Vec<(Arc<Inode>, u64)>) -> Vec<Vec<Arc<Inode>>> {
+        groups(
+            files,
+            self.cx.options.segment_bytes,
+            self.inline.inline_bytes_max(),
+        )
+    }
+
+    pub(crate) fn show_unsaved(&self) {
+        let dirty = self.dirty.lock();
+        let oldest = dirty.values().filter_map(|it| it.lock().dirty_since).min();
+        drop(dirty);
+        let age = oldest.map_or(0, |since| since.elapsed().as_secs());
+        self.cx.metrics.unsaved_oldest_seconds.set(age as i64);
+        self.storage.show_kept();
     }
 
     /// The mount ends and these files' data is not in the bucket: stages it. Returns those of which data is in memory alone.
@@ -235,7 +248,8 @@ impl Data {
         for ino in inos {
             let inode = self.dirty.lock().get(&ino).cloned();
             if let Some(inode) = &inode
-                && (self.stage(inode, Stage::All).await == Ok(true) || !inode.lock().is_unsafe())
+                && (self.stager.stage(inode, Stage::All).await == Ok(true)
+                    || !inode.lock().is_unsafe())
             {
                 staged += 1;
             } else {
@@ -243,7 +257,7 @@ impl Data {
             }
         }
         if staged > 0
-            && let Some(staging) = self.staging.as_ref()
+            && let Some(staging) = self.storage.staging.as_ref()
         {
             tracing::warn!(
                 files = staged,
@@ -284,7 +298,7 @@ impl Data {
         });
         // With --writeback the local disk will do, as for fsync. What is lost is so for the flush, too.
         let unstaged = futures::stream::iter(closed).map(|inode| async move {
-            (self.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
+            (self.stager.stage_for_sync(&inode).await != Ok(true)).then_some(inode)
         });
         let unstaged: Vec<_> = unstaged.buffer_unordered(PARALLEL).collect().await;
         let closed: Vec<_> = unstaged.into_iter().flatten().collect();
@@ -294,7 +308,7 @@ impl Data {
         let data = self.clone();
         let flush = async move { data.flush_files(closed).await };
         let flush = self.cx.runtime.spawn(flush);
-        match self.while_data_moves(RECALL_WAIT, flush).await {
+        match self.storage.while_data_moves(RECALL_WAIT, flush).await {
             Some(Ok(failed)) if failed.is_empty() => settled,
             _ => {
                 tracing::warn!(

@@ -5,15 +5,38 @@
 //! core splits extents at any byte, which breaks authenticated encryption, and older clients would
 //! return the ciphertext as the file's content. Every release can read encrypted segments.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use heliofs_proto::ids::Ino;
-use heliofs_proto::limits::{CORE_LEVEL_PRIVACY, INLINE_BYTES_MAX};
+use heliofs_proto::limits::{CORE_LEVEL_FAST_PATHS, CORE_LEVEL_PRIVACY, INLINE_BYTES_MAX};
 
-use crate::data::Data;
+use crate::context::Context;
 use crate::errno::FsResult;
 
-impl Data {
+/// See the module.
+pub(crate) struct InlinePolicy {
+    cx: Arc<Context>,
+    /// Whether the volume is encrypted, which never changes.
+    is_encrypted: bool,
+    /// The highest feature version that the volume is known to have.
+    feature_version: AtomicU32,
+}
+
+impl InlinePolicy {
+    pub(crate) fn new(cx: &Arc<Context>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            is_encrypted: cx.session().storage().encryption.is_some(),
+            feature_version: AtomicU32::new(cx.session().settings().core_level),
+        })
+    }
+
+    /// The metadata nodes have no key, so encrypted volumes always upload.
+    pub(super) fn may_append_inline(&self) -> bool {
+        !self.is_encrypted && self.feature_version.load(Ordering::Relaxed) >= CORE_LEVEL_FAST_PATHS
+    }
+
     /// The size of the largest file that is stored inline, in bytes.
     pub(crate) fn inline_bytes_max(&self) -> u64 {
         match self.is_encrypted && !self.awaits_inline_encryption() {

@@ -11,11 +11,10 @@ use parking_lot::Mutex;
 
 use super::stage::frames;
 use crate::buffer::pieces::Seen;
-use crate::cancel;
-use crate::cause::{Cause, Overtaken};
+use crate::cause::Cause;
 use crate::context::{Context, paths};
-use crate::data::Data;
-use crate::errno::{Errno, FsResult};
+use crate::data::storage::Storage;
+use crate::errno::Errno;
 use crate::inode::{Inode, InodeState};
 use crate::ledger::{self, Flag};
 use crate::options::StagingOptions;
@@ -36,17 +35,28 @@ struct Loss {
     name: Option<(u64, Bytes)>,
 }
 
-/// Losses that are counted, but not yet logged and saved.
-#[derive(Default)]
-pub(crate) struct Losses {
+/// See the module. The ledger decides what programs are told.
+pub(crate) struct LossLog {
+    cx: Arc<Context>,
+    storage: Arc<Storage>,
+    /// Losses that are counted, but not yet logged and saved.
     waiting: Mutex<Vec<Loss>>,
     /// Held while a batch is handled. Batches share the search for paths.
     turn: tokio::sync::Mutex<()>,
 }
 
-impl Data {
+impl LossLog {
+    pub(crate) fn new(cx: &Arc<Context>, storage: &Arc<Storage>) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            storage: storage.clone(),
+            waiting: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+        })
+    }
+
     /// Reports the loss of what `state` holds. Call it before that data is dropped.
-    pub(crate) fn report_loss(&self, inode: &Inode, state: &InodeState, cause: Cause) {
+    pub(crate) fn report_loss(self: &Arc<Self>, inode: &Inode, state: &InodeState, cause: Cause) {
         let mut parts = Vec::new();
         let is_in_memory_only = state.pieces.has_unsafe() || state.records.is_empty();
         if is_in_memory_only && self.cx.options.staging.is_some() {
@@ -76,7 +86,7 @@ impl Data {
     }
 
     /// Like [`Self::report_lost_record`], for a record that failed verification.
-    pub(super) fn report_damaged_record(&self, remains: Remains) {
+    pub(super) fn report_damaged_record(self: &Arc<Self>, remains: Remains) {
         match remains {
             Remains::Header(header) => return self.report_lost_record(header, Cause::Damaged),
             Remains::Inode(ino) => {
@@ -101,7 +111,7 @@ impl Data {
     }
 
     /// Reports a record that an earlier mount staged and that was moved to `conflicts`.
-    pub(super) fn report_lost_record(&self, header: Header, cause: Cause) {
+    pub(super) fn report_lost_record(self: &Arc<Self>, header: Header, cause: Cause) {
         let mut loss = ledger::Loss::of_content(cause);
         if cause == Cause::Conflict {
             // The file has the complete version of another mount.
@@ -118,36 +128,16 @@ impl Data {
         });
     }
 
-    /// Fails once if the file has a loss with one of these flags. An interrupted call reports
-    /// nothing, because its caller is gone.
-    pub(crate) fn acknowledge(&self, inode: &Inode, flags: &[Flag]) -> FsResult<()> {
-        if cancel::check().is_err() {
-            return Ok(());
-        }
-        let reported = self.cx.coherence.ledger.acknowledge(inode.ino, flags);
-        reported.map_err(|errno| inode.lock().lost().unwrap_or(errno))
-    }
-
-    fn queue_loss(&self, loss: Loss) {
+    fn queue_loss(self: &Arc<Self>, loss: Loss) {
         self.cx.metrics.lost_data(loss.cause);
-        self.losses.waiting.lock().push(loss);
-        let (losses, cx, store) = (self.losses.clone(), self.cx.clone(), self.store());
-        let handled = async move { losses.handle(&cx, &store).await };
-        self.cx.runtime.spawn(handled);
-    }
-
-    /// The cluster has rejected the deferred create of `name` in `parent`.
-    pub(crate) fn create_rejected(&self, ino: u64, parent: u64, name: &[u8]) {
-        if let Some(inode) = self.cx.coherence.inodes.get(ino) {
-            *inode.created_as.lock() = Some((parent, Bytes::copy_from_slice(name)));
-            self.give_over(&inode, Overtaken::NotCreated);
-            self.settle(&inode);
-        }
+        self.waiting.lock().push(loss);
+        let log = self.clone();
+        self.cx.runtime.spawn(async move { log.handle().await });
     }
 
     /// The mount ends without having flushed these files. Returns when all losses are logged and
     /// saved. Staged records stay where they are, because the next mount can still commit them.
-    pub(crate) async fn report_last_losses(&self, unflushed: &[u64]) {
+    pub(crate) async fn report_last_losses(self: &Arc<Self>, unflushed: &[u64]) {
         let inodes = &self.cx.coherence.inodes;
         for inode in unflushed.iter().filter_map(|ino| inodes.get(*ino)) {
             let state = inode.lock();
@@ -155,7 +145,7 @@ impl Data {
                 self.report_loss(&inode, &state, Cause::ForcedUnmount);
             }
         }
-        self.losses.handle(&self.cx, &self.store()).await;
+        self.handle().await;
     }
 
     /// Updates the gauge of saved records. Unlike the counter, it outlives a forced unmount.
@@ -168,10 +158,9 @@ impl Data {
             Err(error) => tracing::warn!(%error, "cannot list staging/conflicts"),
         }
     }
-}
 
-impl Losses {
-    async fn handle(&self, cx: &Context, store: &Arc<SegmentStore>) {
+    async fn handle(&self) {
+        let (cx, store) = (&self.cx, &self.storage.store());
         let _turn = self.turn.lock().await;
         let mut losses = std::mem::take(&mut *self.waiting.lock());
         if losses.is_empty() {

@@ -1,6 +1,6 @@
 //! Packing: small batches of all files share segments.
 //!
-//! A batch that fills no segment waits here. The flush that brought it asks for a segment (`Data::pack`): it leaves at once if
+//! A batch that fills no segment waits here. The flush that brought it asks for a segment (`Uploader::pack`): it leaves at once if
 //! no packed segment is on its way, otherwise with everything that gathers meanwhile (but not for longer than [`PATIENCE`], since
 //! one slow request must not hold up everybody). Whatever fills a segment leaves without
 //! waiting. Files are packed in the order in which they come, so that neighbours of a directory lie side by side.
@@ -11,11 +11,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::upload::Uploader;
 use crate::buffer::batches::Awaited;
 use crate::buffer::budget::Uploading;
 use crate::buffer::pieces::Frame;
 use crate::buffer::stored::Uploaded;
-use crate::data::Data;
 
 /// Longest wait for a segment that is on its way.
 const PATIENCE: Duration = Duration::from_millis(250);
@@ -47,7 +47,7 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    /// Puts a batch in line. It leaves with a later `Data::pack`.
+    /// Puts a batch in line. It leaves with a later `Uploader::pack`.
     pub(crate) fn add(&self, frames: Vec<Frame>, memory: Uploading) -> Awaited {
         let (done, receiver) = watch::channel(None);
         let bytes = frames.iter().map(|frame| frame.length).sum();
@@ -97,26 +97,26 @@ impl Packer {
     }
 }
 
-impl Data {
+impl Uploader {
     /// Somebody waits for what is in line: sends off what may leave.
     pub(super) fn pack(self: &Arc<Self>) {
         while let Some((parts, full)) = self.packer.next(self.cx.options.segment_bytes) {
-            let data = self.clone();
+            let uploader = self.clone();
             self.cx.runtime.spawn(async move {
-                data.upload_packed(parts).await;
+                uploader.upload_packed(parts).await;
                 if !full {
-                    data.packer.go_on();
+                    uploader.packer.go_on();
                     // Those that came meanwhile share the next one.
-                    data.pack();
+                    uploader.pack();
                 }
             });
         }
         if self.packer.needs_timer() {
-            let data = self.clone();
+            let uploader = self.clone();
             self.cx.runtime.spawn(async move {
                 tokio::time::sleep(PATIENCE).await;
-                data.packer.timer_ended();
-                data.pack();
+                uploader.packer.timer_ended();
+                uploader.pack();
             });
         }
     }

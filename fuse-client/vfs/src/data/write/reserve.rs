@@ -12,9 +12,12 @@ use heliofs_proto::limits::SCOPE_UNLIMITED;
 use heliofs_proto::v1::{self, SpaceLimits, command::Op};
 use meta_client::Session;
 
+use super::inline::InlinePolicy;
+use crate::context::Context;
 use crate::data::Data;
 use crate::errno::FsResult;
 use crate::inode::{Inode, InodeState};
+use crate::outbox::Outbox;
 
 /// Requested beyond the need, to serve the following files. The cluster grants less near a limit.
 const SPARE_BYTES: u64 = 64 << 20;
@@ -35,14 +38,33 @@ enum Outcome {
     Denied,
 }
 
-impl Data {
+/// See the module.
+pub(crate) struct Reservations {
+    cx: Arc<Context>,
+    outbox: Arc<Outbox>,
+    inline: Arc<InlinePolicy>,
+}
+
+impl Reservations {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        outbox: &Arc<Outbox>,
+        inline: &Arc<InlinePolicy>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            outbox: outbox.clone(),
+            inline: inline.clone(),
+        })
+    }
+
     /// The value of `FileCommit.reservation`.
     pub(crate) fn reservation_of(&self, inode: &Inode) -> Option<u64> {
         let (session, scope) = inode.promise.lock().reservation?;
         (session == self.cx.session.load().id()).then_some(scope)
     }
 
-    /// Accounts for a write of `bytes`. If this returns false, [`Self::prepare_write`] comes first.
+    /// Accounts for a write of `bytes`. If this returns false, [`Data::prepare_write`] comes first.
     pub(crate) fn admit_write(&self, inode: &Inode, state: &InodeState, bytes: u64) -> bool {
         let mut promise = inode.promise.lock();
         if state.pieces.is_empty() {
@@ -56,19 +78,6 @@ impl Data {
                 ledger.scope(inode.ino) == Some(scope) && ledger.take(scope, bytes)
             }
         })
-    }
-
-    /// Reserves space for a write to a file with a reservation, or else commits the earlier data.
-    pub(crate) async fn prepare_write(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        bytes: u64,
-    ) -> FsResult<()> {
-        let has_reservation = inode.promise.lock().reservation.is_some();
-        if has_reservation && self.try_reserve(inode, bytes).await != Outcome::Reserved {
-            self.flush(inode).await?;
-        }
-        Ok(())
     }
 
     /// Whether the file's dirty data is sure to fit.
@@ -252,7 +261,7 @@ impl Data {
     /// Asks which kinds of limits the volume has.
     pub(crate) async fn refresh_limits(&self, session: &Session) -> FsResult<()> {
         let volume = session.stat_fs(Ino(0)).await?;
-        self.saw_feature_version(volume.core_level);
+        self.inline.saw_feature_version(volume.core_level);
         let mut ledger = self.cx.space.of(session.id());
         ledger.limits = Some(volume.limits());
         if volume.limits() == SpaceLimits::Unspecified {
@@ -261,6 +270,22 @@ impl Data {
             if volume.capacity_bytes_max == 0 {
                 ledger.limits = Some(SpaceLimits::Unlimited);
             }
+        }
+        Ok(())
+    }
+}
+
+impl Data {
+    /// Reserves space for a write to a file with a reservation, or else commits the earlier data.
+    pub(crate) async fn prepare_write(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        bytes: u64,
+    ) -> FsResult<()> {
+        let has_reservation = inode.promise.lock().reservation.is_some();
+        if has_reservation && self.reservations.try_reserve(inode, bytes).await != Outcome::Reserved
+        {
+            self.flush(inode).await?;
         }
         Ok(())
     }

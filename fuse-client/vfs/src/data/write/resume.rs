@@ -40,6 +40,171 @@ pub(crate) async fn reopen(
     }
 }
 
+/// Takes over the records that an earlier mount has staged.
+pub(crate) struct Recovery {
+    data: Arc<Data>,
+}
+
+impl Recovery {
+    pub(crate) fn new(data: &Arc<Data>) -> Arc<Self> {
+        Arc::new(Self { data: data.clone() })
+    }
+
+    /// See [`crate::Fs::resume`].
+    pub(crate) async fn resume(&self, found: Vec<PathBuf>) -> Result<(), ClientError> {
+        let Some(staging) = &self.data.storage.staging else {
+            return Ok(());
+        };
+        let mut files: BTreeMap<u64, Records> = BTreeMap::new();
+        for path in found {
+            let (store, volume) = (self.data.storage.store(), self.data.cx.volume.0);
+            let read = staging.on_disk(move |staging| {
+                let read = staging
+                    .read(&path, &store)
+                    .and_then(|read| match read.0.volume {
+                        other if other != volume => Err(format!("it belongs to volume {other}")),
+                        _ => Ok(read),
+                    });
+                read.map_err(|why| {
+                    let remains = Remains::of(&path, volume);
+                    staging.put_aside(&path, &format!("it is damaged: {why}"));
+                    remains
+                })
+            });
+            match read.await {
+                Ok(Ok(read)) => files.entry(read.0.ino).or_default().push(read),
+                Ok(Err(remains)) => self.data.loss_log.report_damaged_record(remains),
+                Err(error) => return Err(ClientError::Invalid(error.to_string())),
+            }
+        }
+        // They are stored in the order in which they are taken over: the file that was staged first comes first.
+        let mut files: Vec<_> = files.into_iter().collect();
+        files.sort_by_key(|(_, records)| records[0].0.number);
+        let count = files.len();
+        for (ino, records) in files {
+            self.resume_file(staging, ino, records).await?;
+        }
+        if count > 0 {
+            tracing::info!(
+                files = count,
+                "recovering data that an earlier mount staged"
+            );
+        }
+        Ok(())
+    }
+
+    /// Makes records a file's uncommitted data. The file stays open until they are stored.
+    async fn resume_file(
+        &self,
+        staging: &Staging,
+        ino: u64,
+        mut records: Records,
+    ) -> Result<(), ClientError> {
+        let inodes = &self.data.cx.coherence.inodes;
+        let inode = inodes.acquire(ino);
+        let _changing = inode.changing.lock().await;
+        // Before the open: a recall of the hold that it brings finds something to be stored.
+        put_staged(&inode, &records);
+        let opened = self.open_staged(staging, ino).await;
+        let (found, noted) = opened.inspect_err(|_| {
+            put_staged(&inode, &[]);
+            inodes.abandon(&inode);
+        })?;
+        let stands = |(header, _): &(Header, _)| {
+            let base = base_of(header, noted, &found);
+            base.is_ok_and(|base| self.data.judge(base, header.epoch, &found).is_ok())
+        };
+        // Below core level 11 not even this mount's own commit between two records can be told from another's.
+        let first = records.iter().position(stands).unwrap_or(0);
+        for (header, record) in records.drain(..first) {
+            self.data
+                .loss_log
+                .report_lost_record(header, Cause::Conflict);
+            staging.put_aside(record.path(), &format!("inode {ino}: it was changed since"));
+        }
+        put_staged(&inode, &records);
+        let header = &records[0].0;
+        let taken = base_of(header, noted, &found).and_then(|base| {
+            inode.lock().base = base;
+            self.data
+                .take_up(&inode, header.epoch, &found)
+                .map(|()| base)
+        });
+        drop(records);
+        match taken {
+            Ok(base) => self.keep_staged(&inode, base, &found),
+            Err(why) => self.data.give_over(&inode, why),
+        }
+        if inodes.release(&inode, true) && found.is_some() {
+            self.data.cx.session().release(Ino(ino));
+        }
+        Ok(())
+    }
+
+    /// Leaves records that were taken up to the flusher.
+    fn keep_staged(&self, inode: &Arc<Inode>, base: Base, found: &Reopened) {
+        let mut state = inode.lock();
+        // A time that was set after the write stays. That makes a version, which chmod does not.
+        if let Some((opened, _)) = found
+            && opened.version.is_none_or(|it| it.seq > base.known_seq)
+            && let Some(attr) = opened.attr
+            && state.mtime.is_some_and(|written| attr.ctime > written)
+        {
+            state.mtime = Some(attr.mtime);
+        }
+        state.dirty_since = Some(Instant::now());
+        self.data.storage.remove_loose_records(&mut state);
+        drop(state);
+        self.data.dirty.lock().insert(inode.ino, inode.clone());
+    }
+
+    /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.
+    async fn open_staged(
+        &self,
+        staging: &Staging,
+        ino: u64,
+    ) -> Result<(Reopened, Base), ClientError> {
+        let session = self.data.cx.session();
+        let mut found = reopen(&session, ino, true).await?;
+        if found.is_some() && !session.holds_write_lease(Ino(ino)) {
+            // The mount that died counted when the hold could have been given; by now its session may have ended.
+            session.release(Ino(ino));
+            found = reopen(&session, ino, true).await?;
+        }
+        let Some((opened, _)) = &found else {
+            return Ok((None, Base::default()));
+        };
+        let noted = self.noted_base(staging, opened).await;
+        Ok((found, noted.inspect_err(|_| session.release(Ino(ino)))?))
+    }
+
+    /// The last change of a file by another mount, if that was one of an earlier release which used the folder before.
+    async fn noted_base(
+        &self,
+        staging: &Staging,
+        opened: &v1::Opened,
+    ) -> Result<Base, ClientError> {
+        let (session, attr) = (self.data.cx.session(), opened.attr.unwrap_or_default());
+        let Some(notes) = staging.notes(attr.ino) else {
+            return Ok(Base::default());
+        };
+        let version = opened.version.filter(|it| it.mount == session.mount().0);
+        let seq = version.map_or(attr.data_seq, |it| it.others_seq);
+        let (mut extents, mut from) = (Vec::new(), 0);
+        while from < attr.size {
+            let asked = session.get_extents(Ino(attr.ino), from, u64::MAX - from, EXTENTS);
+            let (page, _) = asked.await?;
+            extents.extend(page.extents.into_iter().filter(|it| it.seq == seq));
+            from = page.complete_to.max(from + 1);
+        }
+        let seq = if notes.made(seq, &extents) { seq } else { 0 };
+        Ok(Base {
+            data_seq: seq,
+            known_seq: seq,
+        })
+    }
+}
+
 impl Data {
     /// What is uncommitted of a file was written in `epoch`, in a session that has ended. It is uploaded again, under new segment ids,
     /// and is late. The caller holds `changing`.
@@ -86,156 +251,6 @@ impl Data {
             }
             Some((opened, at)) => Ok((opened.attr.unwrap_or_default(), *at)),
         }
-    }
-
-    /// See [`crate::Fs::resume`].
-    pub(crate) async fn resume(self: &Arc<Self>, found: Vec<PathBuf>) -> Result<(), ClientError> {
-        let Some(staging) = &self.staging else {
-            return Ok(());
-        };
-        let mut files: BTreeMap<u64, Records> = BTreeMap::new();
-        for path in found {
-            let (store, volume) = (self.store(), self.cx.volume.0);
-            let read = staging.on_disk(move |staging| {
-                let read = staging
-                    .read(&path, &store)
-                    .and_then(|read| match read.0.volume {
-                        other if other != volume => Err(format!("it belongs to volume {other}")),
-                        _ => Ok(read),
-                    });
-                read.map_err(|why| {
-                    let remains = Remains::of(&path, volume);
-                    staging.put_aside(&path, &format!("it is damaged: {why}"));
-                    remains
-                })
-            });
-            match read.await {
-                Ok(Ok(read)) => files.entry(read.0.ino).or_default().push(read),
-                Ok(Err(remains)) => self.report_damaged_record(remains),
-                Err(error) => return Err(ClientError::Invalid(error.to_string())),
-            }
-        }
-        // They are stored in the order in which they are taken over: the file that was staged first comes first.
-        let mut files: Vec<_> = files.into_iter().collect();
-        files.sort_by_key(|(_, records)| records[0].0.number);
-        let count = files.len();
-        for (ino, records) in files {
-            self.resume_file(staging, ino, records).await?;
-        }
-        if count > 0 {
-            tracing::info!(
-                files = count,
-                "recovering data that an earlier mount staged"
-            );
-        }
-        Ok(())
-    }
-
-    /// Makes records a file's uncommitted data. The file stays open until they are stored.
-    async fn resume_file(
-        &self,
-        staging: &Staging,
-        ino: u64,
-        mut records: Records,
-    ) -> Result<(), ClientError> {
-        let inodes = &self.cx.coherence.inodes;
-        let inode = inodes.acquire(ino);
-        let _changing = inode.changing.lock().await;
-        // Before the open: a recall of the hold that it brings finds something to be stored.
-        put_staged(&inode, &records);
-        let opened = self.open_staged(staging, ino).await;
-        let (found, noted) = opened.inspect_err(|_| {
-            put_staged(&inode, &[]);
-            inodes.abandon(&inode);
-        })?;
-        let stands = |(header, _): &(Header, _)| {
-            let base = base_of(header, noted, &found);
-            base.is_ok_and(|base| self.judge(base, header.epoch, &found).is_ok())
-        };
-        // Below core level 11 not even this mount's own commit between two records can be told from another's.
-        let first = records.iter().position(stands).unwrap_or(0);
-        for (header, record) in records.drain(..first) {
-            self.report_lost_record(header, Cause::Conflict);
-            staging.put_aside(record.path(), &format!("inode {ino}: it was changed since"));
-        }
-        put_staged(&inode, &records);
-        let header = &records[0].0;
-        let taken = base_of(header, noted, &found).and_then(|base| {
-            inode.lock().base = base;
-            self.take_up(&inode, header.epoch, &found).map(|()| base)
-        });
-        drop(records);
-        match taken {
-            Ok(base) => self.keep_staged(&inode, base, &found),
-            Err(why) => self.give_over(&inode, why),
-        }
-        if inodes.release(&inode, true) && found.is_some() {
-            self.cx.session().release(Ino(ino));
-        }
-        Ok(())
-    }
-
-    /// Leaves records that were taken up to the flusher.
-    fn keep_staged(&self, inode: &Arc<Inode>, base: Base, found: &Reopened) {
-        let mut state = inode.lock();
-        // A time that was set after the write stays. That makes a version, which chmod does not.
-        if let Some((opened, _)) = found
-            && opened.version.is_none_or(|it| it.seq > base.known_seq)
-            && let Some(attr) = opened.attr
-            && state.mtime.is_some_and(|written| attr.ctime > written)
-        {
-            state.mtime = Some(attr.mtime);
-        }
-        state.dirty_since = Some(Instant::now());
-        self.remove_loose_records(&mut state);
-        drop(state);
-        self.dirty.lock().insert(inode.ino, inode.clone());
-    }
-
-    /// Opens a file of which records were found, with its hold. Returns what is noted of it, too.
-    async fn open_staged(
-        &self,
-        staging: &Staging,
-        ino: u64,
-    ) -> Result<(Reopened, Base), ClientError> {
-        let session = self.cx.session();
-        let mut found = reopen(&session, ino, true).await?;
-        if found.is_some() && !session.holds_write_lease(Ino(ino)) {
-            // The mount that died counted when the hold could have been given; by now its session may have ended.
-            session.release(Ino(ino));
-            found = reopen(&session, ino, true).await?;
-        }
-        let Some((opened, _)) = &found else {
-            return Ok((None, Base::default()));
-        };
-        let noted = self.noted_base(staging, opened).await;
-        Ok((found, noted.inspect_err(|_| session.release(Ino(ino)))?))
-    }
-
-    /// The last change of a file by another mount, if that was one of an earlier release which used the folder before.
-    async fn noted_base(
-        &self,
-        staging: &Staging,
-        opened: &v1::Opened,
-    ) -> Result<Base, ClientError> {
-        let (session, attr) = (self.cx.session(), opened.attr.unwrap_or_default());
-        let Some(notes) = staging.notes(attr.ino) else {
-            return Ok(Base::default());
-        };
-        let version = opened.version.filter(|it| it.mount == session.mount().0);
-        let seq = version.map_or(attr.data_seq, |it| it.others_seq);
-        let (mut extents, mut from) = (Vec::new(), 0);
-        while from < attr.size {
-            let asked = session.get_extents(Ino(attr.ino), from, u64::MAX - from, EXTENTS);
-            let (page, _) = asked.await?;
-            extents.extend(page.extents.into_iter().filter(|it| it.seq == seq));
-            from = page.complete_to.max(from + 1);
-        }
-        let seq = if notes.made(seq, &extents) { seq } else { 0 };
-        Ok(Base {
-            data_seq: seq,
-            known_seq: seq,
-        })
     }
 }
 

@@ -1,17 +1,18 @@
-//! Into the staging folder, and back from there.
+//! Into the staging folder.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use blockstore::StoreError;
 use bytes::Bytes;
-use futures::StreamExt;
 use heliofs_proto::ids::SegmentId;
 
+use super::inline::InlinePolicy;
 use crate::base::Base;
-use crate::buffer::pieces::{Lent, Pieces};
-use crate::data::Data;
-use crate::errno::{Errno, FsResult};
+use crate::buffer::pieces::Pieces;
+use crate::context::Context;
+use crate::data::read::gather::Reader;
+use crate::data::storage::Storage;
+use crate::errno::FsResult;
 use crate::inode::{Inode, InodeState};
 use crate::staging::record::Header;
 use crate::staging::{FRAME_BYTES, RECORD_BYTES_MAX, StagedRecord, Staging};
@@ -21,9 +22,6 @@ const PASSES_MAX: usize = 4;
 
 /// Attempts to learn what identifies a file's content while others change it.
 const BASES_MAX: usize = 4;
-
-/// Files staged at once to free memory.
-const RELIEVED: usize = 4;
 
 /// Whose data is staged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,47 +77,32 @@ impl InodeState {
     }
 }
 
-impl Data {
-    /// Whether what is written is staged, and the last attempt succeeded.
-    pub(super) fn stages(&self) -> bool {
-        self.staging
-            .as_ref()
-            .is_some_and(|staging| staging.is_active() && !staging.refuses())
-    }
+/// Writes buffered data to records in the staging directory.
+pub(crate) struct Stager {
+    cx: Arc<Context>,
+    storage: Arc<Storage>,
+    inline: Arc<InlinePolicy>,
+    reader: Arc<Reader>,
+}
 
-    /// A bucket that can't be reached is no failure of this file: its data is staged, or will be within the flush age, and sync
-    /// succeeds.
-    pub(super) fn goes_on_without_the_bucket(&self, state: &InodeState) -> bool {
-        self.stages() && !state.records.iter().any(|record| record.is_damaged())
-    }
-
-    /// Before a file's content is changed, and before that is confirmed: the next mount must not find records of what it was.
-    pub(crate) async fn sync_removed(&self, ino: u64) -> FsResult<()> {
-        let Some(staging) = self.staging.as_ref().filter(|it| it.is_leaving(ino)) else {
-            return Ok(());
-        };
-        match staging.on_disk(Staging::sync_removed).await.flatten() {
-            Err(error) if staging.is_leaving(ino) => {
-                self.cx.log_of(ino, move |path| {
-                    tracing::error!(path, %error, "a file can't be changed until its old staged data is removed: repair the cache disk");
-                });
-                Err(Errno::IO)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Removes records that are not needed any more. Under the inode's lock, so that of one file an earlier one never outlives a
-    /// later one.
-    pub(crate) fn remove_loose_records(&self, state: &mut InodeState) {
-        if let Some(staging) = &self.staging {
-            staging.remove(&state.loose_records());
-        }
+impl Stager {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        storage: &Arc<Storage>,
+        inline: &Arc<InlinePolicy>,
+        reader: &Arc<Reader>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            cx: cx.clone(),
+            storage: storage.clone(),
+            inline: inline.clone(),
+            reader: reader.clone(),
+        })
     }
 
     /// Like [`Self::stage`], for a call that tells a program that its data is durable. Once the
     /// fence lease has ended, another region may take over without it, so staging is not enough.
-    pub(crate) async fn stage_for_sync(self: &Arc<Self>, inode: &Arc<Inode>) -> FsResult<bool> {
+    pub(crate) async fn stage_for_sync(&self, inode: &Arc<Inode>) -> FsResult<bool> {
         let may_defer = || self.cx.session().may_defer();
         // The fence lease may end while the data is staged.
         Ok(may_defer() && self.stage(inode, Stage::Private).await? && may_defer())
@@ -129,13 +112,9 @@ impl Data {
     /// it must be flushed instead.
     ///
     /// Errors: the file's data was lost before.
-    pub(crate) async fn stage(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        whose: Stage,
-    ) -> FsResult<bool> {
+    pub(crate) async fn stage(&self, inode: &Arc<Inode>, whose: Stage) -> FsResult<bool> {
         let takes_it = |it: &&Arc<Staging>| it.is_active() && !it.is_stuck(inode.ino);
-        let Some(staging) = self.staging.as_ref().filter(takes_it) else {
+        let Some(staging) = self.storage.staging.as_ref().filter(takes_it) else {
             return Ok(false);
         };
         let _turn = inode.staging.lock().await;
@@ -147,7 +126,7 @@ impl Data {
                     Next::Done => return Ok(true),
                     Next::Stored => {
                         // Perhaps others have just done that.
-                        return self.sync_removed(inode.ino).await.map(|()| true);
+                        return self.storage.sync_removed(inode.ino).await.map(|()| true);
                     }
                     Next::Refused => return Ok(false),
                     Next::Learn => break,
@@ -187,7 +166,7 @@ impl Data {
                     }
                 }
             }
-            if let Err(error) = self.fetch_extents(inode, 0).await {
+            if let Err(error) = self.reader.fetch_extents(inode, 0).await {
                 self.cx.log_of(inode.ino, move |path| {
                     tracing::warn!(path, %error, "a file is not staged");
                 });
@@ -212,7 +191,7 @@ impl Data {
         }
         if state.pieces.is_empty() {
             pass.hidden.clear();
-            self.remove_loose_records(&mut state);
+            self.storage.remove_loose_records(&mut state);
             return Ok(Next::Stored);
         }
         if state.records.is_empty() {
@@ -220,7 +199,7 @@ impl Data {
         }
         let private = !state.committed_beside
             && state.failure().is_none()
-            && state.needs_the_bucket(self.inline_bytes_max())
+            && state.needs_the_bucket(self.inline.inline_bytes_max())
             && self.cx.holds_write_lease(inode.ino);
         let base = match (whose, &state.content) {
             // Perhaps nobody can be asked. The next mount finds out whether it is still for what the file is then.
@@ -266,7 +245,7 @@ impl Data {
             if pass.overwrites != state.pieces.overwrites() {
                 state.pieces.hide(hidden);
             }
-            self.remove_loose_records(&mut state);
+            self.storage.remove_loose_records(&mut state);
             state.staged_at = Some(Instant::now());
             if !state.is_unsafe() {
                 inode.mark_synced();
@@ -297,58 +276,11 @@ impl Data {
     ) -> Result<(), String> {
         let frames = frames(parts.into_iter().map(|(_, bytes)| bytes));
         let id = SegmentId(record.number());
-        let built = self.store().build(id, frames).await;
+        let built = self.storage.store().build(id, frames).await;
         let (segment, _) = built.map_err(|error| error.to_string())?;
         let record = Arc::clone(record);
         let written = staging.on_disk(move |it| it.write(&record, &header, &segment));
         written.await.flatten().map_err(|error| error.to_string())
-    }
-
-    /// The bytes of a piece, wherever they are. Errors: `NotFound` when they were committed meanwhile.
-    pub(crate) async fn load(&self, lent: Lent) -> Result<Bytes, StoreError> {
-        let (file, offset, length) = match lent {
-            Lent::Bytes(bytes) => return Ok(bytes),
-            Lent::Staged {
-                file,
-                offset,
-                length,
-            } => (file, offset, length),
-        };
-        let invalid = |what: &str| StoreError::Invalid(format!("staged data: {what}"));
-        let staging = self.staging.as_ref();
-        let staging = staging.ok_or_else(|| invalid("there is no staging folder"))?;
-        let store = self.store();
-        let loaded = staging.on_disk(move |it| it.load(&store, &file, offset, length));
-        loaded.await.map_err(|error| invalid(&error.to_string()))?
-    }
-
-    /// Memory runs short: stages the oldest data and leaves it to the disk.
-    pub(super) async fn relieve(self: &Arc<Self>) {
-        let mut dirty = self.all_dirty();
-        dirty.sort_by_cached_key(|inode| inode.lock().dirty_since);
-        futures::stream::iter(dirty)
-            .for_each_concurrent(RELIEVED, |inode| async move {
-                let is_pressed = self.cx.coherence.budget.is_pressed();
-                // What could not be staged is flushed by the flusher.
-                if is_pressed && let Ok(true) = self.stage(&inode, Stage::Private).await {
-                    inode.release_staged();
-                }
-            })
-            .await;
-    }
-
-    /// Shows in the metrics what is buffered and staged.
-    pub(super) fn show_kept(&self) {
-        let (metrics, buffered) = (&self.cx.metrics, self.cx.coherence.budget.used());
-        metrics.buffered_bytes.set(buffered as i64);
-        let Some(staging) = &self.staging else {
-            return;
-        };
-        let (bytes, files, oldest) = staging.usage();
-        let age = oldest.and_then(|it| it.elapsed().ok()).unwrap_or_default();
-        metrics.staged_bytes.set(bytes as i64);
-        metrics.staged_files.set(files as i64);
-        metrics.staged_oldest_seconds.set(age.as_secs() as i64);
     }
 }
 

@@ -4,19 +4,30 @@ use std::sync::Arc;
 
 use blockstore::Kind;
 use bytes::Bytes;
+use heliofs_proto::ids::SegmentId;
 use heliofs_proto::limits::COMMIT_EXTENTS_MAX;
-use tokio::sync::watch;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Semaphore, watch};
 
+use super::backlog::Backlog;
+use super::pack::Packer;
+use super::segment_ids::SegmentIds;
 use crate::buffer::batches::{Awaited, Upload};
 use crate::buffer::pieces::{FILE_PAGE_BYTES, Frame, Held, SentPiece};
 use crate::buffer::stored::Stored;
 use crate::buffer::stored::Uploaded;
+use crate::context::Context;
 use crate::data::Data;
+use crate::data::storage::Storage;
 use crate::errno::Errno;
 use crate::inode::{Inode, InodeState};
 
 /// Uploaded batches that wait for a commit before one is made without anybody asking: their bytes stay in memory until then.
 const COMMIT_BATCHES: usize = 8;
+
+/// Segments that are encoded or loaded from staging take memory beside the write buffer. So many
+/// may be uploaded at once, or as many as a quarter of the buffer's size has room for.
+const COPIED_UPLOADS: u64 = 16;
 
 /// What leads a frame.
 static ZEROS: [u8; FILE_PAGE_BYTES as usize] = [0; FILE_PAGE_BYTES as usize];
@@ -35,70 +46,45 @@ impl InodeState {
     }
 }
 
-impl Data {
-    /// Freezes what is not on its way yet (`full_only`: only full runs). What fills a segment is uploaded at once, the rest waits
-    /// for [`Self::pack`].
-    pub(crate) fn seal(
-        self: &Arc<Self>,
-        inode: &Arc<Inode>,
-        state: &mut InodeState,
-        full_only: bool,
-    ) {
-        if !state.pieces.has_unsent() {
-            return;
-        }
-        // What is staged comes from there: first the flusher stages it, and memory is free again.
-        if full_only && self.stages() {
-            return;
-        }
-        let inline = !full_only && !state.needs_the_bucket(self.inline_bytes_max());
-        let (segment_bytes, pieces) = (self.cx.options.segment_bytes, &mut state.pieces);
-        let next_batch = || state.batches.next_number();
-        let frozen = pieces.freeze(segment_bytes, COMMIT_EXTENTS_MAX, full_only, next_batch);
-        for (number, mut frames) in frozen {
-            let brings = SentPiece::of_frames(number, &frames);
-            let bytes: u64 = frames.iter().map(|frame| frame.length).sum();
-            let inline = inline && frames.iter().all(Frame::is_in_memory);
-            if bytes >= segment_bytes {
-                // It may wait for long until it is its turn.
-                let pieces = frames.iter_mut().flat_map(|frame| &mut frame.pieces);
-                pieces.for_each(Held::release);
-            }
-            let memory: u64 = frames.iter().map(Frame::memory).sum();
-            let upload = if inline {
-                Upload::Inline(Arc::new(frames))
-            } else if bytes < segment_bytes {
-                let memory = self.cx.coherence.budget.upload(memory);
-                Upload::Segment(self.packer.add(frames, memory))
-            } else {
-                let memory = self.cx.coherence.budget.upload(memory);
-                let (sender, receiver) = watch::channel(None);
-                let (data, inode) = (self.clone(), inode.clone());
-                self.cx.runtime.spawn(async move {
-                    // Before its bytes are copied into a segment. What is not wanted any more keeps no record.
-                    let turn = tokio::select! {
-                        turn = data.upload_turns.acquire() => turn,
-                        () = sender.closed() => return,
-                    };
-                    let uploaded = data.upload(frames).await;
-                    drop((turn, memory));
-                    let stored = uploaded.is_ok();
-                    // Nobody listens when the batch was dropped with its inode.
-                    sender.send_replace(Some(Arc::new(uploaded)));
-                    if stored {
-                        data.commit_when_many(&inode).await;
-                    }
-                });
-                Upload::Segment(receiver)
-            };
-            state.batches.seal(number, brings, upload);
-        }
+/// Builds segments and puts them into the bucket.
+pub(crate) struct Uploader {
+    pub(super) cx: Arc<Context>,
+    storage: Arc<Storage>,
+    backlog: Arc<Backlog>,
+    pub(crate) segment_ids: SegmentIds,
+    /// Takes segments that were stored and that no commit will name.
+    abandoned: UnboundedSender<SegmentId>,
+    pub(super) packer: Packer,
+    /// Segments that are built and uploaded at once.
+    pub(super) upload_turns: Semaphore,
+}
+
+impl Uploader {
+    pub(crate) fn new(
+        cx: &Arc<Context>,
+        storage: &Arc<Storage>,
+        backlog: &Arc<Backlog>,
+        abandoned: UnboundedSender<SegmentId>,
+    ) -> Arc<Self> {
+        let spare_bytes = cx.coherence.budget.bytes_max() / 4;
+        let copies = (spare_bytes / cx.options.segment_bytes.max(1)).max(COPIED_UPLOADS);
+        let is_staged = storage.staging.as_ref().is_some_and(|it| it.is_active());
+        let uploads = storage.store().uploads_at_once(is_staged, copies as usize);
+        Arc::new(Self {
+            cx: cx.clone(),
+            storage: storage.clone(),
+            backlog: backlog.clone(),
+            segment_ids: SegmentIds::default(),
+            abandoned,
+            packer: Packer::default(),
+            upload_turns: Semaphore::new(uploads),
+        })
     }
 
     /// Brings into memory what of `frames` is in records only.
     pub(super) async fn load_frames(&self, frames: &mut [Frame]) -> Result<(), Errno> {
         for held in frames.iter_mut().flat_map(|frame| &mut frame.pieces) {
-            let bytes = self.load(held.lend()).await?;
+            let bytes = self.storage.load(held.lend()).await?;
             if bytes.len() != held.len() {
                 tracing::error!(
                     expected = held.len(),
@@ -125,17 +111,17 @@ impl Data {
             let bytes = frame.pieces.iter().filter_map(Held::bytes).cloned();
             lead.into_iter().chain(bytes).collect()
         });
-        let (segment, numbers) = self.store().build(id, led.collect()).await?;
+        let (segment, numbers) = self.storage.store().build(id, led.collect()).await?;
         let mut record = segment.record();
         record.data_bytes -= leads.iter().map(|lead| u64::from(*lead)).sum::<u64>();
-        let (store, bytes) = (self.store(), (record.data_bytes, record.length));
+        let (store, bytes) = (self.storage.store(), (record.data_bytes, record.length));
         let put = match &frames[..] {
             [bulk] if bulk.length >= self.cx.options.segment_bytes => {
                 store.put_for_file(segment, bulk.offset)
             }
             _ => store.put_for_file(segment, 0),
         };
-        let stored = self.measured(bytes, put).await;
+        let stored = self.backlog.measured(bytes, put).await;
         record.dirty = stored.map_err(|error| {
             // The store has said why, and whoever wants the data stored says of which file it is.
             tracing::debug!(segment = id.0, %error, "upload failed");
@@ -147,6 +133,67 @@ impl Data {
         })?;
         let stored = Arc::new(Stored::new(record, self.abandoned.clone()));
         Ok((stored, numbers.into_iter().zip(leads).collect()))
+    }
+}
+
+impl Data {
+    /// Freezes what is not on its way yet (`full_only`: only full runs). What fills a segment is uploaded at once, the rest waits
+    /// for [`Uploader::pack`].
+    pub(crate) fn seal(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        state: &mut InodeState,
+        full_only: bool,
+    ) {
+        if !state.pieces.has_unsent() {
+            return;
+        }
+        // What is staged comes from there: first the flusher stages it, and memory is free again.
+        if full_only && self.storage.stages() {
+            return;
+        }
+        let inline = !full_only && !state.needs_the_bucket(self.inline.inline_bytes_max());
+        let (segment_bytes, pieces) = (self.cx.options.segment_bytes, &mut state.pieces);
+        let next_batch = || state.batches.next_number();
+        let frozen = pieces.freeze(segment_bytes, COMMIT_EXTENTS_MAX, full_only, next_batch);
+        for (number, mut frames) in frozen {
+            let brings = SentPiece::of_frames(number, &frames);
+            let bytes: u64 = frames.iter().map(|frame| frame.length).sum();
+            let inline = inline && frames.iter().all(Frame::is_in_memory);
+            if bytes >= segment_bytes {
+                // It may wait for long until it is its turn.
+                let pieces = frames.iter_mut().flat_map(|frame| &mut frame.pieces);
+                pieces.for_each(Held::release);
+            }
+            let memory: u64 = frames.iter().map(Frame::memory).sum();
+            let upload = if inline {
+                Upload::Inline(Arc::new(frames))
+            } else if bytes < segment_bytes {
+                let memory = self.cx.coherence.budget.upload(memory);
+                Upload::Segment(self.uploader.packer.add(frames, memory))
+            } else {
+                let memory = self.cx.coherence.budget.upload(memory);
+                let (sender, receiver) = watch::channel(None);
+                let (data, inode) = (self.clone(), inode.clone());
+                self.cx.runtime.spawn(async move {
+                    // Before its bytes are copied into a segment. What is not wanted any more keeps no record.
+                    let turn = tokio::select! {
+                        turn = data.uploader.upload_turns.acquire() => turn,
+                        () = sender.closed() => return,
+                    };
+                    let uploaded = data.uploader.upload(frames).await;
+                    drop((turn, memory));
+                    let stored = uploaded.is_ok();
+                    // Nobody listens when the batch was dropped with its inode.
+                    sender.send_replace(Some(Arc::new(uploaded)));
+                    if stored {
+                        data.commit_when_many(&inode).await;
+                    }
+                });
+                Upload::Segment(receiver)
+            };
+            state.batches.seal(number, brings, upload);
+        }
     }
 
     /// Commits uploaded batches in the background once enough of them wait.

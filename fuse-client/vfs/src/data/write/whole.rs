@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heliofs_proto::v1;
 
+use super::upload::Uploader;
 use super::upload::uploaded;
 use crate::buffer::pieces::Frame;
 use crate::buffer::stored::Stored;
-use crate::data::Data;
 use crate::errno::{Errno, FsResult};
 
 /// Bytes that lie in the bucket. Dropped without a command that names them, they are deleted again.
@@ -30,7 +30,7 @@ impl Placed {
     }
 }
 
-impl Data {
+impl Uploader {
     pub(crate) async fn place(
         self: &Arc<Self>,
         offset: u64,

@@ -49,6 +49,7 @@ impl Refresher {
             let pieces = self
                 .names
                 .data
+                .reader
                 .read_vectored(file, read.offset, read.length)
                 .await?;
             let found: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
