@@ -50,6 +50,7 @@ use heliofs_vfs::metrics::Op;
 
 use access_log::{AccessLog, Answer, Asked, Changes, Name};
 use arguments::{bytes, caller, kind_of_mode, lock_kind, locking, open_how, set_time};
+pub(crate) use capabilities::HAS_SYNCFS;
 use dispatch::Requests;
 pub(crate) use gate::Gate;
 use scope::{Kind, Scope};
@@ -162,9 +163,7 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, answer, move |fs| async move {
             let made = fs.make_node(parent.0, &name, node, caller);
-            fs.kernel_side()
-                .by_path(caller.pid, &[parent.0], made)
-                .await
+            fs.kernel_side().by_path(&[parent.0], made).await
         });
     }
 
@@ -175,9 +174,7 @@ impl Adapter {
         let scope = Scope::of(Kind::Change).name(parent, &name);
         self.answer_in(scope, asked, reply::empty(reply), move |fs| async move {
             let removed = fs.unlink(parent.0, &name, op == Op::RmDir, caller);
-            fs.kernel_side()
-                .by_path(caller.pid, &[parent.0], removed)
-                .await?;
+            fs.kernel_side().by_path(&[parent.0], removed).await?;
             fs.kernel_side().removed(parent.0, &name);
             Ok(())
         });
@@ -244,18 +241,10 @@ impl Filesystem for Adapter {
         if ino.0 == access_log::INO {
             return reply.attr(&Duration::ZERO, &access_log::attr());
         }
-        let thread = request.pid();
         let query = handle.map_or(Query::Inode, |_| Query::Handle);
         let asked = self.asked(request, Op::GetAttr, format_args!("{ino}"));
-        let answer = move |fs: &Fs, mut entry| {
-            if let Err(Errno::STALE) = entry {
-                // The kernel looks at it before it opens it, or goes through it.
-                fs.kernel_side().send_back(thread);
-                entry = Err(fs.kernel_side().vanished(thread, &[ino.0]));
-            }
-            reply::attr(reply, Recipient::Unlocked)(fs, entry);
-        };
-        self.answer(asked, answer, move |fs| async move {
+        let answer = reply::attr(reply, Recipient::Unlocked);
+        self.answer_in(Scope::about(ino), asked, answer, move |fs| async move {
             fs.losses().check_size(ino.0, handle.map(|it| it.0))?;
             fs.refresher().get_attr(ino.0, query).await
         });
@@ -331,7 +320,8 @@ impl Filesystem for Adapter {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let asked = self.asked(request, Op::ReadLink, format_args!("{ino}"));
-        self.answer(asked, reply::data(reply), move |fs| async move {
+        let (scope, answer) = (Scope::about(ino), reply::data(reply));
+        self.answer_in(scope, asked, answer, move |fs| async move {
             fs.read_link(ino.0).await
         });
     }
@@ -442,9 +432,7 @@ impl Filesystem for Adapter {
                 caller,
             );
             let directories = [parent.0, newparent.0];
-            fs.kernel_side()
-                .by_path(caller.pid, &directories, renamed)
-                .await
+            fs.kernel_side().by_path(&directories, renamed).await
         });
     }
 
@@ -465,9 +453,7 @@ impl Filesystem for Adapter {
         self.answer_in(scope, asked, answer, move |fs| async move {
             fs.kernel_side().prepare_link(ino.0)?;
             let linked = fs.link(ino.0, newparent.0, &name, caller);
-            fs.kernel_side()
-                .by_path(caller.pid, &[newparent.0], linked)
-                .await
+            fs.kernel_side().by_path(&[newparent.0], linked).await
         });
     }
 
@@ -562,10 +548,7 @@ impl Filesystem for Adapter {
             let created = fs
                 .kernel_side()
                 .create_unnamed(parent.0, modes, exclusive, caller);
-            let created = fs
-                .kernel_side()
-                .by_path(caller.pid, &[parent.0], created)
-                .await?;
+            let created = fs.kernel_side().by_path(&[parent.0], created).await?;
             Ok(fs.refresher().created(created, flags).await)
         });
     }
@@ -695,6 +678,7 @@ impl Filesystem for Adapter {
             let closed = async { fs.close(&*fs.file(handle.0)?).await }.await;
             // After the data: who gets the lock next must see it.
             fs.unlock_process((handle.0, ino.0), lock_owner.0).await?;
+            fs.kernel_side().after_close(ino.0).await;
             closed
         });
     }
@@ -890,14 +874,9 @@ impl Filesystem for Adapter {
         let name = bytes(name);
         let arguments = format_args!("{ino},{},{size}", Name(&name));
         let asked = self.asked(request, Op::GetXattr, arguments);
-        let thread = request.pid();
-        self.answer(asked, reply::xattr(reply, size), move |fs| async move {
-            let value = fs.get_xattr(ino.0, &name).await;
-            if value == Err(Errno::STALE) {
-                // The kernel reads the ACL before it lets a user open another user's file.
-                fs.kernel_side().send_back(thread);
-            }
-            value
+        let (scope, answer) = (Scope::about(ino), reply::xattr(reply, size));
+        self.answer_in(scope, asked, answer, move |fs| async move {
+            fs.get_xattr(ino.0, &name).await
         });
     }
 
@@ -908,7 +887,8 @@ impl Filesystem for Adapter {
         }
         let caller = caller(request);
         let asked = self.asked(request, Op::ListXattr, format_args!("{ino},{size}"));
-        self.answer(asked, reply::xattr(reply, size), move |fs| async move {
+        let (scope, answer) = (Scope::about(ino), reply::xattr(reply, size));
+        self.answer_in(scope, asked, answer, move |fs| async move {
             fs.list_xattr_as(ino.0, caller).await
         });
     }

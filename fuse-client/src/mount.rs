@@ -12,6 +12,7 @@ pub mod channel;
 mod connection;
 mod device;
 mod ending;
+mod features;
 pub mod fusermount;
 pub mod guard;
 #[doc(hidden)]

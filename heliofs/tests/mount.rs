@@ -8,6 +8,7 @@ mod fsync;
 mod growing;
 mod handoff;
 mod interrupts;
+mod kernels;
 mod life;
 mod live_writer;
 mod locks;

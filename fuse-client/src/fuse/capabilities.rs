@@ -10,7 +10,7 @@ const BACKGROUND_MAX: u16 = 128;
 
 /// FUSE_HAS_SYNCFS, which fuser has no name for, and the protocol version that defines it. The kernel
 /// offers it only to a mount with CAP_SYS_ADMIN in the initial user namespace.
-const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
+pub(crate) const HAS_SYNCFS: InitFlags = InitFlags::from_bits_retain(1 << 44);
 const HAS_SYNCFS_SINCE: Version = Version(7, 47);
 
 pub(super) fn negotiate(config: &mut KernelConfig) {

@@ -8,6 +8,7 @@ use futures::future::poll_immediate;
 use heliofs_vfs::adapter::cancel;
 use heliofs_vfs::errno::{Errno, FsResult};
 use heliofs_vfs::fs::Fs;
+use heliofs_vfs::metrics::Op;
 
 use super::Adapter;
 use super::abandoned::Abandoned;
@@ -22,6 +23,22 @@ use super::signals::Pending;
 pub(super) struct Requests {
     pub(super) interrupts: Interrupts,
     pub(super) abandoned: Abandoned,
+}
+
+/// Whether the kernel may have reached the inode by a path, which it resolves again after ESTALE.
+/// An open prepares for that by itself.
+fn may_follow_lookup(op: Op) -> bool {
+    matches!(
+        op,
+        Op::GetAttr
+            | Op::SetAttr
+            | Op::ReadLink
+            | Op::Link
+            | Op::GetXattr
+            | Op::SetXattr
+            | Op::ListXattr
+            | Op::RemoveXattr
+    )
 }
 
 impl Adapter {
@@ -67,6 +84,7 @@ impl Adapter {
     {
         let (fs, requests) = (self.fs.clone(), self.requests.clone());
         let (op, origin, kind) = (asked.op, asked.origin, scope.kind);
+        let subject = scope.subject.filter(|_| may_follow_lookup(op));
         // The crashed process may have applied it. A repetition could fail with EEXIST although the
         // call had succeeded, or take effect twice.
         let is_in_doubt = origin.is_resent() && scope.mutates();
@@ -77,9 +95,11 @@ impl Adapter {
                 if is_in_doubt {
                     return Err(Errno::IO);
                 }
-                let _asking = fs.kernel_side().asking(origin.thread, op);
+                let _admitted = match subject.filter(|_| op == Op::GetAttr) {
+                    Some(ino) => Some(cancel::point(fs.kernel_side().admit(ino)).await?),
+                    None => None,
+                };
                 let turn = async {
-                    fs.kernel_side().admit(origin.thread, op).await;
                     for end in earlier {
                         end.cancelled().await;
                     }
@@ -93,12 +113,15 @@ impl Adapter {
                 operation(fs.clone()).await
             });
             let respond = move |result: FsResult<T>| {
+                if let (Err(Errno::STALE), Some(ino)) = (&result, subject) {
+                    fs.kernel_side().send_back(origin.thread, ino);
+                }
                 let failed = result.is_err();
                 asked.met(&result);
                 answer(fs, result);
                 asked.ended(fs.metrics(), failed);
             };
-let signal = tokio::select! {
+            let signal = tokio::select! {
                 // An operation that is ready at once is never registered for interrupts.
                 biased;
                 result = &mut work => return respond(result),

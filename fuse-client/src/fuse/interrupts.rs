@@ -16,11 +16,8 @@ use super::signals::{self, Pending};
 /// timer cannot cancel every attempt to take a free lock.
 const GRACE: Duration = Duration::from_millis(250);
 
-/// A program that handles the signal may go on working, and few expect EINTR from a file.
+/// A program that handles Ctrl-C may go on working, and few expect EINTR from a file.
 const GRACE_HANDLED: Duration = Duration::from_secs(1);
-
-/// A signal that cannot be identified may be harmless. This outlasts a change of leader.
-const GRACE_UNKNOWN: Duration = Duration::from_secs(5);
 
 /// The kernel reports only the first signal of a request, so later ones are found by polling.
 const POLL_EVERY: Duration = Duration::from_millis(100);
@@ -83,8 +80,11 @@ impl Interrupts {
                 self.dying.store(origin.thread, Ordering::Relaxed);
                 return pending;
             }
-            let is_over = |grace| origin.since.elapsed() >= grace;
-            if grace(kind, pending).is_some_and(is_over) && !cancel::is_too_late() {
+            if pending == Pending::CtrlC
+                && ends_on_ctrl_c(kind)
+                && origin.since.elapsed() >= GRACE_HANDLED
+                && !cancel::is_too_late()
+            {
                 return pending;
             }
             tokio::time::sleep(POLL_EVERY).await;
@@ -92,17 +92,10 @@ impl Interrupts {
     }
 }
 
-/// How long a request runs before a caller that may survive gets EINTR. `None`: to its end.
-fn grace(kind: Kind, pending: Pending) -> Option<Duration> {
-    let can_be_repeated = match kind {
-        Kind::Query | Kind::Write | Kind::LockWait => true,
-        Kind::Change | Kind::Close => false,
-        Kind::PageRead | Kind::SyncOfWrite | Kind::Exchange | Kind::Release => return None,
-    };
-    match pending {
-        Pending::CtrlC => Some(GRACE_HANDLED),
-        Pending::Shutdown if can_be_repeated => Some(GRACE_HANDLED),
-        Pending::Unknown if can_be_repeated => Some(GRACE_UNKNOWN),
-        _ => None,
+/// Whether a caller that survives the signal can cope with EINTR.
+fn ends_on_ctrl_c(kind: Kind) -> bool {
+    match kind {
+        Kind::Query | Kind::Write | Kind::LockWait | Kind::Change | Kind::Close => true,
+        Kind::PageRead | Kind::SyncOfWrite | Kind::Exchange | Kind::Release => false,
     }
 }

@@ -43,6 +43,8 @@ fn overlap<T: PartialEq>(one: &Pair<T>, other: &Pair<T>) -> bool {
 #[derive(Default)]
 pub(super) struct Scope {
     pub(super) kind: Kind,
+    /// The first inode that the request names.
+    pub(super) subject: Option<u64>,
     pub(super) inodes: Pair<u64>,
     pub(super) names: Pair<(u64, Bytes)>,
     handles: Pair<u64>,
@@ -58,7 +60,16 @@ impl Scope {
         }
     }
 
+    /// A query about an inode, which may overtake abandoned requests.
+    pub(super) fn about(ino: INodeNo) -> Self {
+        Self {
+            subject: Some(ino.0),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn inode(mut self, ino: INodeNo) -> Self {
+        self.subject.get_or_insert(ino.0);
         push(&mut self.inodes, ino.0);
         self
     }

@@ -10,11 +10,9 @@ pub(super) enum Pending {
     Fatal,
     /// SIGINT, which the program handles.
     CtrlC,
-    /// SIGTERM or SIGQUIT, which the program handles.
-    Shutdown,
-    /// Anything else, such as a timer, SIGCHLD, a stop or a debugger.
+    /// Anything else, such as a handled SIGTERM, a timer, SIGCHLD, a stop or a debugger.
     Harmless,
-    /// The thread is not visible in the mount's `/proc`.
+    /// The thread is not visible in the mount's `/proc`, so the signal may be harmless.
     Unknown,
 }
 
@@ -65,8 +63,6 @@ fn classify(status: &str) -> Option<Pending> {
         Pending::Fatal
     } else if pending & bit(libc::SIGINT) != 0 {
         Pending::CtrlC
-    } else if pending & (bit(libc::SIGTERM) | bit(libc::SIGQUIT)) != 0 {
-        Pending::Shutdown
     } else {
         Pending::Harmless
     })
@@ -89,7 +85,7 @@ mod tests {
         assert_eq!(of(libc::SIGALRM, 0, !0), Pending::Harmless);
         assert_eq!(of(libc::SIGINT, 0, !0), Pending::CtrlC);
         assert_eq!(of(libc::SIGINT, !0, 0), Pending::Harmless);
-        assert_eq!(of(libc::SIGTERM, 0, !0), Pending::Shutdown);
+        assert_eq!(of(libc::SIGTERM, 0, !0), Pending::Harmless);
         assert_eq!(of(libc::SIGTSTP, 0, 0), Pending::Harmless);
         assert_eq!(pending(0), Pending::Unknown);
     }

@@ -23,6 +23,8 @@ use crate::fuse::Adapter;
 
 /// Offsets in INIT: `fuse_in_header`, followed by `fuse_init_in`.
 const MAJOR_AT: usize = 40;
+const MINOR_AT: usize = 44;
+const FLAGS_AT: usize = 52;
 const FLAGS2_AT: usize = 56;
 
 /// Offsets of `flags`, `max_write` and `flags2` in its reply.
@@ -70,6 +72,9 @@ impl Channel {
         if word_at(&init, MAJOR_AT) != 7 {
             return Err(io::Error::other("the kernel's FUSE version is not 7"));
         }
+        let [low, high] = [FLAGS_AT, FLAGS2_AT].map(|at| u64::from(word_at(&init, at)));
+        let offered = fuser::InitFlags::from_bits_retain(high << 32 | low);
+        super::features::log_missing(word_at(&init, MINOR_AT), offered);
         Ok(Self {
             device: device.into(),
             reader: None,

@@ -11,7 +11,6 @@ use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
 use crate::fs::Fs;
 use crate::kernel::file::{OpenHow, Opened};
-use crate::metrics::Op;
 use crate::types::{Caller, Entry};
 
 pub use crate::invalidation::Device;
@@ -42,14 +41,14 @@ impl Fs {
 }
 
 impl KernelSide<'_> {
-    /// Tells directory moves that `thread` waits for the reply to `op` while the result lives.
-    pub fn asking(self, thread: u32, op: Op) -> impl Send {
-        self.0.kernel.moves.asking(thread, op)
+    /// Pauses a GETATTR while it is in the way of a directory move. Keep the result while it runs.
+    pub async fn admit(self, ino: u64) -> impl Send {
+        self.0.kernel.moves.admit(ino).await
     }
 
-    /// Pauses `thread` before a request while it would get in the way of a directory move.
-    pub async fn admit(self, thread: u32, op: Op) {
-        self.0.kernel.moves.admit(thread, op).await;
+    /// Delays the reply to a close while its caller may get in the way of a directory move.
+    pub async fn after_close(self, ino: u64) {
+        self.0.kernel.moves.after_close(ino).await;
     }
 
     /// If the session has ended, waits a limited time for the next one.
@@ -62,24 +61,18 @@ impl KernelSide<'_> {
         self.0.cx.stop.cancelled().await;
     }
 
-    /// Runs an operation of `thread` on names in `directories`, which another client may remove.
+    /// Runs an operation on names in `directories`, which another client may remove.
     pub fn by_path<T>(
         self,
-        thread: u32,
         directories: &[u64],
         operation: impl Future<Output = FsResult<T>>,
     ) -> impl Future<Output = FsResult<T>> {
-        self.0.kernel.by_path(thread, directories, operation)
+        self.0.kernel.by_path(directories, operation)
     }
 
-    /// The error for `thread` when one of `directories` on its path has been removed.
-    pub fn vanished(self, thread: u32, directories: &[u64]) -> Errno {
-        self.0.kernel.vanished(thread, directories)
-    }
-
-    /// Records that `thread` gets ESTALE before an open, so the kernel will resolve the path again.
-    pub fn send_back(self, thread: u32) {
-        self.0.kernel.send_back(thread, None);
+    /// Records that `thread` gets ESTALE for `ino`, so the kernel will resolve the path again.
+    pub fn send_back(self, thread: u32, ino: u64) {
+        self.0.kernel.send_back(thread, ino, None);
     }
 
     /// Records that the kernel has removed `name` from `parent`.

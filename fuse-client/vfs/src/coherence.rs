@@ -24,6 +24,7 @@
 
 mod dentries;
 mod followed;
+mod pins;
 mod revoke;
 mod shared;
 pub(crate) mod view;

@@ -124,6 +124,9 @@ impl Data {
 
     /// Of a file without names that nobody has open; nobody can open it afterwards.
     pub(crate) fn drop_unstored(&self, ino: u64, state: &mut InodeState) {
+        if self.cx.coherence.dentries.pins.has(ino) && !state.is_refused() {
+            return;
+        }
         if !state.pieces.is_empty() {
             let mut dropped = self.dropped.lock();
             if dropped.len() == DROPPED_MAX {

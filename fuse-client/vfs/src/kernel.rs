@@ -1,7 +1,7 @@
 //! What the kernel has of the file system: open files with their locks, and paths that it remembers while others change them.
 //!
 //! - [`file`]: open, release; `close`: when it returns early; [`content`]: write, sync, fallocate, copy, seek; [`lock`]: fcntl and flock locks
-//! - `reopen`: opens by a path that another mount has changed meanwhile; `vanished`: paths through directories that it removes
+//! - `reopen`: opens by a path that another mount has changed meanwhile
 //! - `moves`: directories that it has moved; `access`: permissions of a file that it has just created
 //! - `refresh`: the size, permissions and pages that it has of files
 
@@ -15,20 +15,16 @@ mod moves;
 pub(crate) mod refresh;
 mod reopen;
 mod tmpfile;
-mod vanished;
 mod write_locks;
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use heliofs_proto::ids::Position;
-use lru::LruCache;
 use parking_lot::Mutex;
 
 use self::reopen::SentBack;
-use self::vanished::LookingAgain;
 use crate::context::Context;
 use crate::data::Data;
 use crate::data::handle::FileHandle;
@@ -38,18 +34,6 @@ use crate::ledger::Flag;
 use crate::names::Names;
 use crate::outbox::Outbox;
 use crate::types::{Entry, KERNEL_LIFETIME_MAX};
-
-/// Threads that are remembered.
-const THREADS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("the number is not 0");
-
-/// What is remembered of threads from one of their requests to the next.
-struct Threads<T>(Mutex<LruCache<u32, T>>);
-
-impl<T> Default for Threads<T> {
-    fn default() -> Self {
-        Self(Mutex::new(LruCache::new(THREADS_MAX)))
-    }
-}
 
 /// How long the kernel may cache the two parts of a reply.
 #[derive(Clone, Copy)]
@@ -69,9 +53,8 @@ pub(crate) struct Kernel {
     pub(crate) files: Handles<FileHandle>,
     /// Not while a new session takes over: what is open then must be counted exactly.
     pub(crate) adoption: tokio::sync::RwLock<()>,
-    pub(crate) moves: moves::Moves,
+    pub(crate) moves: Arc<moves::Moves>,
     sent_back: SentBack,
-    looking_again: LookingAgain,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
     write_locks: write_locks::WriteLocks,
@@ -91,9 +74,8 @@ impl Kernel {
             names: names.clone(),
             files: Handles::default(),
             adoption: tokio::sync::RwLock::new(()),
-            moves: moves::Moves::default(),
+            moves: moves::Moves::new(names.cx.coherence.clone()),
             sent_back: SentBack::default(),
-            looking_again: LookingAgain::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
             write_locks: write_locks::WriteLocks::default(),
@@ -127,7 +109,10 @@ impl Kernel {
         let cache = &self.cx.coherence.cache;
         let session = self.cx.session.load();
         // A read at the end of a damaged file must ask for the size, so that it can fail.
-        if session.lease_left().is_zero() || self.cx.coherence.ledger.has(ino, Flag::Read) {
+        if session.lease_left().is_zero()
+            || self.cx.coherence.ledger.has(ino, Flag::Read)
+            || self.moves.watches(ino)
+        {
             return Duration::ZERO;
         }
         // An entry has one position, and its name and attributes may be of two: what the cache says now is fresh at any.

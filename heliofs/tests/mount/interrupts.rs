@@ -148,7 +148,7 @@ fn harmless_signals_cause_no_eintr_and_do_not_hide_a_later_sigkill() {
     let (cluster, mount) = start(&[]);
     let outage = outage(&cluster);
     let setup = "
-for name in 'URG', 'CHLD', 'ALRM', 'PROF': handle(getattr(signal, 'SIG' + name))
+for name in 'URG', 'CHLD', 'ALRM', 'PROF', 'TERM', 'QUIT': handle(getattr(signal, 'SIG' + name))
 f = dirty(str(os.getpid()))";
     let [patient, killed, stopped] = [(); 3].map(|()| {
         let program = Program::blocked(&mount, setup, "assert c('fsync', f) == 0");
@@ -157,6 +157,8 @@ f = dirty(str(os.getpid()))";
             Signal::SIGCHLD,
             Signal::SIGALRM,
             Signal::SIGPROF,
+            Signal::SIGTERM,
+            Signal::SIGQUIT,
         ] {
             program.process.signal(signal);
         }
@@ -267,10 +269,10 @@ fn a_handled_signal_does_not_repeat_a_synchronous_append() {
     let sync = "assert c('fsync', f) == errno.EINTR; print('interrupted')";
     let mut later = Program::prepare(&mount, "handle(signal.SIGINT); f = dirty('other')", sync);
     let setup = "
-handle(signal.SIGTERM)
+handle(signal.SIGINT)
 f = os.open('log', os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_SYNC)";
     let program = Program::blocked(&mount, setup, "os.write(f, b'x' * 10000)");
-    program.process.signal(Signal::SIGTERM);
+    program.process.signal(Signal::SIGINT);
     // It begins later, so the grace period of the append is over when it is interrupted.
     later.block();
     later.interrupt();
@@ -335,7 +337,7 @@ fn an_abandoned_open_neither_truncates_nor_keeps_a_file() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn callers_outside_the_pid_namespace_of_the_mount_can_be_interrupted() {
+fn callers_outside_the_pid_namespace_of_the_mount_are_interrupted_only_in_lock_waits() {
     let (cluster, mount) = start(&[]);
     let unshare = ["unshare", "--pid", "--fork", "--kill-child"];
     let hidden = Mount::wrapped(&unshare, &cluster, "signals", &[]);
@@ -358,8 +360,13 @@ fn callers_outside_the_pid_namespace_of_the_mount_can_be_interrupted() {
     // No interrupted request has left a lock behind.
     Program::prepare(&mount, &format!("{open}; {lock}"), "").dies_of(Signal::SIGKILL);
 
-    let mut lookup = Program::prepare(&hidden, "", "os.stat('missing')");
-    node(&cluster).freeze();
-    lookup.block();
-    lookup.dies_of(Signal::SIGKILL);
+    let outage = outage(&cluster);
+    let setup = "handle(signal.SIGCHLD); f = dirty('checkpoint')";
+    let mut sync = Program::blocked(&hidden, setup, "assert c('fsync', f) == 0");
+    sync.process.signal(Signal::SIGCHLD);
+    // The outage lasts much longer than any grace period.
+    std::thread::sleep(Duration::from_secs(6));
+    sync.block();
+    outage.end();
+    sync.succeeds();
 }

@@ -59,7 +59,7 @@ fn in_busy_directories(scene: impl Fn(&Path, &Path)) {
 }
 
 /// Runs `work` while two threads write files in `from` and rename them into `to`.
-fn while_saving(from: &Path, to: &Path, work: impl FnOnce()) {
+pub(super) fn while_saving(from: &Path, to: &Path, work: impl FnOnce()) {
     let (done, started) = (&AtomicBool::new(false), &AtomicBool::new(false));
     std::thread::scope(|scope| {
         let _end = SetAtEnd(done);
@@ -85,7 +85,7 @@ fn text(path: PathBuf) -> String {
 }
 
 /// What `getcwd` would say there. It ends in "(deleted)" if the kernel has dropped the entry.
-fn path_of(directory: &File) -> PathBuf {
+pub(super) fn path_of(directory: &File) -> PathBuf {
     fs::read_link(format!("/proc/self/fd/{}", directory.as_raw_fd())).unwrap()
 }
 

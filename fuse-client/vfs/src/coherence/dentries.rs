@@ -27,6 +27,9 @@ const CONTENDED_FOR: Duration = Duration::from_secs(10);
 /// for the move: two system calls with one retry each.
 const MOVE_ATTEMPTS: u8 = 4;
 
+/// A path walk is rarely overtaken by more than one rename of its file.
+const FORMER_NAMES_MAX: usize = 4;
+
 /// A directory and a name in it.
 pub(crate) type Name<'a> = (u64, &'a [u8]);
 
@@ -37,12 +40,17 @@ pub(crate) struct Dentry {
     pub(super) is_directory: bool,
     pub(super) told: Instant,
     /// The last reply may have been to a revalidation, which holds no lock in the kernel.
-    pub(super) is_renewed: bool,
+    is_renewed: bool,
     /// Until when the kernel may use it without asking.
     until: Instant,
 }
 
 impl Dentry {
+    /// Until when a thread may still set the entry's timeout, which would undo an expiry.
+    pub(super) fn renewing_until(&self) -> Option<Instant> {
+        (self.is_renewed && self.until > self.told).then_some(self.told + TIMEOUT_SLACK)
+    }
+
     pub(super) fn is_in_use(&self, now: Instant) -> bool {
         now < self.told + IN_USE_FOR
     }
@@ -80,6 +88,8 @@ struct Node {
     /// The kernel's lookup count. A FORGET may arrive after the inode was given to it again.
     lookups: u64,
     names: Vec<(u64, Bytes)>,
+    /// The names that it has lost, newest first.
+    former_names: Vec<Bytes>,
     directory: Option<Box<Directory>>,
     /// The last attributes that the kernel was told, except for regular files.
     attr: Option<Box<v1::Attr>>,
@@ -118,11 +128,32 @@ impl Dentries {
         names.map(|(parent, _)| *parent).collect()
     }
 
+    /// The names by which a path walk may have reached the inode.
+    pub(crate) fn names_of(&self, ino: u64) -> Vec<Bytes> {
+        self.0.get(&ino).map_or_else(Vec::new, |node| {
+            let current = node.names.iter().map(|(_, name)| name);
+            current.chain(&node.former_names).cloned().collect()
+        })
+    }
+
+    /// A directory and its ancestors, as the kernel last saw them.
+    pub(crate) fn path_to(&mut self, directory: u64) -> Vec<u64> {
+        let (mut path, mut next) = (Vec::new(), Some(directory));
+        // Outdated parents can form a cycle.
+        while let Some(ino) = next.filter(|it| !path.contains(it)) {
+            path.push(ino);
+            next = self.known(ino).and_then(|it| it.parent);
+        }
+        path
+    }
+
     /// Forgets an entry that the kernel has dropped, or is about to.
     pub(crate) fn remove(&mut self, (parent, name): Name<'_>) -> Option<Dentry> {
-        let dentry = self.known(parent)?.entries.remove(name)?;
+        let (name, dentry) = self.known(parent)?.entries.remove_entry(name)?;
         if let Some(node) = self.0.get_mut(&dentry.ino) {
             node.names.retain(|it| it.0 != parent || it.1 != name);
+            node.former_names.truncate(FORMER_NAMES_MAX - 1);
+            node.former_names.insert(0, name);
         }
         Some(dentry)
     }

@@ -6,21 +6,43 @@
 
 use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bytes::Bytes;
+use heliofs_proto::limits::NAME_BYTES_MAX;
 
 use super::Coherence;
 use super::dentries::{Dentry, Name};
 use crate::invalidation::EntryNotifier;
 
-/// A thread that revalidates an entry sets the new timeout when it runs again, which would undo an
-/// expiry in between. Nothing tells when it has run, so the expiry is repeated after this time.
-const REVALIDATION_TAKES: Duration = Duration::from_millis(100);
+/// A name that no entry has, because it is too long.
+const NO_NAME: &[u8] = &[b'-'; NAME_BYTES_MAX + 1];
 
 impl Coherence {
+    /// Whether the file system serves a kernel.
+    pub(crate) fn is_mounted(&self) -> bool {
+        self.has_kernel.load(Ordering::Acquire)
+    }
+
+    /// Waits until the kernel's lock of `directory` has been free once. A notification takes that
+    /// lock before it looks for its name. Source: fuse_reverse_inval_entry.
+    pub(crate) async fn until_unlocked(&self, directory: u64) {
+        self.tell_name(directory, Bytes::from_static(NO_NAME));
+        self.names.told(directory).await;
+    }
+
+    /// Makes the next path walk through each of these directories send a GETATTR.
+    pub(crate) async fn expire_attrs(&self, directories: &[u64]) {
+        for directory in directories {
+            self.tell_attr(*directory);
+        }
+        for directory in directories {
+            self.files.told(*directory).await;
+        }
+    }
+
     /// Queues notifications for the entries that `Dentries::revoke` returns.
     pub(super) fn revoke(
         &self,
@@ -53,15 +75,14 @@ impl Coherence {
         for name in names {
             let name = (parent, &name[..]);
             let before = self.dentries.lock().snapshot(name);
-            let renewed = before
-                .dentry
-                .filter(|it| it.is_renewed && it.told.elapsed() < REVALIDATION_TAKES);
+            let renewing = before.dentry.and_then(|it| it.renewing_until());
+            let renewing = renewing.filter(|until| Instant::now() < *until);
             if !self.tell_entry(notifier, name) {
                 continue;
             }
-            match renewed {
-                Some(dentry) => {
-                    settled = settled.max(dentry.told + REVALIDATION_TAKES);
+            match renewing {
+                Some(until) => {
+                    settled = settled.max(until);
                     again.push((name, before));
                 }
                 None => self.dentries.lock().notified(name, before),
@@ -83,42 +104,15 @@ impl Coherence {
         // As late as possible: the name may stand for a new, valid entry by now.
         let valid = self.dentries.lock().begin_notifying((parent, name));
         let name = OsStr::from_bytes(name);
-        let told = expire_or_drop(
-            valid.map(|it| it.is_directory),
-            || notifier.expire(self.translate(parent), name),
-            || notifier.invalidate(self.translate(parent), name),
-        );
+        let told = match valid {
+            // Without FUSE_EXPIRE_ONLY this fails. Dropping would make a file in use look deleted.
+            Some(_) => notifier.expire(self.translate(parent), name),
+            None => notifier.invalidate(self.translate(parent), name),
+        };
         self.dentries.lock().end_notifying(parent);
         told.inspect_err(
             |error| tracing::debug!(parent, %error, "the kernel rejected an invalidation"),
         )
         .is_ok()
-    }
-}
-
-/// `is_directory` is `None` for an entry that is known to be wrong. A kernel without
-/// `FUSE_EXPIRE_ONLY` drops doubtful files and keeps doubtful directories until they time out.
-fn expire_or_drop(
-    is_directory: Option<bool>,
-    expire: impl FnOnce() -> io::Result<()>,
-    drop: impl FnOnce() -> io::Result<()>,
-) -> io::Result<()> {
-    match is_directory {
-        None => drop(),
-        Some(true) => expire(),
-        Some(false) => expire().or_else(|_| drop()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_kernel_that_cannot_expire_entries_keeps_doubtful_directories() {
-        let unsupported = || Err(io::Error::from_raw_os_error(libc::ENOTSUP));
-        let is_dropped = |entry| expire_or_drop(entry, unsupported, || Ok(())).is_ok();
-        assert!(is_dropped(None) && is_dropped(Some(false)));
-        assert!(!is_dropped(Some(true)));
     }
 }

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout_at;
 
 use super::dentries::{Dentries, Name};
+use super::pins::Pins;
 
 /// How long a lookup waits for the drop of its name's former entry. It is usually a revalidation,
 /// but may hold the lock that the drop needs.
@@ -18,6 +19,7 @@ const DROP_WAIT: Duration = Duration::from_millis(250);
 pub(crate) struct SharedDentries {
     dentries: Mutex<Dentries>,
     pub(super) notified: Notify,
+    pub(crate) pins: Pins,
 }
 
 impl SharedDentries {

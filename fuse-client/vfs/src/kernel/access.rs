@@ -43,7 +43,6 @@ impl Kernel {
         if is_retry {
             return Err(Errno::ACCESS);
         }
-        self.send_back(caller.pid, Some(write));
         Err(Errno::STALE)
     }
 }

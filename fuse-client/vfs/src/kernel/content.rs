@@ -311,6 +311,9 @@ impl Kernel {
     /// Proposes `op`, which changes the content in a way that only the server can tell.
     async fn replace_content(&self, inode: &Inode, caller: Caller, op: Op) -> FsResult<Changed> {
         let privileged = inode.lock().privileges != Privileges::None;
+        if privileged {
+            self.names.drop_foreign_setgid(inode.ino, caller).await?;
+        }
         let changed = self.outbox.mutate(caller, op).await?;
         if privileged {
             // Setuid and setgid may have been cleared with that, which the kernel does not expect.

@@ -125,7 +125,7 @@ impl Kernel {
     }
 
     pub(crate) async fn open(&self, ino: u64, how: OpenHow, caller: Caller) -> FsResult<Opened> {
-        let again = self.sent_back.take(caller.pid);
+        let again = self.opens(caller.pid, ino);
         if how.write
             && let Some((attr, _)) = self.cx.coherence.cache.attr(ino)
             && attr.nlink == 1
@@ -158,8 +158,9 @@ impl Kernel {
                 Err(error) => {
                     self.cx.coherence.inodes.abandon(&inode);
                     drop(adoption);
-                    if error == Errno::STALE && again.is_none() {
-                        self.send_back(caller.pid, Some(how.write));
+                    // Without a thread ID, what looks like a retry may be another caller's open.
+                    if error == Errno::STALE && (again.is_none() || caller.pid == 0) {
+                        self.send_back(caller.pid, ino, Some(how.write));
                     }
                     // Of a change nobody knows whether it took effect.
                     if how.truncate || !self.cx.renewed(&session).await {
@@ -298,11 +299,11 @@ impl Kernel {
         (how, read): (OpenHow, bool),
         caller: Caller,
     ) -> FsResult<(Entry, Opened)> {
-        let is_retry = self.sent_back.creates(caller.pid, parent, name);
+        let is_retry = self.creates(caller.pid, name);
         let node = NewNode::new(FileKind::File, mode, umask);
         let adoption = self.adoption.read().await;
         let made = self.names.make(parent, name, node, exclusive, true, caller);
-        let made = self.by_path(caller.pid, &[parent], made).await;
+        let made = self.by_path(&[parent], made).await;
         let (entry, created, quota_room) = match made {
             // Something else than a file: it must be looked up and treated by its own rules.
             Err(Errno::EXIST) if !exclusive => return Err(Errno::STALE),
@@ -333,6 +334,10 @@ impl Kernel {
             self.open_by(ino, how, caller, Some(Again::now())).await
         };
         let opened = opened.await;
+        if matches!(opened, Err(Errno::STALE)) {
+            let names = vec![bytes::Bytes::copy_from_slice(name)];
+            self.send_back_to(caller.pid, ino, names, Some(how.write));
+        }
         // `open` counted an open of its own.
         self.cx.session().release(Ino(ino));
         let entry = self.names.get_attr(ino).await;

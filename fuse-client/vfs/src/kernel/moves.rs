@@ -1,263 +1,181 @@
-//! Lets the kernel move a directory that another host has moved.
+//! Lets the kernel move a directory that another host has moved. See docs/design/paths.md.
 //!
-//! A directory has one entry in the kernel. If it is still in use under its old parent, a lookup of
-//! the new name must move that entry. The kernel only *tries* the two locks that it needs for this:
-//! the old parent's, and the one that all renames between directories share. If either is taken,
-//! the lookup fails with ESTALE. Operations hold these locks for a whole round trip, so one busy
-//! program makes nearly every attempt fail.
+//! If the directory is still in use under its old parent, a lookup of the new name must move the
+//! kernel's entry. `__d_unalias` only *tries* the two locks that it needs: the old parent's, and the
+//! one that all renames between directories share. If either is taken, the lookup fails with ESTALE.
 //!
-//! The reply to such a lookup therefore waits until the threads that have been taking these locks
-//! are paused in a request that holds neither, or have gone quiet. Every wait is bounded, because a
-//! thread may be waiting in the kernel for a lock that the lookup holds.
-//!
-//! A thread that takes one of these locks for the first time is not known as a rival yet, so it can
-//! make the first attempt fail. The kernel tries once more, and [`walks`] keeps that thread out of
-//! the way then. A series of new threads, such as `mv` in a loop, can still make both attempts fail.
+//! The mount therefore pauses path walks through the directories concerned, at the GETATTR of their
+//! permission check, and replies when it has seen their locks free. The times below only decide
+//! when to try something else. They never affect what a path resolves to.
 
-mod walks;
+mod traffic;
 
-use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout};
 
-use self::walks::Walks;
-use crate::metrics::Op;
+use self::traffic::{Phase, STEP, Traffic};
+use crate::coherence::Coherence;
 
-/// A thread that has taken a lock within this time is expected to take it again.
-const RIVAL_FOR: Duration = Duration::from_secs(2);
+/// A lock that stays taken for this long without a request has a holder that waits for the lookup.
+/// The way is also kept free for this long for the kernel's retry.
+const QUIET: Duration = Duration::from_millis(250);
 
-/// A thread that sends no request for this long after a reply has left its system call.
-const QUIET: Duration = Duration::from_millis(200);
-
-/// The longest time that a lookup waits, and that a thread is paused.
+/// The longest time that a lookup waits, and that a path walk is paused.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// A thread that has recently made a namespace operation.
-struct Changer {
-    directory: u64,
-    /// When its last operation began or ended, and its last rename between directories.
-    changed: Instant,
-    renamed: Option<Instant>,
-    seen: Instant,
-    /// When it last sent a request that certainly holds no lock.
-    unlocked: Option<Instant>,
-    phase: Phase,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    Changing,
-    /// It has sent no request since its operation.
-    Changed,
-    Running,
-    Paused,
-}
-
-impl Changer {
-    fn is_rival(&self, from: u64, now: Instant) -> bool {
-        let is_recent = |at| match self.phase {
-            Phase::Changing | Phase::Paused => self.changed < at + RIVAL_FOR,
-            Phase::Changed | Phase::Running => now < at + RIVAL_FOR,
-        };
-        self.renamed.is_some_and(is_recent) || self.directory == from && is_recent(self.changed)
-    }
-}
-
-#[derive(Default)]
-struct State {
-    changers: HashMap<u32, Changer>,
-    /// For each thread that is moving a directory: the old parent, and when it counts as done.
-    movers: HashMap<u32, (u64, Instant)>,
-    walks: Walks,
-}
-
-impl State {
-    /// Until when `thread` is in the way of a move.
-    fn pause_until(&mut self, thread: u32, now: Instant) -> Option<Instant> {
-        self.movers.retain(|_, (_, until)| now < *until);
-        let changer = self.changers.get(&thread)?;
-        let hindered = self
-            .movers
-            .values()
-            .filter(|(from, _)| changer.is_rival(*from, now));
-        hindered.map(|(_, until)| *until).max()
-    }
-
-    /// Whether this module itself keeps `thread` waiting.
-    fn is_held(&self, thread: u32) -> bool {
-        let changer = self.changers.get(&thread);
-        self.movers.contains_key(&thread) || changer.is_some_and(|it| it.phase == Phase::Paused)
-    }
-
-    /// Until when a move out of `from` has to wait if nothing else happens.
-    fn busy_until(&self, from: u64, now: Instant) -> Option<Instant> {
-        let (mut until, mut all_paused) = (now, true);
-        for (thread, changer) in &self.changers {
-            if changer.is_rival(from, now) && !self.movers.contains_key(thread) {
-                all_paused &= changer.phase == Phase::Paused;
-                // A silent thread may have been waiting for the lock behind any of the others.
-                until = until.max(match changer.phase {
-                    Phase::Changing => now + QUIET,
-                    _ => changer.seen + QUIET,
-                });
-            }
-        }
-        (!all_paused && until > now).then_some(until)
-    }
-}
-
 /// See the module.
-#[derive(Default)]
 pub(crate) struct Moves {
-    state: Mutex<State>,
+    coherence: Arc<Coherence>,
+    traffic: Mutex<Traffic>,
+    /// Paused walks may be able to continue.
     changed: Notify,
 }
 
 impl Moves {
-    /// `thread` holds the kernel's locks of `directories` while the result lives.
-    pub(super) fn changing<'a>(&'a self, thread: u32, directories: &'a [u64]) -> impl Drop + 'a {
-        self.record(thread, directories, Phase::Changing);
-        scopeguard::guard((), move |()| {
-            self.record(thread, directories, Phase::Changed)
+    pub(super) fn new(coherence: Arc<Coherence>) -> Arc<Self> {
+        Arc::new(Self {
+            coherence,
+            traffic: Mutex::new(Traffic::new(Instant::now())),
+            changed: Notify::new(),
         })
     }
 
-    /// `thread` waits for the reply to `op` while the result lives.
-    pub(crate) fn asking(&self, thread: u32, op: Op) -> Option<impl Drop + '_> {
-        let may_be_locked = matches!(op, Op::Lookup | Op::GetAttr | Op::GetXattr);
-        let set = move |is_waiting| {
-            let walks = &mut self.state.lock().walks;
-            walks.set_waiting(thread, is_waiting, Instant::now());
+    /// Whether the kernel must not cache the attributes of `ino`, so that walks can be paused there.
+    pub(super) fn watches(&self, ino: u64) -> bool {
+        self.traffic.lock().watches(ino)
+    }
+
+    /// A namespace operation holds the kernel's locks of `directories` while the result lives.
+    pub(super) fn changing<'a>(&'a self, directories: &'a [u64]) -> impl Drop + 'a {
+        let record = move |count| {
+            self.traffic
+                .lock()
+                .change(directories, count, Instant::now())
         };
-        (thread != 0 && may_be_locked).then(|| {
-            set(true);
-            scopeguard::guard((), move |()| set(false))
-        })
+        record(1);
+        scopeguard::guard((), move |()| record(-1))
     }
 
-    fn record(&self, thread: u32, directories: &[u64], phase: Phase) {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        state.walks.end(thread);
-        let changers = &mut state.changers;
-        if changers.len() == changers.capacity() {
-            changers.retain(|_, it| it.phase == Phase::Changing || now < it.changed + WAIT_MAX);
+    /// A lookup in `directory` runs while the result lives.
+    pub(super) fn looking(&self, directory: u64) -> impl Drop + '_ {
+        let record = move |count| self.traffic.lock().lookup(directory, count, Instant::now());
+        record(1);
+        scopeguard::guard((), move |()| record(-1))
+    }
+
+    /// Pauses a GETATTR while it is in the way of a move. It then runs while the result lives.
+    pub(crate) async fn admit(&self, ino: u64) -> Option<impl Drop + '_> {
+        if !self.traffic.lock().pauses(ino) {
+            return None;
         }
-        let renamed = match directories {
-            [from, to] if from != to => Some(now),
-            _ => changers.get(&thread).and_then(|it| it.renamed),
-        };
-        let directory = directories.first().copied().unwrap_or_default();
-        let unlocked = changers.get(&thread).and_then(|it| it.unlocked);
-        changers.insert(
-            thread,
-            Changer {
-                directory,
-                changed: now,
-                renamed,
-                seen: now,
-                unlocked,
-                phase,
-            },
-        );
+        // After that time the walk continues, and the move may fail.
+        Box::pin(timeout(WAIT_MAX, self.pause(ino))).await.ok();
+        let record = move |count| self.traffic.lock().request(ino, count, Instant::now());
+        record(1);
+        Some(scopeguard::guard((), move |()| record(-1)))
     }
 
-    /// Called before each request. Pauses the thread while it would get in the way of a move.
-    pub(crate) async fn admit(&self, thread: u32, op: Op) {
-        if thread == 0 || !self.must_pause(thread, op) {
+    async fn pause(&self, directory: u64) {
+        {
+            // The kernel also checks permissions under the lock, and such a request must go on.
+            let suspect = self.traffic.lock().suspect(Instant::now());
+            scopeguard::defer!(self.traffic.lock().dismiss(suspect));
+            let mut unlocked = pin!(self.coherence.until_unlocked(directory));
+            while timeout(STEP, &mut unlocked).await.is_err() {
+                let mut traffic = self.traffic.lock();
+                if !traffic.pauses(directory) || traffic.lets_go(suspect, Instant::now()) {
+                    return;
+                }
+            }
+        }
+        self.wait_while(move |traffic| traffic.pauses(directory))
+            .await;
+    }
+
+    /// Pauses a program that has closed a file in a watched directory, which it may rename next.
+    /// It holds no lock, so this needs no probe however many programs compete.
+    pub(crate) async fn after_close(&self, ino: u64) {
+        if self.traffic.lock().is_idle() {
             return;
         }
-        self.changed.notify_waiters();
-        // Under the same lock, or the next move could count on a thread that is about to run.
-        let mut state = self.wait(|state, now| state.pause_until(thread, now)).await;
-        if let Some(changer) = state.changers.get_mut(&thread) {
-            let now = Instant::now();
-            // The pause does not count as time in which the thread left the locks alone.
-            let paused = now.saturating_duration_since(changer.seen);
-            changer.changed += paused;
-            changer.renamed = changer.renamed.map(|at| at + paused);
-            changer.unlocked = changer.unlocked.map(|at| at + paused);
-            (changer.phase, changer.seen) = (Phase::Running, now);
-        }
+        let parents = self.coherence.dentries.lock().parents(ino);
+        let paused = self.wait_while(move |traffic| parents.iter().any(|it| traffic.watches(*it)));
+        Box::pin(timeout(WAIT_MAX, paused)).await.ok();
     }
 
-    fn must_pause(&self, thread: u32, op: Op) -> bool {
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        if !state.movers.is_empty() {
-            state.movers.remove(&thread);
-            self.changed.notify_waiters();
-        }
-        let is_unlocked = matches!(op, Op::Open | Op::OpenDir | Op::Flush | Op::Fsync);
-        match is_unlocked || matches!(op, Op::Read | Op::Write | Op::StatFs) {
-            true => state.walks.end(thread),
-            false => state.walks.step(thread, now),
-        }
-        let is_in_the_way = state.pause_until(thread, now).is_some();
-        let Some(changer) = state.changers.get_mut(&thread) else {
-            return false;
-        };
-        let holds_no_lock = match op {
-            _ if is_unlocked => {
-                changer.unlocked = Some(now);
-                true
-            }
-            // The path walk after an operation refreshes the directory that it has changed. So may
-            // a permission check under the directory's lock, which makes this the last resort.
-            Op::GetAttr => {
-                changer.phase == Phase::Changed
-                    && changer.unlocked.is_none_or(|at| now >= at + RIVAL_FOR)
-            }
-            _ => false,
-        };
-        let pauses = is_in_the_way && holds_no_lock;
-        changer.phase = if pauses {
-            Phase::Paused
-        } else {
-            Phase::Running
-        };
-        changer.seen = now;
-        pauses
-    }
-
-    /// Waits until `thread` can move `directory` out of `from`. Its next request ends the move.
-    pub(super) async fn make_way(&self, thread: u32, directory: u64, from: u64) {
-        let lasts = |time| {
-            self.state
-                .lock()
-                .movers
-                .insert(thread, (from, Instant::now() + time));
-            self.changed.notify_waiters();
-        };
-        lasts(WAIT_MAX);
-        let now = Instant::now();
-        let suspects = self.state.lock().walks.suspects(thread, directory, now);
-        let busy_until = |state: &mut State, now| {
-            let running = suspects.iter().filter(|it| !state.is_held(it.thread));
-            let walking = running.filter_map(|it| state.walks.busy_until(it, now));
-            walking.chain(state.busy_until(from, now)).max()
-        };
-        drop(self.wait(busy_until).await);
-        lasts(QUIET);
-    }
-
-    async fn wait(
-        &self,
-        until: impl Fn(&mut State, Instant) -> Option<Instant>,
-    ) -> MutexGuard<'_, State> {
-        let give_up = Instant::now() + WAIT_MAX;
+    async fn wait_while(&self, holds: impl Fn(&Traffic) -> bool + Send) {
         loop {
-            let (changed, now) = (self.changed.notified(), Instant::now());
-            let until = {
-                let mut state = self.state.lock();
-                match until(&mut state, now).filter(|_| now < give_up) {
-                    Some(until) => until,
-                    None => return state,
-                }
-            };
-            // Either outcome is a reason to look again.
-            timeout_at(until.min(give_up).into(), changed).await.ok();
+            let changed = self.changed.notified();
+            if !holds(&self.traffic.lock()) {
+                return;
+            }
+            changed.await;
         }
+    }
+
+    /// Waits until the kernel can move `directory` from one parent to the other.
+    pub(super) async fn make_way(self: &Arc<Self>, directory: u64, from: u64, to: u64) {
+        let path = self.coherence.dentries.lock().path_to(to);
+        let id = self
+            .traffic
+            .lock()
+            .begin(directory, (from, to), path, Instant::now());
+        self.changed.notify_waiters();
+        let this = scopeguard::guard(self.clone(), move |this| {
+            this.traffic.lock().end(id);
+            this.changed.notify_waiters();
+        });
+        let is_free = self.drain().await;
+        self.traffic.lock().enter(id, Phase::Replied);
+        tokio::spawn(async move {
+            // This includes the lock of `to`, which the lookup holds until it has tried the move.
+            this.drain().await;
+            if !is_free || this.traffic.lock().is_contested(id) {
+                this.traffic.lock().enter(id, Phase::Retrying);
+                this.changed.notify_waiters();
+                sleep(QUIET).await;
+            }
+        });
+    }
+
+    /// Waits until no operation holds a lock that a move needs. Returns false if it gives up.
+    async fn drain(&self) -> bool {
+        let drained = async {
+            let watched = self.traffic.lock().watched();
+            self.coherence.expire_attrs(&watched).await;
+            loop {
+                let (began, directories) = (Instant::now(), self.traffic.lock().to_probe());
+                if !self.probe(&directories).await {
+                    return false;
+                }
+                if self.traffic.lock().was_still_at(began) {
+                    return true;
+                }
+                sleep(STEP).await;
+            }
+        };
+        timeout(WAIT_MAX, drained).await.unwrap_or(false)
+    }
+
+    /// Waits until each lock has been free once. Returns false if its holder makes no progress.
+    async fn probe(&self, directories: &[u64]) -> bool {
+        let probes = directories
+            .iter()
+            .map(|it| self.coherence.until_unlocked(*it));
+        let (mut unlocked, mut active) = (pin!(join_all(probes)), Instant::now());
+        while timeout(STEP, &mut unlocked).await.is_err() {
+            if self.traffic.lock().is_active(directories) {
+                active = Instant::now();
+            } else if active.elapsed() >= QUIET {
+                return false;
+            }
+        }
+        true
     }
 }

@@ -1,221 +1,253 @@
-//! Opens by a path that another mount has changed meanwhile.
+//! Calls whose file or directory lost its name after the kernel had resolved the path.
 //!
-//! The kernel looks a path up before it opens the file that it found. Another mount may remove or replace the file in between. Mirrors
-//! and older nodes also acknowledge a removal without waiting for this kernel to drop the name. In both cases the open would
-//! reach the file of before. It is answered with ESTALE: then the kernel looks the whole path up anew, once, and this mount knows of
-//! the change by then, since notices come before the answer to an open that was made after it. What this second look finds is held
-//! for the thread until its open comes, so that it can't be gone as well. When the name is absent just then, the kernel looks a third
-//! time before it believes that; whoever makes the name anew in between is found, and held, too.
+//! ESTALE makes the kernel resolve the path again, but only once. After every such error, lookups
+//! therefore *pin* what they find, so that the second attempt cannot fail in the same way.
+//! See docs/design/paths.md.
 
-use std::sync::{Arc, Weak};
+mod retries;
+
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use heliofs_proto::ids::Ino;
 use heliofs_proto::v1::{self, FileKind};
 use meta_client::Session;
+use parking_lot::Mutex;
 
-use super::{Kernel, Threads};
+use self::retries::{RETRY_WITHIN, Retries};
+use super::Kernel;
+use crate::coherence::Coherence;
 use crate::errno::{Errno, FsResult};
 use crate::names::namespace::Looked;
+use crate::types::KERNEL_LIFETIME_MAX;
 
-/// Looks at a name while others replace its file again and again.
-const LOOKS_MAX: usize = 16;
+/// Each repetition of a lookup means that its file was replaced and deleted within a round trip.
+const LOOKS_MAX: usize = 64;
 
-/// How long the kernel's retry may take. It may wait for a directory that is locked for a lease.
-const RETRIES_WITHIN: Duration = Duration::from_secs(3);
+/// How often expired pins are released.
+const SWEEP_EVERY: Duration = RETRY_WITHIN.checked_div(10).expect("the divisor is not 0");
 
-/// Threads that were sent back to look their path up anew.
-pub(super) type SentBack = Threads<Again>;
+pub(super) type SentBack = Arc<Mutex<Retries<Arc<Pin>>>>;
 
-/// A thread comes again.
-pub(super) struct Again {
-    /// Since when: after [`RETRIES_WITHIN`] it is not about that path any more.
-    since: Instant,
-    /// It opens for writing.
-    write: bool,
-    /// What its second look has found.
-    held: Option<Arc<Held>>,
-    /// Directory and name that were absent in its second look: unless it looks there again, its path has ended without a file.
-    absent: Option<(u64, Bytes)>,
-}
-
-/// A file that can be opened, whatever becomes of its names.
-struct Held {
-    session: Session,
+/// Keeps a file or symlink usable, whatever becomes of its names.
+pub(super) struct Pin {
+    coherence: Arc<Coherence>,
     ino: u64,
+    /// The session in which the file is open.
+    session: Option<Session>,
     quota_room: Option<u64>,
 }
 
-impl Drop for Held {
+impl Drop for Pin {
     fn drop(&mut self) {
-        self.session.release(Ino(self.ino));
+        self.coherence.dentries.pins.remove(self.ino);
+        if let Some(session) = &self.session {
+            session.release(Ino(self.ino));
+        }
     }
 }
+
+/// An open that wants this very file, whether it has lost a name or not.
+pub(super) struct Again(Option<Arc<Pin>>);
 
 impl Again {
     /// For who opens a file by the name that it has now.
     pub(super) fn now() -> Self {
-        Self::new((Instant::now(), false), None)
-    }
-
-    fn new((since, write): (Instant, bool), held: Option<Arc<Held>>) -> Self {
-        Self {
-            since,
-            write,
-            held,
-            absent: None,
-        }
+        Self(None)
     }
 
     /// What the file's tightest quota left when it was found.
     pub(super) fn quota_room(&self) -> Option<u64> {
-        self.held.as_ref()?.quota_room
+        self.0.as_ref()?.quota_room
     }
 }
 
-impl SentBack {
-    /// The thread opens a file, or its path has ended without one: the next file that it opens is another matter. Whether it was sent
-    /// back; keep that until the file is open.
-    pub(super) fn take(&self, thread: u32) -> Option<Again> {
-        let again = self.0.lock().pop(&thread);
-        again.filter(|again| again.absent.is_none() && again.since.elapsed() < RETRIES_WITHIN)
-    }
-
-    /// The thread creates a file. Returns whether this is the kernel's retry.
-    pub(super) fn creates(&self, thread: u32, parent: u64, name: &[u8]) -> bool {
-        let is_retry = self.looks(thread, parent, name).is_some();
-        drop(self.take(thread));
-        is_retry
-    }
-
-    /// Since when a thread that looks for a name looks its path up anew, and whether it opens for writing.
-    fn looks(&self, thread: u32, parent: u64, name: &[u8]) -> Option<(Instant, bool)> {
-        let mut threads = self.0.lock();
-        let again = threads.peek(&thread)?;
-        let is_elsewhere = |absent: &(u64, Bytes)| absent.0 != parent || absent.1 != name;
-        let ended = again.absent.as_ref().is_some_and(is_elsewhere);
-        if ended || again.since.elapsed() >= RETRIES_WITHIN {
-            threads.pop(&thread);
-            return None;
-        }
-        Some((again.since, again.write))
-    }
-
-    fn put(&self, thread: u32, again: Again) {
-        self.0.lock().put(thread, again);
-    }
-
-    /// Lets go of what a thread has not opened after all.
-    fn expire(&self, thread: u32, held: &Weak<Held>) {
-        let mut threads = self.0.lock();
-        let known = threads.peek(&thread).and_then(|again| again.held.as_ref());
-        if known.is_some_and(|known| Arc::as_ptr(known) == held.as_ptr()) {
-            threads.pop(&thread);
-        }
-    }
-}
-
-/// Whether a thread is the kernel's own, say the NFS server's: it opens what a file handle names, and looks no path up again.
-pub(super) fn is_the_kernels(thread: u32) -> bool {
+/// Whether a thread is known to be the kernel's own. Its NFS server has no path to resolve again.
+fn is_the_kernels(thread: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{thread}/exe"));
-    program.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+    thread != 0 && program.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
 }
 
 impl Kernel {
-    /// Whether a thread that opens the file of `attr` may have come by a name that is no longer its own. If it comes by the file's new
-    /// name, or by a descriptor in /proc, it comes again.
-    pub(super) fn has_outdated_path(&self, attr: &v1::Attr, thread: u32) -> bool {
-        // Who can't be told from others may be coming again.
-        thread != 0
-            && (attr.nlink == 0 || self.cx.coherence.lost_name(attr.ino) && !is_the_kernels(thread))
+    /// Whether the caller resolves its path again after ESTALE. Users of the library do not.
+    fn comes_again(&self, thread: u32) -> bool {
+        (thread != 0 || self.cx.coherence.is_mounted()) && !is_the_kernels(thread)
     }
 
-    /// The thread's open is answered with ESTALE, or a question that the kernel asks before it (`write`: `None`).
-    pub(crate) fn send_back(&self, thread: u32, write: Option<bool>) {
-        if thread != 0 && !is_the_kernels(thread) {
-            let again = Again {
-                // A file that is held for reading gets no write lease when it is opened.
-                write: write.unwrap_or_else(|| self.cx.writable().is_ok()),
-                ..Again::now()
-            };
-            self.sent_back.put(thread, again);
+    /// Whether an open may have come by a name that the file no longer has. Mirrors and older nodes
+    /// acknowledge a removal without waiting for this kernel to drop the name.
+    pub(super) fn has_outdated_path(&self, attr: &v1::Attr, thread: u32) -> bool {
+        (attr.nlink == 0 || self.cx.coherence.lost_name(attr.ino)) && self.comes_again(thread)
+    }
+
+    /// Begins an open. Returns whether it may be a second attempt.
+    pub(super) fn opens(&self, thread: u32, ino: u64) -> Option<Again> {
+        let mut retries = self.sent_back.lock();
+        let pin = retries.pinned(thread, ino);
+        // A path through /proc/PID/fd leads to the same inode again, without a lookup.
+        let is_retry = pin.is_some() || retries.has_failed(thread, ino);
+        retries.finish(thread);
+        is_retry.then_some(Again(pin))
+    }
+
+    /// Begins a create. Returns whether it is certain to be a second attempt.
+    pub(super) fn creates(&self, thread: u32, name: &[u8]) -> bool {
+        let mut retries = self.sent_back.lock();
+        let is_expected = retries.expects(thread, name);
+        retries.finish(thread) && is_expected
+    }
+
+    /// Prepares for the retry of a request for `ino` that fails with ESTALE. `write` says whether
+    /// the caller opens the file for writing, if that is known.
+    pub(crate) fn send_back(&self, thread: u32, ino: u64, write: Option<bool>) {
+        let names = self.cx.coherence.dentries.lock().names_of(ino);
+        self.send_back_to(thread, ino, names, write);
+    }
+
+    /// Like [`Self::send_back`], for a retry that looks up one of `names`.
+    pub(super) fn send_back_to(
+        &self,
+        thread: u32,
+        ino: u64,
+        names: Vec<Bytes>,
+        write: Option<bool>,
+    ) {
+        if !self.comes_again(thread) {
+            return;
+        }
+        // A file that is pinned for reading gets no write delegation when it is opened.
+        let write = write.unwrap_or_else(|| self.cx.writable().is_ok());
+        let retries = self.sent_back.clone();
+        let needs_sweeper = retries
+            .lock()
+            .expect(thread, ino, names, write, Instant::now());
+        if needs_sweeper {
+            self.cx.runtime.spawn(async move {
+                while retries.lock().sweep(Instant::now()) {
+                    tokio::time::sleep(SWEEP_EVERY).await;
+                }
+            });
+        }
+    }
+
+    /// Runs an operation on names in `directories`. As on a local file system, it fails with ENOENT
+    /// if one of them has been removed.
+    pub(crate) async fn by_path<T>(
+        &self,
+        directories: &[u64],
+        operation: impl Future<Output = FsResult<T>>,
+    ) -> FsResult<T> {
+        let _changing = self.moves.changing(directories);
+        let result = operation.await;
+        if matches!(result, Err(Errno::STALE)) {
+            for directory in directories {
+                self.check_present(*directory).await?;
+            }
+        }
+        result
+    }
+
+    async fn check_present(&self, directory: u64) -> FsResult<()> {
+        let entry = Box::pin(self.names.get_attr(directory)).await;
+        match entry.map(|it| it.attr.nlink) {
+            Ok(0) | Err(Errno::STALE) => Err(Errno::NOENT),
+            links => links.map(drop),
         }
     }
 
     /// As `Names::lookup`, by a thread of this machine.
     pub(crate) async fn lookup_by(
-        self: &Arc<Self>,
+        &self,
         thread: u32,
         parent: u64,
         name: &[u8],
     ) -> FsResult<Looked> {
-        let mut looked = match self.names.lookup(parent, name).await {
-            Err(Errno::STALE) => return Err(self.absent(thread, parent)),
-            looked => looked?,
-        };
+        let looked = self.lookup_and_pin(thread, parent, name).await?;
         if let Looked::Found(found) = &looked
             && found.attr.kind() == FileKind::Directory
         {
-            self.looking_again.found(thread, found.attr.ino);
-            let dentries = &self.cx.coherence.dentries;
-            let moved_from = dentries
-                .found_directory((parent, name), found.attr.ino)
+            let (coherence, ino) = (&self.cx.coherence, found.attr.ino);
+            let moved_from = coherence
+                .dentries
+                .found_directory((parent, name), ino)
                 .await;
-            if let Some(from) = moved_from {
-                self.moves.make_way(thread, found.attr.ino, from).await;
-            }
-        }
-        let Some(looks) = self.sent_back.looks(thread, parent, name) else {
-            return Ok(looked);
-        };
-        for _ in 0..LOOKS_MAX {
-            match looked {
-                // Opening it would wait for its writer under the kernel's directory lock.
-                Looked::Found(found) if found.attr.is_unflushed() => break,
-                Looked::Found(found) if found.attr.kind() == FileKind::File => {
-                    match self.hold(thread, found.attr.ino, looks).await {
-                        Err(Errno::STALE) => looked = self.names.lookup(parent, name).await?,
-                        // The open will tell.
-                        Ok(()) | Err(_) => break,
-                    }
-                }
-                Looked::Found(_) => break,
-                Looked::Absent => {
-                    let mut again = Again::new(looks, None);
-                    again.absent = Some((parent, Bytes::copy_from_slice(name)));
-                    self.sent_back.put(thread, again);
-                    break;
-                }
+            if let Some(from) = moved_from.filter(|_| coherence.is_mounted()) {
+                Box::pin(self.moves.make_way(ino, from, parent)).await;
             }
         }
         Ok(looked)
     }
 
-    /// Holds a file until the thread has opened it, or the kernel would have looked again.
-    async fn hold(
-        self: &Arc<Self>,
-        thread: u32,
-        ino: u64,
-        looks @ (_, write): (Instant, bool),
-    ) -> FsResult<()> {
+    async fn lookup_and_pin(&self, thread: u32, parent: u64, name: &[u8]) -> FsResult<Looked> {
+        let _looking = self.moves.looking(parent);
+        for _ in 0..LOOKS_MAX {
+            match self.names.lookup(parent, name).await {
+                Err(Errno::STALE) => self.check_present(parent).await?,
+                Ok(Looked::Found(found)) => {
+                    // The call that follows the lookup reports any other error.
+                    if self.pin(thread, name, &found.attr).await != Err(Errno::STALE) {
+                        return Ok(Looked::Found(found));
+                    }
+                }
+                looked => return looked,
+            }
+        }
+        Err(Errno::STALE)
+    }
+
+    /// Pins an inode if a retry may have found it. Fails with ESTALE if it is gone already.
+    async fn pin(&self, thread: u32, name: &[u8], attr: &v1::Attr) -> FsResult<()> {
+        if !matches!(attr.kind(), FileKind::File | FileKind::Symlink) {
+            return Ok(());
+        }
+        let Some(write) = self.sent_back.lock().found(thread, name, Instant::now()) else {
+            return Ok(());
+        };
+        let known = self.sent_back.lock().pinned(thread, attr.ino);
+        let pin = match known {
+            Some(pin) => pin,
+            None => Arc::new(Box::pin(self.new_pin(attr, write)).await?),
+        };
+        self.sent_back
+            .lock()
+            .pin(thread, attr.ino, pin, Instant::now());
+        Ok(())
+    }
+
+    async fn new_pin(&self, attr: &v1::Attr, write: bool) -> FsResult<Pin> {
+        let (coherence, ino) = (self.cx.coherence.clone(), attr.ino);
+        let target = match attr.kind() {
+            FileKind::Symlink => Some(self.names.read_link(ino).await?),
+            _ => None,
+        };
+        coherence.dentries.pins.add(ino, target);
+        let mut pin = Pin {
+            coherence,
+            ino,
+            session: None,
+            quota_room: None,
+        };
+        if attr.kind() == FileKind::Symlink {
+            return Ok(pin);
+        }
         self.outbox.settled(&[ino]).await?;
         let session = self.cx.session();
-        // As the thread is going to open it: the lease comes with the first open.
-        let (opened, _) = session.open(Ino(ino), 0, write).await?;
+        let open = session.open(Ino(ino), 0, write);
+        let (opened, _) = if attr.is_unflushed() {
+            // The open waits for the writer's upload, and a lookup holds the directory's lock.
+            match tokio::time::timeout(KERNEL_LIFETIME_MAX, open).await {
+                Ok(opened) => opened?,
+                Err(_) => return Ok(pin),
+            }
+        } else {
+            open.await?
+        };
         self.cx.space.saw(ino, opened.scope);
-        let held = Arc::new(Held {
-            session,
-            ino,
-            quota_room: opened.quota_room,
-        });
-        let which = Arc::downgrade(&held);
-        self.sent_back.put(thread, Again::new(looks, Some(held)));
-        let kernel = self.clone();
-        self.cx.runtime.spawn(async move {
-            tokio::time::sleep(RETRIES_WITHIN).await;
-            kernel.sent_back.expire(thread, &which);
-        });
-        Ok(())
+        (pin.session, pin.quota_room) = (Some(session), opened.quota_room);
+        if self.data.has_dropped(ino) {
+            return Err(Errno::STALE);
+        }
+        Ok(pin)
     }
 }

@@ -10,7 +10,7 @@ use heliofs_proto::v1::command::Op;
 use meta_client::{ClientError, Session};
 
 use super::Names;
-use super::xattr::CAPABILITY;
+use super::xattr::{CAPABILITY, is_outsider};
 use crate::cancel;
 use crate::context::Changed;
 use crate::deferred::ahead::Plan;
@@ -77,7 +77,8 @@ impl Names {
         let known = told.into_iter().chain(coherence.nameless.attr(ino));
         let attr = known.max_by_key(|attr| attr.ctime)?;
         let must_retry = matches!(attr.kind(), v1::FileKind::File | v1::FileKind::Symlink)
-            && coherence.lost_name(ino);
+            && coherence.lost_name(ino)
+            && !coherence.dentries.pins.has(ino);
         (!must_retry).then_some(v1::Attr { nlink: 0, ..attr })
     }
 
@@ -98,6 +99,9 @@ impl Names {
         on_loss: OnLoss,
     ) -> FsResult<Entry> {
         self.cx.writable()?;
+        if change.kill_suidgid && change.size.is_some() {
+            self.drop_foreign_setgid(ino, caller).await?;
+        }
         let generation = self.cx.generation();
         let inode = self.cx.coherence.inodes.get(ino);
         if change.size.is_none()
@@ -281,11 +285,36 @@ impl Names {
             self.propose_attr(inode.ino, &change, caller).await?;
             self.cx.coherence.tell_attr(inode.ino);
         }
+        if kill_suidgid {
+            self.drop_foreign_setgid(inode.ino, caller).await?;
+        }
         if attr.flags & v1::AttrFlag::Capability as u32 != 0 {
             match self.remove_xattr(inode.ino, CAPABILITY, caller).await {
                 Ok(()) | Err(Errno::NODATA) => {}
                 Err(error) => return Err(error),
             }
+        }
+        Ok(())
+    }
+
+    /// Clears setgid without group execution before a user outside the group changes the content.
+    /// The cluster leaves that bit, because it does not know the user's groups.
+    /// Source: setattr_should_drop_sgid.
+    pub(crate) async fn drop_foreign_setgid(&self, ino: u64, caller: Caller) -> FsResult<()> {
+        let applies = |attr: &v1::Attr| attr.mode & 0o2010 == 0o2000 && is_outsider(caller, attr);
+        if caller.uid == 0 || !applies(&Box::pin(self.get_attr(ino)).await?.attr) {
+            return Ok(());
+        }
+        // A cached mode could undo a chmod that has returned on another host.
+        self.outbox.settled(&[ino]).await?;
+        let (attr, _) = self.cx.session().get_attr(Ino(ino)).await?;
+        if applies(&attr) {
+            let change = AttrChange {
+                mode: Some(attr.mode & 0o1777),
+                ..AttrChange::default()
+            };
+            Box::pin(self.propose_attr(ino, &change, caller)).await?;
+            self.cx.coherence.tell_attr(ino);
         }
         Ok(())
     }

@@ -389,6 +389,9 @@ impl Names {
     }
 
     pub(crate) async fn read_link(self: &Arc<Self>, ino: u64) -> FsResult<Bytes> {
+        if let Some(target) = self.cx.coherence.dentries.pins.target(ino) {
+            return Ok(target);
+        }
         self.outbox.settled(&[ino]).await?;
         // The kernel asks once, and keeps the answer.
         self.touch_atime(ino, &AtomicBool::default());

@@ -200,10 +200,13 @@ impl Names {
             return Ok(false);
         }
         let attr = self.get_attr(ino).await?.attr;
-        Ok(attr.mode & 0o2000 != 0
-            && attr.gid != caller.gid
-            && !supplementary_groups(caller.pid).contains(&attr.gid))
+        Ok(attr.mode & 0o2000 != 0 && is_outsider(caller, &attr))
     }
+}
+
+/// Whether `caller` is not known to be in the group of a file.
+pub(super) fn is_outsider(caller: Caller, attr: &v1::Attr) -> bool {
+    attr.gid != caller.gid && !supplementary_groups(caller.pid).contains(&attr.gid)
 }
 
 /// The groups of a thread, as /proc tells; empty when it can't be known (then the caller counts as outside of the group).
