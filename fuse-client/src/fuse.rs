@@ -486,15 +486,9 @@ impl Filesystem for Adapter {
         let scope = Scope::of(kind).inode(ino);
         self.answer_in(scope, asked, reply::opened(reply), move |fs| async move {
             fs.losses().check_open(ino.0, flags.0)?;
-            let opened = fs.open(ino.0, how, caller).await?;
-            let caching = fs
-                .refresher()
-                .opened(ino.0, opened, flags.0, can_map_direct);
-            if let Err(error) = fs.refresher().revalidate(ino.0).await {
-                Box::pin(fs.release(opened.handle)).await?;
-                return Err(error);
-            }
-            Ok(caching)
+            fs.kernel_side()
+                .open(ino.0, (how, flags.0), can_map_direct, caller)
+                .await
         });
     }
 
@@ -623,7 +617,7 @@ impl Filesystem for Adapter {
         };
         let (end, is_direct) = (offset + data.len() as u64, lock_owner.is_some());
         if !is_mapped {
-            self.fs.refresher().extending(ino.0, end);
+            self.fs.refresher().extending(ino.0, handle.0, end);
         }
         // The kernel keeps the pages of other handles right after O_DIRECT, but not after this.
         let passes_pages = is_direct && flags.0 & libc::O_DIRECT == 0;
@@ -653,7 +647,7 @@ impl Filesystem for Adapter {
             }
             let written = fs.write(&file, how, data, caller).await?;
             if passes_pages {
-                fs.refresher().drop_pages(ino.0, offset).await?;
+                fs.refresher().wrote_past_pages(ino.0, offset).await;
             }
             Ok(written)
         });

@@ -176,7 +176,10 @@ impl Uncached<'_> {
     async fn drain(&self, gate: &Arc<Gate>) -> std::io::Result<()> {
         let withdrawn = || self.mounted.fs.hand_off().lock_waits().1;
         // In this order: only a loop that is not parked can start another request.
-        while gate.parked() < self.mounted.loops || gate.running() != withdrawn() {
+        while gate.parked() < self.mounted.loops
+            || gate.running() != withdrawn()
+            || self.mounted.fs.refresher().is_probing()
+        {
             // A running request may be waiting for the requests of a probe.
             if self.mounted.fs.refresher().is_probing() {
                 gate.open();

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use heliofs_proto::ids::Ino;
 
 use crate::data::handle::FileHandle;
@@ -78,6 +79,20 @@ impl KernelSide<'_> {
     /// Records that the kernel has removed `name` from `parent`.
     pub fn removed(self, parent: u64, name: &[u8]) {
         self.0.coherence().dentries.lock().remove((parent, name));
+    }
+
+    /// Like [`Fs::open`], with the flags of `open`. It returns when the kernel is up to date.
+    pub fn open(
+        self,
+        ino: u64,
+        how: (OpenHow, i32),
+        can_map_direct: bool,
+        caller: Caller,
+    ) -> impl Future<Output = FsResult<Caching>> {
+        self.0
+            .kernel
+            .open_revalidated(ino, how, can_map_direct, caller)
+            .boxed()
     }
 
     /// Like [`Fs::create`]. `read` says whether the file is opened for reading.

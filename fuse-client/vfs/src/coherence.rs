@@ -51,7 +51,7 @@ use tokio::sync::{mpsc, watch};
 
 use self::followed::Followed;
 use self::shared::SharedDentries;
-use self::view::{Pages, Views, Writer};
+use self::view::{Pages, View, Views, Writer};
 use crate::buffer::budget::Budget;
 use crate::deferred::ahead::Ahead;
 use crate::dir_handle::DirHandle;
@@ -381,39 +381,52 @@ impl Coherence {
 
     /// The kernel's attributes of `ino` are outdated.
     pub fn tell_attr(&self, ino: u64) {
-        self.doubt(ino, false);
-        self.files.add(&[ino], |outdated| outdated.attr = true);
+        self.outdate(ino, |_| Pages::Good);
     }
 
     /// The kernel's pages of `ino` are outdated, and its attributes.
     pub fn tell_pages(&self, ino: u64) {
-        let is_left_to_refresh = self.doubt(ino, true);
-        self.files.add(&[ino], |outdated| {
-            outdated.attr = true;
-            outdated.pages |= !is_left_to_refresh;
-        });
+        self.outdate(ino, |_| Pages::Suspect);
     }
 
-    /// Records that the kernel is behind. Returns whether only a refresh may drop the pages, because
-    /// the holder of a lock may be writing them. See [`Pages::Suspect`].
-    fn doubt(&self, ino: u64, of_pages: bool) -> bool {
-        let Some(mut view) = self.views.get(ino) else {
-            return false;
-        };
+    /// Records that the kernel is behind, and notifies it. `pages` says what becomes of pages that
+    /// a program may be writing. Other outdated pages are always dropped at once.
+    fn outdate(&self, ino: u64, pages: impl FnOnce(&View) -> Pages) {
+        let (mut known, mut unknown) = (self.views.get(ino), View::default());
+        let view = known.as_deref_mut().unwrap_or(&mut unknown);
+        let (pages, is_written) = (pages(view), view.has_writer(Writer::Cached));
         view.doubt();
+        if is_written {
+            view.pages = view.pages.max(pages);
+        }
         if view.has_writer(Writer::Direct) {
             self.followed.add(ino);
         }
-        if !of_pages || !view.has_writer(Writer::Cached) {
+        self.files.add(&[ino], |outdated| {
+            outdated.attr = true;
+            outdated.pages |= pages == Pages::Suspect || pages == Pages::Stale && !is_written;
+        });
+    }
+
+    /// Compares the kernel's pages with the version of the content that an open or a lock has
+    /// found, and leaves outdated ones to the refresh. Returns whether an open may keep the pages.
+    pub(crate) fn check_pages(&self, ino: u64, data_seq: u64, truncates: bool) -> bool {
+        // Under this lock, a concurrent call that finds the new version also finds the doubt.
+        let view = self.views.get(ino);
+        let is_current = self.cache.keep_pages(ino, data_seq);
+        let Some(mut view) = view else {
+            return is_current;
+        };
+        // The kernel drops pages without the inode lock, and other opens do not wait for that. It
+        // may do so at every open until a program has used them.
+        if !view.is_in_use && !view.is_locked && !view.has_writer(Writer::Cached) {
             return false;
         }
-        let pages = if view.is_locked {
-            Pages::Stale
-        } else {
-            Pages::Suspect
-        };
-        view.pages = view.pages.max(pages);
-        view.is_locked
+        if !is_current && !truncates {
+            view.pages = Pages::Stale;
+            view.doubt();
+        }
+        true
     }
 
     /// Invalidates the attributes on this thread, so that the kernel ignores the replies to earlier
@@ -474,7 +487,7 @@ impl Coherence {
     pub(crate) fn kernel_forgets_all(&self) {
         let told = self.told.lock().take(Instant::now());
         for inode in self.inodes.all() {
-            self.tell_pages(inode.ino);
+            self.outdate(inode.ino, |_| Pages::Stale);
         }
         // The lease is gone by now, so that nothing is added behind this that would last.
         let mut attrs = Vec::new();
@@ -606,7 +619,14 @@ impl Watcher for Coherence {
             {
                 view.share(Instant::now());
             }
-            self.tell_pages(ino);
+            // The holder of a range lock may be writing while another host changes other ranges.
+            self.outdate(ino, |view| {
+                if view.is_locked {
+                    Pages::Stale
+                } else {
+                    Pages::Suspect
+                }
+            });
         } else if invalidation.attr || invalidation.xattr || invalidation.all_names {
             // Also makes the kernel forget cached ACLs.
             self.tell_attr(ino);

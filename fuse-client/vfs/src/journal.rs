@@ -54,7 +54,7 @@ pub(crate) enum Kind {
     /// The name in it whose hash takes the place of the handle is lost after a crash. Earlier
     /// releases write 0 for the inode itself.
     Gap = 8,
-    /// An earlier crash may have shortened it, and the kernel may still have the former size.
+    /// Only earlier releases write it, and it has no effect.
     Shortened = 9,
     /// Its entry in the ledger takes the place of the handle.
     Loss = 16,

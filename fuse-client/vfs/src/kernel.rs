@@ -11,11 +11,11 @@ pub mod content;
 pub mod file;
 pub mod lock;
 mod lock_waits;
+mod locked_ranges;
 mod moves;
 pub(crate) mod refresh;
 mod reopen;
 mod tmpfile;
-mod write_locks;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,7 +57,7 @@ pub(crate) struct Kernel {
     sent_back: SentBack,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
-    write_locks: write_locks::WriteLocks,
+    locked_ranges: locked_ranges::LockedRanges,
     pub(crate) refresher: Arc<refresh::Refresher>,
     journal: Journal,
     /// The inodes that the journal lists as locked.
@@ -78,7 +78,7 @@ impl Kernel {
             sent_back: SentBack::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
-            write_locks: write_locks::WriteLocks::default(),
+            locked_ranges: locked_ranges::LockedRanges::default(),
             refresher: refresh::Refresher::new(names),
             locked: Mutex::new(Marks::of(&journal)),
             journal,

@@ -121,6 +121,10 @@ impl Upkeep {
             sleep(KERNEL_LIFETIME_MAX).await;
             if !self.cx.trusted() {
                 self.cx.coherence.kernel_forgets_all();
+                // No refresh can succeed without the leader.
+                for inode in self.cx.coherence.inodes.all() {
+                    self.cx.coherence.tell_pages(inode.ino);
+                }
             }
         });
     }

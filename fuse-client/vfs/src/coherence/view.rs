@@ -16,9 +16,9 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 const SHARED_FOR: Duration = Duration::from_secs(30);
 
 /// The mode, owner and group of a file.
-type Access = (u32, u32, u32);
+pub(crate) type Access = (u32, u32, u32);
 
-fn access(attr: &v1::Attr) -> Option<Access> {
+pub(crate) fn access(attr: &v1::Attr) -> Option<Access> {
     Some((attr.mode, attr.uid, attr.gid))
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct View {
     least: u64,
     /// Its size is at most this.
     most: u64,
-    access: Option<Access>,
+    pub(crate) access: Option<Access>,
     is_doubted: bool,
     version: Version,
     /// The last size that the mount itself has tried to give to the kernel.
@@ -72,7 +72,10 @@ pub(crate) struct View {
     pub(crate) pages: Pages,
     /// A program on this host has a lock on the file.
     pub(crate) is_locked: bool,
-    pub(crate) was_opened: bool,
+    /// A program has read or written pages since the view was made, or had the file open before.
+    pub(crate) is_in_use: bool,
+    /// The handles whose O_TRUNC the kernel may still apply over the writes of other handles.
+    truncating: Vec<u64>,
 }
 
 impl Default for View {
@@ -91,7 +94,8 @@ impl Default for View {
             shared_at: None,
             pages: Pages::Good,
             is_locked: false,
-            was_opened: false,
+            is_in_use: false,
+            truncating: Vec::new(),
         }
     }
 }
@@ -158,14 +162,24 @@ impl View {
     pub(crate) fn extended(&mut self, end: u64) {
         self.extending(end);
         self.least = self.least.max(end);
+        self.is_in_use = true;
     }
 
     /// A local open has truncated the file. The kernel follows a moment later, and then forgets the
     /// size that the writes of other handles have given it since.
-    pub(crate) fn emptied(&mut self) {
+    pub(crate) fn emptied(&mut self, handle: u64) {
         self.changed_locally();
         (self.least, self.most) = (0, 0);
         if !self.writers.is_empty() {
+            self.truncating.push(handle);
+            self.doubt();
+        }
+    }
+
+    /// A request through `handle` proves that its open has returned.
+    pub(crate) fn used(&mut self, handle: u64) {
+        if self.truncating.extract_if(.., |it| *it == handle).count() > 0 {
+            self.least = 0;
             self.doubt();
         }
     }
@@ -217,7 +231,9 @@ impl View {
             self.least = self.safe_size(attr.size.min(self.offered), since);
         }
         self.most = self.most.min(self.most_if_taken.max(attr.size));
-        self.is_doubted = self.version.doubts != since.doubts || self.pages != Pages::Good;
+        self.is_doubted = self.version.doubts != since.doubts
+            || self.pages != Pages::Good
+            || !self.truncating.is_empty();
     }
 
     /// Lets the kernel take `attr` from any reply.
@@ -295,7 +311,14 @@ impl Views {
 
     pub(crate) fn released(&self, ino: u64, handle: u64) {
         if let Some(mut view) = self.get(ino) {
-            view.writers.remove(&handle);
+            view.used(handle);
+            // After direct writes, a refresh lets the kernel cache the attributes again.
+            if view.writers.remove(&handle).is_some()
+                && view.writers.is_empty()
+                && view.least != view.most
+            {
+                view.doubt();
+            }
         }
     }
 

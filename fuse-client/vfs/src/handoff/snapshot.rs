@@ -36,9 +36,7 @@ pub struct Snapshot {
     pub(crate) has_reservations: bool,
     #[prost(message, repeated, tag = "9")]
     pub(crate) gaps: Vec<LostName>,
-    /// The files that a recent crash may have made shorter than the kernel believes.
-    #[prost(uint64, repeated, tag = "10")]
-    pub(crate) shortened: Vec<u64>,
+    // Earlier releases use tag 10.
     /// The ledger. `unreported`, `affected` and the errors in `inodes` repeat it for earlier releases.
     #[prost(message, repeated, tag = "16")]
     pub(crate) losses: Vec<SavedLoss>,
@@ -186,7 +184,6 @@ impl Snapshot {
             losses: facts.iter().filter_map(loss).collect(),
             unsynced: data.iter().copied().collect(),
             affected: changed.iter().copied().collect(),
-            shortened: data.union(&inos(Kind::Shortened)).copied().collect(),
             ..Self::default()
         }
     }
@@ -236,6 +233,5 @@ mod tests {
         assert_eq!(those(|_| true), [1, 2, 3, 4, 5, 6]);
         assert_eq!(those(|file| file.is_broken), [2, 3, 5, 6]);
         assert_eq!(snapshot.affected, [8, 10]);
-        assert_eq!(snapshot.shortened, [7, 8]);
     }
 }

@@ -1,11 +1,14 @@
-//! The permission check for `open(O_CREAT)` of a file that another host has just created.
+//! The permission checks for an open of a file that another host has just created or changed.
 //!
-//! The kernel found no such name, so it has checked only the directory. ESTALE makes it start over,
+//! The kernel has checked only the directory, or the former mode. ESTALE makes it start over,
 //! but only once, and the race can repeat. The mount therefore checks the file itself.
 
 use heliofs_proto::v1;
 
 use super::Kernel;
+use super::file::OpenHow;
+use super::refresh::Caching;
+use crate::coherence::view::{Access, access};
 use crate::errno::{Errno, FsResult};
 use crate::names::xattr::{ACL_ACCESS, groups_of};
 use crate::types::Caller;
@@ -16,6 +19,74 @@ const OWNING_GROUP: u16 = 0x04;
 const GROUP: u16 = 0x08;
 
 impl Kernel {
+    /// Opens a file for the kernel, and revalidates it.
+    pub(crate) async fn open_revalidated(
+        &self,
+        ino: u64,
+        (how, flags): (OpenHow, i32),
+        can_map_direct: bool,
+        caller: Caller,
+    ) -> FsResult<Caching> {
+        let checked = self.cx.coherence.views.of(ino).access;
+        let recheck = || Box::pin(self.recheck(ino, checked, (how, flags), caller));
+        if caller.uid != 0 && how.truncate {
+            recheck().await?;
+        }
+        let opened = self.open(ino, how, caller).await?;
+        let caching = self.refresher.opened(ino, opened, flags, can_map_direct);
+        let mut result = self.refresher.revalidate(ino).await;
+        if result.is_ok() && caller.uid != 0 && !how.truncate {
+            result = recheck().await;
+        }
+        if result.is_err() {
+            Box::pin(self.release(opened.handle)).await?;
+        }
+        result.map(|()| caching)
+    }
+
+    /// Makes the kernel repeat an open that it has `checked` against outdated permissions.
+    async fn recheck(
+        &self,
+        ino: u64,
+        checked: Option<Access>,
+        (how, flags): (OpenHow, i32),
+        caller: Caller,
+    ) -> FsResult<()> {
+        let file = self.names.get_attr(ino).await?.attr;
+        if checked == access(&file) {
+            return Ok(());
+        }
+        let read = flags & libc::O_ACCMODE != libc::O_WRONLY;
+        if self
+            .may_open(&file, (read, how.write || how.truncate), caller)
+            .await?
+        {
+            return Ok(());
+        }
+        self.refresher.revalidate(ino).await?;
+        Err(Errno::STALE)
+    }
+
+    async fn may_open(
+        &self,
+        file: &v1::Attr,
+        (read, write): (bool, bool),
+        caller: Caller,
+    ) -> FsResult<bool> {
+        let acl = match self.names.get_xattr(file.ino, ACL_ACCESS).await {
+            Err(Errno::NODATA) => Default::default(),
+            acl => acl?,
+        };
+        let wanted = u32::from(read) << 2 | u32::from(write) << 1;
+        Ok(permits(
+            file,
+            &acl,
+            caller,
+            groups_of(caller.pid).as_deref(),
+            wanted,
+        ))
+    }
+
     /// Succeeds if `caller` may read and write the file as requested. Otherwise the kernel, which
     /// also knows the caller's capabilities, is asked to decide unless this `is_retry` already.
     pub(super) async fn check_existing(
@@ -28,14 +99,8 @@ impl Kernel {
         if caller.uid == 0 {
             return Ok(());
         }
-        let acl = match self.names.get_xattr(file.ino, ACL_ACCESS).await {
-            Err(Errno::NODATA) => Default::default(),
-            acl => acl?,
-        };
         let directory = self.names.get_attr(parent).await?.attr;
-        let wanted = u32::from(read) << 2 | u32::from(write) << 1;
-        let groups = groups_of(caller.pid);
-        if permits(file, &acl, caller, groups.as_deref(), wanted)
+        if self.may_open(file, (read, write), caller).await?
             && !is_protected(&directory, file, caller)
         {
             return Ok(());

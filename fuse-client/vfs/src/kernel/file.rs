@@ -114,7 +114,7 @@ impl Kernel {
             .inherited(file.ino, file.handle, file.is_writable);
         self.locks.restore(file);
         if self.cx.session().has_locks(Ino(file.ino)) {
-            self.write_locks.inherited(file.ino);
+            self.locked_ranges.inherited(file.ino);
             self.note_locked(file.ino);
         }
     }
@@ -287,7 +287,7 @@ impl Kernel {
         }
         // It stays open.
         ScopeGuard::into_inner(opened);
-        Ok(self.cx.coherence.cache.keep_pages(ino, data_seq))
+        Ok(self.cx.coherence.check_pages(ino, data_seq, how.truncate))
     }
 
     pub(crate) async fn create(

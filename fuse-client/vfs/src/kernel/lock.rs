@@ -347,14 +347,20 @@ impl Kernel {
             false => self.try_lock(ino, lock).await?,
         }
         cancel::too_late();
-        let is_first = !self.locks.are_held(ino, lock.owner, lock.flock);
+        let before = self.locked_ranges.strongest(ino, &lock);
         self.locks.granted(handle, ino, &lock);
         self.note_locked(ino);
-        self.write_locks.set(ino, &lock);
+        self.locked_ranges.set(ino, &lock);
         let revalidated = self.refresher.granted(ino).await;
-        // An owner with other locks keeps this one, because an unlock could take those away too.
-        if revalidated.is_err() && is_first {
-            self.unlock_owner(ino, lock.owner, lock.flock).await?;
+        // A call that fails takes its lock back, but never one that the owner had before.
+        if revalidated.is_err() && before != v1::LockKind::Write {
+            let lock = LockRange {
+                kind: before,
+                ..lock
+            };
+            self.cx.session().lock(lock.to_wire(ino, false)).await?;
+            self.locked_ranges.set(ino, &lock);
+            self.note_unlocked(ino);
         }
         revalidated
     }
@@ -363,7 +369,7 @@ impl Kernel {
     async fn flush_for_unlock(&self, file: &FileHandle, lock: &LockRange) -> FsResult<()> {
         let inode = &file.inode;
         let mut flushed = Ok(());
-        if self.write_locks.may_end(inode.ino, lock) {
+        if self.locked_ranges.strongest(inode.ino, lock) == v1::LockKind::Write {
             flushed = self.refresher.flush_mappings(inode.ino).await;
         }
         // SQLite changes its mapped index in every transaction. While no other host has the file
@@ -388,7 +394,7 @@ impl Kernel {
         let mut locked = self.locked.lock();
         if !self.cx.session().has_locks(Ino(ino)) {
             locked.clear(ino);
-            self.write_locks.clear(ino);
+            self.locked_ranges.clear(ino);
             self.cx.coherence.set_locked(ino, false);
         }
     }
@@ -405,9 +411,7 @@ impl Kernel {
         if self.locks.are_held(ino, lock.owner, lock.flock) {
             synced = synced.and(self.store_closed(ino).await);
         }
-        if self.write_locks.may_end(ino, &lock) {
-            self.write_locks.set(ino, &lock);
-        }
+        self.locked_ranges.set(ino, &lock);
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
             self.locks.unlocked(handle, lock.owner, lock.flock);
         }
@@ -503,6 +507,7 @@ impl Kernel {
     }
 
     async fn release_locks(&self, ino: u64, owner: u64, flock: bool) -> FsResult<()> {
+        self.locked_ranges.released(ino, owner, flock);
         let session = self.cx.session();
         let released = session.release_locks(Ino(ino), owner, flock).await;
         self.note_unlocked(ino);

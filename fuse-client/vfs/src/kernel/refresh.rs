@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use heliofs_proto::v1;
 use parking_lot::Mutex;
 use rustix::fs::Statx;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::handles::Caching;
 pub use self::probes::{PROBE_DIRECTORY, Probe};
@@ -36,6 +36,12 @@ use crate::types::Entry;
 
 /// How long a refresh keeps trying while other changes overtake it.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a probe keeps writers waiting for slow reads, before it gives them a turn.
+const LOCKED_WAIT: Duration = Duration::from_secs(1);
+
+/// A probe takes a thread of the runtime's blocking pool, and its requests need further ones.
+const PROBES_MAX: usize = 64;
 
 /// Ends a probe whose offer is outdated. No path walk fails with it.
 const OUTDATED: Errno = Errno::RANGE;
@@ -97,6 +103,8 @@ pub struct Refresher {
     names: Arc<Names>,
     probes: Probes,
     turns: Mutex<HashMap<u64, Weak<Turns>>>,
+    /// The permits of probes that change or flush something.
+    permits: Semaphore,
     warned: Once,
 }
 
@@ -107,6 +115,7 @@ impl Refresher {
             names: names.clone(),
             probes: Probes::default(),
             turns: Mutex::default(),
+            permits: Semaphore::new(PROBES_MAX),
             warned: Once::new(),
         })
     }
@@ -179,8 +188,10 @@ impl Refresher {
         while coherence.followed.again(ino) {
             let followed = async {
                 let attr = self.names.get_attr(ino).await?.attr;
-                let is_due = |it: &View| it.has_writer(Writer::Direct) && it.needs_refresh(&attr);
-                if coherence.views.get(ino).is_some_and(|it| is_due(&it)) {
+                if coherence.views.get(ino).is_some_and(|it| {
+                    it.needs_refresh(&attr)
+                        && (it.has_writer(Writer::Direct) || it.pages == Pages::Stale)
+                }) {
                     self.clone().refresh(ino).await?;
                 }
                 FsResult::Ok(())
@@ -221,6 +232,7 @@ impl Refresher {
     }
 
     async fn try_refresh(self: &Arc<Self>, ino: u64) -> Result<(), Failure> {
+        let _permit = self.permits.acquire().await;
         // A writer that opens the file from now on waits for a refresh of its own.
         let has_writer = self.view(ino, |view| {
             view.doubt();
@@ -229,7 +241,10 @@ impl Refresher {
         let (seen, offer) = if has_writer {
             self.probe(ino, Purpose::OfferLocked, None).await?
         } else {
-            let offer = self.prepare_offer(ino).await.map_err(Failure::File)?;
+            let offer = self
+                .prepare_offer(ino, false)
+                .await
+                .map_err(Failure::File)?;
             self.probe(ino, Purpose::Offer, Some(offer)).await?
         };
         let is_taken = |it: &Offer| seen.is_none_or(|seen| is_same(&seen, &it.entry.attr));
@@ -239,7 +254,7 @@ impl Refresher {
     }
 
     /// Reads the attributes, and drops the pages that must be gone before the kernel gets them.
-    async fn prepare_offer(self: &Arc<Self>, ino: u64) -> FsResult<Offer> {
+    async fn prepare_offer(self: &Arc<Self>, ino: u64, is_locked: bool) -> FsResult<Offer> {
         let (since, turns) = (self.view(ino, |view| view.version()), self.turns(ino));
         let mut entry = self.names.get_attr(ino).await?;
         let (pages, least) = self.view(ino, |it| (std::mem::take(&mut it.pages), it.least()));
@@ -256,6 +271,7 @@ impl Refresher {
             dropped = dropped => dropped.is_ok(),
             // The drop waits for that read, so the smaller size has to come first.
             () = turns.read_waits.notified() => false,
+            () = tokio::time::sleep(LOCKED_WAIT), if is_locked => false,
         };
         if !is_complete {
             self.view(ino, |view| view.pages = Pages::Stale);
@@ -283,6 +299,14 @@ impl Refresher {
                 |error| match error.raw_os_error().and_then(Errno::from_number) {
                     Some(OUTDATED | Errno::INTR) => Failure::Overtaken,
                     Some(errno @ (Errno::IO | Errno::NOSPC)) => Failure::File(errno),
+                    _ if matches!(
+                        error.kind(),
+                        io::ErrorKind::WouldBlock | io::ErrorKind::OutOfMemory
+                    ) =>
+                    {
+                        tracing::warn!(%error, "cannot start a process; raise the mount's limits");
+                        Failure::File(Errno::IO)
+                    }
                     _ => Failure::Impossible(error),
                 },
             )?;
@@ -298,9 +322,10 @@ impl Refresher {
         Box::pin(async move {
             let failed = |error: &Errno| *probe.offer.lock() = Some(Err(*error));
             let offer = match probe.purpose {
-                Purpose::OfferLocked if is_locked => {
-                    self.prepare_offer(probe.ino).await.inspect_err(failed)?
-                }
+                Purpose::OfferLocked if is_locked => self
+                    .prepare_offer(probe.ino, true)
+                    .await
+                    .inspect_err(failed)?,
                 Purpose::Offer => probe.offer.lock().take().ok_or(OUTDATED)??,
                 _ => {
                     let entry = self.names.get_attr(probe.ino).await.inspect_err(failed)?;
@@ -335,7 +360,7 @@ impl Refresher {
     async fn notify_instead(self: &Arc<Self>, ino: u64, error: &io::Error) -> FsResult<()> {
         self.warn_once(error);
         self.raise_size(ino).await?;
-        let offer = self.prepare_offer(ino).await?;
+        let offer = self.prepare_offer(ino, false).await?;
         self.view(ino, |view| {
             if view.has_changed_locally(offer.since) {
                 return Ok(());

@@ -6,7 +6,8 @@ use std::time::Instant;
 use heliofs_proto::ids::Position;
 
 use super::{Failure, Purpose, Refresher};
-use crate::coherence::view::{Pages, Writer};
+use crate::cancel;
+use crate::coherence::view::Writer;
 use crate::errno::{Errno, FsResult};
 use crate::kernel::file::Opened;
 use crate::types::Entry;
@@ -23,10 +24,10 @@ pub struct Caching {
 impl Refresher {
     /// Records a handle that was opened with `flags`. `can_map_direct` says whether the kernel
     /// allows shared mappings of direct handles.
-    pub fn opened(
+    pub(crate) fn opened(
         &self,
         ino: u64,
-        mut opened: Opened,
+        opened: Opened,
         flags: i32,
         can_map_direct: bool,
     ) -> Caching {
@@ -35,9 +36,9 @@ impl Refresher {
         let appends_beside_others = mode == libc::O_WRONLY
             && flags & (libc::O_APPEND | libc::O_DIRECT) == libc::O_APPEND
             && !self.cx.holds_write_lease(ino);
-        let (is_direct, was_opened) = self.view(ino, |view| {
+        let is_direct = self.view(ino, |view| {
             if flags & libc::O_TRUNC != 0 {
-                view.emptied();
+                view.emptied(opened.handle);
             }
             match mode {
                 libc::O_RDONLY => {}
@@ -53,21 +54,15 @@ impl Refresher {
                 && can_map_direct
                 && view.is_shared(now)
                 && !view.has_writer(Writer::Mappable);
-            let was_opened = std::mem::replace(&mut view.was_opened, true);
-            (appends_beside_others || reads_beside_others, was_opened)
+            appends_beside_others || reads_beside_others
         });
-        // The kernel would drop them without the inode lock, and a concurrent open would not wait.
-        if !opened.keep_pages && was_opened && flags & libc::O_TRUNC == 0 {
-            self.cx.coherence.tell_pages(ino);
-            opened.keep_pages = true;
-        }
         Caching { opened, is_direct }
     }
 
     /// Records a handle that an earlier worker has opened.
     pub(crate) fn inherited(&self, ino: u64, handle: u64, is_writable: bool) {
         self.view(ino, |view| {
-            view.was_opened = true;
+            view.is_in_use = true;
             if is_writable {
                 view.add_writer(handle, Writer::Mappable);
             }
@@ -91,7 +86,7 @@ impl Refresher {
                     (entry.attr.size, entry.at) = (view.least(), Position::START);
                 }
             });
-            coherence.tell_attr(ino);
+            coherence.tell_pages(ino);
         }
         let caching = self.opened(ino, opened, flags, false);
         coherence.kernel_knows(ino).await;
@@ -100,7 +95,7 @@ impl Refresher {
 
     /// Returns when the kernel has the file's current size, permissions and content. The caller
     /// must hold no kernel lock, which is true of an open and of a lock call.
-    pub async fn revalidate(self: &Arc<Self>, ino: u64) -> FsResult<()> {
+    pub(crate) async fn revalidate(self: &Arc<Self>, ino: u64) -> FsResult<()> {
         let coherence = &self.cx.coherence;
         let least = self.view(ino, |view| view.least());
         let attr = self.names.get_attr(ino).await?.attr;
@@ -111,26 +106,23 @@ impl Refresher {
         Ok(())
     }
 
-    /// Revalidates a file whose lock was granted. The version of its content decides about the
-    /// pages, so a missed invalidation does no harm.
+    /// Revalidates a file whose lock was granted.
     pub(crate) async fn granted(self: &Arc<Self>, ino: u64) -> FsResult<()> {
         if !self.is_mounted() {
             return Ok(());
         }
-        let (coherence, attr) = (&self.cx.coherence, self.names.get_attr(ino).await?.attr);
-        // A concurrent grant that finds the new version also finds the doubt.
-        let outdated = self.view(ino, |view| {
-            let is_outdated = !coherence.cache.keep_pages(ino, attr.data_seq);
-            if is_outdated {
-                view.pages = Pages::Stale;
-                view.doubt();
-            }
-            is_outdated
-        });
-        if outdated {
-            return self.clone().refresh(ino).await;
-        }
+        let attr = self.names.get_attr(ino).await?.attr;
+        self.cx.coherence.check_pages(ino, attr.data_seq, false);
         self.revalidate(ino).await
+    }
+
+    /// Drops the pages that a direct write has outdated. The write can no longer fail, because its
+    /// repetition would append twice.
+    pub async fn wrote_past_pages(self: &Arc<Self>, ino: u64, offset: u64) {
+        cancel::too_late();
+        if self.drop_pages(ino, offset).await.is_err() {
+            self.cx.coherence.tell_pages(ino);
+        }
     }
 
     /// Returns when the mount has everything that programs have written through mappings.
@@ -142,6 +134,7 @@ impl Refresher {
         {
             return Ok(());
         }
+        let _permit = self.permits.acquire().await;
         match self.probe(ino, Purpose::Flush, None).await {
             Ok(_) => Ok(()),
             Err(Failure::File(error)) => Err(error),

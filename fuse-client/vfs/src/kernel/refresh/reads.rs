@@ -45,6 +45,7 @@ impl Refresher {
     ) -> FsResult<Vec<Bytes>> {
         file.read_ahead.lock().set_feeds_kernel(read.fills_pages);
         let (ino, mut deadline) = (file.inode.ino, None);
+        self.view(ino, |view| view.is_in_use |= read.fills_pages);
         loop {
             let pieces = self
                 .names

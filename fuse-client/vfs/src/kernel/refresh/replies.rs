@@ -14,7 +14,7 @@ use crate::types::Entry;
 
 /// How long a query waits for a refresh. Its caller may hold a kernel lock that the probe needs, as
 /// `utimes` does. After that time the kernel keeps the older attributes, and asks again.
-const QUERY_WAIT: Duration = Duration::from_secs(1);
+const QUERY_WAIT: Duration = Duration::from_secs(3);
 
 /// The thread that gets a reply with attributes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -153,12 +153,15 @@ impl Refresher {
         Ok(())
     }
 
-    /// A local call may raise the kernel's size to `end`.
-    pub fn extending(&self, ino: u64, end: u64) {
-        self.view(ino, |view| view.extending(end));
+    /// A write through `handle` may raise the kernel's size to `end`.
+    pub fn extending(&self, ino: u64, handle: u64, end: u64) {
+        self.view(ino, |view| {
+            view.used(handle);
+            view.extending(end);
+        });
     }
 
-    /// Such a call has succeeded, and the kernel takes no other size until it returns. That is not
+    /// A local call has done so, and the kernel takes no other size until it returns. That is not
     /// true of a direct write.
     pub fn extended(&self, ino: u64, end: u64) {
         self.view(ino, |view| view.extended(end));
