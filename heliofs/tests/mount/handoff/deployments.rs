@@ -197,7 +197,9 @@ chmod 755 . && mkdir bin && touch bin/heliofs && mount --bind "$HELIOFS" bin/hel
 mount -t tmpfs -o dev tmpfs /run
 mkdir /run/empty && export TMPDIR=/run/empty
 mknod -m 666 /run/fuse c 10 229 && mount --bind /run/fuse /dev/fuse
-worker() { pgrep -f '^heliofs mount-worker' | tail -1; }
+# A probe has the same command line, but one thread.
+worker() { ps -eo pid,nlwp,args | awk '$2 > 1 && $4 == "mount-worker" { print $1 }' | tail -1; }
+export -f worker
 "#;
     need_root_and_fuse();
     fs::write(cluster.directory.join("script"), [PRELUDE, script].concat()).unwrap();
@@ -225,7 +227,7 @@ as 1001 bash -exc "
     exec 3>1001/mnt/file
     echo a >&3
     bin/heliofs upgrade --all | grep 'upgraded .*/1001/mnt'
-    kill -9 \$(pgrep -nf '^heliofs mount-worker')
+    kill -9 \$(worker)
     echo b >&3
     [ \"\$(cat 1001/mnt/file | xargs)\" = 'a b' ]"
 before=$(worker)
