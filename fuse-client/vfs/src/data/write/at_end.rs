@@ -21,6 +21,8 @@ use crate::inode::{Inode, InodeState};
 /// How long a flush competes with other clients for the end before it fails. The data stays
 /// buffered for the next flush.
 const CONTEST_MAX: Duration = Duration::from_secs(10);
+/// It also gets so many attempts, because a slow cluster or an election alone must not fail it.
+const REJECTIONS_MIN: u32 = 100;
 
 /// After so many versions in a row with the same size, the commit drops its condition. The other
 /// clients only overwrite, perhaps under range locks, and must not starve a correct program.
@@ -97,6 +99,7 @@ pub(super) struct Attempts {
     /// The end that the current attempt depends on.
     end: Option<End>,
     first_rejected: Option<Instant>,
+    rejections: u32,
     overwrites: u32,
 }
 
@@ -136,7 +139,8 @@ impl Attempts {
             .first_rejected
             .get_or_insert_with(Instant::now)
             .elapsed();
-        if waited > CONTEST_MAX {
+        self.rejections += 1;
+        if waited > CONTEST_MAX && self.rejections >= REJECTIONS_MIN {
             let detail = "other clients keep appending to the file first; use a lock".to_owned();
             return Err(ClientError::Unavailable { waited, detail });
         }
