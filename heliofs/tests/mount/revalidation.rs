@@ -17,7 +17,9 @@ def content(path):
 
 fn python(script: &str, mounts: [&Mount; 2]) {
     let mut python = Command::new("python3");
-    python.args(["-c", &format!("{PRELUDE}{script}")]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, [PRELUDE, script].concat()).unwrap();
+    python.arg(file.path());
     run(python.args(mounts.map(|it| &it.path))).success();
 }
 
@@ -153,7 +155,7 @@ assert content(b) == expected
 fn a_hidden_mount_follows_growth_and_rejects_a_lock_that_it_cannot_revalidate() {
     on_two_mounts(
         "
-root, here = os.open(sys.argv[2], os.O_PATH), os.open(b, os.O_RDWR | os.O_APPEND)
+here = os.open(b, os.O_RDWR | os.O_APPEND)
 subprocess.run(['mount', '-t', 'tmpfs', 'cover', sys.argv[2]], check=True)
 try:
     os.truncate(a, 5000)
