@@ -64,6 +64,7 @@ impl Kernel {
             return Ok(());
         }
         self.refresher.revalidate(ino).await?;
+        self.send_back(caller.pid, ino, Some(how.write));
         Err(Errno::STALE)
     }
 
