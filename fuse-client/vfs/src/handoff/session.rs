@@ -55,7 +55,7 @@ struct SessionRecorder {
     slots: Arc<Slots>,
     /// It is erased first, so that no session is ever resumed with a part of its locks.
     identity: Option<Slot>,
-    locks: HashMap<(u64, u64, bool), Vec<Slot>>,
+    locks: HashMap<(u64, u64, bool), Vec<(v1::Lock, Slot)>>,
 }
 
 /// Records `session` until its recorder is taken away.
@@ -81,19 +81,28 @@ impl Recorder for SessionRecorder {
     }
 
     fn locks(&mut self, of: &v1::Lock, locks: Vec<v1::Lock>) {
-        let add = |lock| {
+        let add = |&lock: &v1::Lock| {
             let record = Record {
                 lock: Some(lock),
                 ..Record::default()
             };
-            self.slots.add(&record.encode_to_vec())
+            (lock, self.slots.add(&record.encode_to_vec()))
         };
-        let slots: Vec<Slot> = locks.into_iter().map(add).collect();
         let owner = (of.ino, of.owner, of.flock);
-        if slots.is_empty() {
-            self.locks.remove(&owner);
-        } else {
-            self.locks.insert(owner, slots);
+        let mut recorded = self.locks.remove(&owner).unwrap_or_default();
+        // An owner may have thousands of ranges. They are in order, and a call changes few of them.
+        let pairs = recorded.iter().zip(&locks);
+        let head = pairs.take_while(|(old, new)| old.0 == **new).count();
+        let pairs = recorded[head..]
+            .iter()
+            .rev()
+            .zip(locks[head..].iter().rev());
+        let tail = pairs.take_while(|(old, new)| old.0 == **new).count();
+        let added: Vec<_> = locks[head..locks.len() - tail].iter().map(add).collect();
+        let replaced = head..recorded.len() - tail;
+        recorded.splice(replaced, added);
+        if !recorded.is_empty() {
+            self.locks.insert(owner, recorded);
         }
     }
 }
