@@ -215,7 +215,7 @@ os.fsync(f)";
 fn later_calls_do_not_overtake_an_interrupted_rename() {
     let (cluster, mount) = start(&[]);
     fs::create_dir(mount.join("elsewhere")).unwrap();
-    let other = cluster.mount("signals");
+    let other = Mount::of(&cluster, "signals", &["--io-timeout", "300s"]);
     fs::write(mount.join("part"), [b'p'; 100_000]).unwrap();
     fs::File::open(&mount.path).unwrap().sync_all().unwrap();
     let outage = outage(&cluster);

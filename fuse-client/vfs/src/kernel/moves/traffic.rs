@@ -54,6 +54,8 @@ pub(super) struct Traffic {
     /// The directories of recent renames between directories, and when those began or ended.
     renamed: LruCache<u64, Instant>,
     renames: i32,
+    /// The same for namespace operations of any kind.
+    changed: LruCache<u64, Instant>,
     /// A rename looks up its names under its locks, before the mount learns that it is one.
     looked: LruCache<u64, ()>,
     /// The running requests of each directory.
@@ -71,6 +73,7 @@ impl Traffic {
             moves: HashMap::new(),
             renamed: LruCache::new(RENAMED_MAX),
             renames: 0,
+            changed: LruCache::new(RENAMED_MAX),
             looked: LruCache::new(LOOKED_MAX),
             running: HashMap::new(),
             suspects: Vec::new(),
@@ -103,6 +106,7 @@ impl Traffic {
         }
         for &directory in directories {
             self.looked.pop(&directory);
+            self.changed.put(directory, now);
             if is_across {
                 self.renamed.put(directory, now);
             }
@@ -223,9 +227,15 @@ impl Traffic {
         now >= self.progress + patience && !self.running.keys().any(|it| self.pauses(*it))
     }
 
-    /// Whether everything had stopped by `then`, and nothing has happened since.
+    /// Whether everything had stopped by `then`, and nothing has happened since. That does not
+    /// matter on a mount where no program has been taking the locks.
     pub(super) fn was_still_at(&self, then: Instant) -> bool {
-        self.suspects.is_empty() && self.is_stalled(then)
+        let is_changing = |it: &Move| {
+            let changed = self.changed.peek(&it.from);
+            changed.is_some_and(|at| it.since < *at + RIVAL_FOR)
+        };
+        let has_rivals = !self.renamed.is_empty() || self.moves.values().any(is_changing);
+        !has_rivals || self.suspects.is_empty() && self.is_stalled(then)
     }
 
     /// Whether a holder of one of these locks may be waiting for the mount.
