@@ -198,10 +198,6 @@ impl Marks {
         }
     }
 
-    pub(crate) fn has(&self, ino: u64) -> bool {
-        self.marked.contains_key(&ino)
-    }
-
     pub(crate) fn clear(&mut self, ino: u64) {
         self.marked.remove(&ino);
     }

@@ -88,6 +88,10 @@ impl Snapshot {
                     loss = loss.with(&[Flag::WasLocked]);
                 }
             }
+            let mut open = self.files.iter().filter(|it| it.ino == ino);
+            if open.any(|it| !it.flock_owners.is_empty()) {
+                loss = loss.with(&[Flag::IsLockFile]);
+            }
             ledger.record(ino, loss);
         }
         if !self.unsynced.is_empty() {

@@ -253,8 +253,9 @@ impl Kernel {
         if let Some(lost) = trouble.and_then(Trouble::lost) {
             return Err(lost);
         }
-        if !how.write && !how.truncate {
-            self.cx.coherence.ledger.check(ino, Flag::Read)?;
+        let ledger = &self.cx.coherence.ledger;
+        if !how.write && !how.truncate && !ledger.has(ino, Flag::IsLockFile) {
+            ledger.check(ino, Flag::Read)?;
         }
         if trouble.is_some() {
             // Whoever opens the file must not believe in data that could not be stored.

@@ -42,13 +42,15 @@ pub(crate) enum Flag {
     WasOpen = 15,
     /// It had also locked the file, as a database does during a transaction.
     WasLocked = 16,
+    /// It was locked with `flock`, so the next job has to open it, even if it cannot be read.
+    IsLockFile = 17,
 }
 
 /// Nothing but the file's acknowledgement, removal or replacement ends these.
 const DAMAGE: [Flag; 3] = [Flag::Read, Flag::Publish, Flag::Write];
 
 /// These make the rule more lenient, so they must be true of every loss of the inode.
-const CIRCUMSTANCES: [Flag; 2] = [Flag::WasOpen, Flag::WasLocked];
+const CIRCUMSTANCES: [Flag; 3] = [Flag::WasOpen, Flag::WasLocked, Flag::IsLockFile];
 
 /// Everything that one inode has lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

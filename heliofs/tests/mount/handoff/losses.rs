@@ -171,3 +171,18 @@ fn a_lock_holder_learns_that_a_file_which_it_closed_under_the_lock_is_lost() {
     assert_eq!(errno(lock.unlock()), EIO);
     assert!(!super::is_locked(&mount.join("lock")));
 }
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_lock_file_that_lost_its_content_can_be_locked_again_but_not_read() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
+    let path = mount.join("lock");
+    let mut lock = File::create_new(&path).unwrap();
+    lock.lock().unwrap();
+    lock.write_all(b"4711").unwrap();
+    mount.crash_worker();
+    drop(lock);
+    File::open(&path).unwrap().lock().unwrap();
+    assert_eq!(errno(fs::read(&path)), EIO);
+}
