@@ -60,10 +60,20 @@ pub(crate) enum Kind {
     Loss = 16,
     /// A deferred rename replaces it, so after a crash its name may show outdated content.
     Replaced = 17,
+    /// Like `Broken`, for a handle that was opened for writing.
+    BrokenWriter = 18,
 }
 
 impl Kind {
-    const ALL: [Self; 11] = [
+    pub(crate) fn broken(is_writable: bool) -> Self {
+        if is_writable {
+            Self::BrokenWriter
+        } else {
+            Self::Broken
+        }
+    }
+
+    const ALL: [Self; 12] = [
         Self::Reader,
         Self::Writer,
         Self::Broken,
@@ -75,6 +85,7 @@ impl Kind {
         Self::Shortened,
         Self::Loss,
         Self::Replaced,
+        Self::BrokenWriter,
     ];
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::future::BoxFuture;
+use heliofs_proto::ids::Ino;
 
 use crate::data::handle::FileHandle;
 use crate::errno::{Errno, FsResult};
@@ -104,7 +105,8 @@ impl<'a> Losses<'a> {
     /// A program asks for a record lock on `locked`, as a database does before it reads its
     /// journal. To it, unsynced writes that a former process lost are as after a power failure.
     pub(crate) async fn begin_recovery(self, locked: u64) -> FsResult<()> {
-        let interrupted = self.ledger.with(Flag::WasOpen);
+        let mut interrupted = self.ledger.with(Flag::WasOpen);
+        interrupted.retain(|ino| self.ledger.has(*ino, Flag::Fsync));
         if interrupted.is_empty() {
             return Ok(());
         }
@@ -114,11 +116,26 @@ impl<'a> Losses<'a> {
             names.select(Scope::Directory(directory), interrupted).await
         });
         for ino in beside.await? {
-            if !self.has_failed_writer(ino) {
+            if !self.has_failed_writer(ino) && Box::pin(self.belongs_to(ino, locked)).await? {
                 self.ledger.recovered(ino);
             }
         }
         Ok(())
+    }
+
+    /// Whether a file in the directory of `locked` is a part of that database. SQLite appends a
+    /// suffix to the name, while LevelDB and RocksDB lock their whole directory.
+    async fn belongs_to(self, ino: u64, locked: u64) -> FsResult<bool> {
+        if ino == locked {
+            return Ok(true);
+        }
+        self.fs.data.outbox.settled(&[ino, locked]).await?;
+        let session = self.fs.session();
+        let Some(database) = session.path_of(Ino(locked)).await? else {
+            return Ok(false);
+        };
+        let path = session.path_of(Ino(ino)).await?.unwrap_or_default();
+        Ok(database.ends_with("/LOCK") || path.starts_with(&format!("{database}-")))
     }
 
     /// Lists the losses of `top` and of everything below it, or of the whole mount, by path. With

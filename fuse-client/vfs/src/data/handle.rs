@@ -36,7 +36,8 @@ pub struct FileHandle {
 
 impl FileHandle {
     pub(crate) fn lose_lock(&self) {
-        self.mark.change(Kind::Broken, self.number);
+        self.mark
+            .change(Kind::broken(self.is_writable), self.number);
         self.lost_lock.store(true, Ordering::Release);
     }
 

@@ -152,13 +152,13 @@ impl Snapshot {
             let is_broken = match kind {
                 Kind::Reader | Kind::Unsyncable => data.contains(&ino),
                 Kind::Writer => changed.contains(&ino),
-                Kind::Broken => true,
+                Kind::Broken | Kind::BrokenWriter => true,
                 _ => return None,
             };
             Some(OpenFile {
                 handle,
                 ino,
-                is_writable: kind == Kind::Writer,
+                is_writable: matches!(kind, Kind::Writer | Kind::BrokenWriter),
                 is_broken,
                 ..OpenFile::default()
             })

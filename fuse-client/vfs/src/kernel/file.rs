@@ -74,7 +74,7 @@ impl Kernel {
         let kind = match file {
             OpenFile {
                 is_broken: true, ..
-            } => Kind::Broken,
+            } => Kind::broken(file.is_writable),
             OpenFile {
                 is_writable: true, ..
             } => Kind::Writer,

@@ -150,12 +150,22 @@ fn sqlite_recovers_at_its_first_start_after_a_crash() {
         command.args([&script, &directory]);
     });
     first.wait_for_line("written");
+    let unrelated = unsynced(&mount, ["db/output"], "");
+    mount.crash_worker();
+    drop(unrelated);
     mount.crash_worker();
     assert_eq!(errno(fs::read(directory.join("delete.db"))), EIO);
+    let joined = File::options()
+        .read(true)
+        .write(true)
+        .open(directory.join("wal.db-wal"));
+    assert_eq!(errno(joined), EIO);
     first.kill();
 
     fs::write(&script, RESTARTED).unwrap();
     run(Command::new("python3").args([&script, &directory])).success();
+    assert_eq!(errno(fs::read(directory.join("output"))), EIO);
+    fs::write(directory.join("output"), "again").unwrap();
     fs::rename(&directory, mount.join("db.old")).unwrap();
 }
 
