@@ -8,6 +8,7 @@
 mod access;
 mod close;
 pub mod content;
+mod crashed_locks;
 pub mod file;
 pub mod lock;
 mod lock_waits;
@@ -57,6 +58,7 @@ pub(crate) struct Kernel {
     sent_back: SentBack,
     locks: lock::FileLocks,
     pub(crate) lock_waits: lock_waits::LockWaits,
+    pub(crate) crashed_locks: crashed_locks::CrashedLocks,
     locked_ranges: locked_ranges::LockedRanges,
     pub(crate) refresher: Arc<refresh::Refresher>,
     journal: Journal,
@@ -78,6 +80,7 @@ impl Kernel {
             sent_back: SentBack::default(),
             locks: lock::FileLocks::default(),
             lock_waits: lock_waits::LockWaits::default(),
+            crashed_locks: crashed_locks::CrashedLocks::default(),
             locked_ranges: locked_ranges::LockedRanges::default(),
             refresher: refresh::Refresher::new(names),
             locked: Mutex::new(Marks::of(&journal)),

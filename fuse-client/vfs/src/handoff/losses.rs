@@ -95,15 +95,10 @@ impl Snapshot {
             ledger.record(ino, loss);
         }
         if !self.unsynced.is_empty() {
-            // An unlock promises the next holder the files that were closed under the lock.
             // A file that counts as open may be closed, because the kernel releases it later.
-            let locked = self.files.iter().filter(|file| {
-                let has_lock = !file.fcntl_owners.is_empty() || !file.flock_owners.is_empty();
-                has_lock && file.was_locked_exclusively && !file.is_broken
-            });
-            for file in locked {
+            for lock in &self.crashed_locks {
                 ledger.record(
-                    file.ino,
+                    lock.ino,
                     Loss::new(Cause::Crash, Errno::IO, &[Flag::Unlock]),
                 );
             }

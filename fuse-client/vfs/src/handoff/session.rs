@@ -148,6 +148,8 @@ impl Snapshot {
         locks.retain(|lock| owned.contains(&(lock.ino, lock.owner, lock.flock)));
         // A later lock replaces an earlier one where they overlap.
         locks.sort_by_key(|lock| lock.kind() == v1::LockKind::Write);
+        let exclusive = locks.iter().filter(|it| it.kind() == v1::LockKind::Write);
+        let exclusive = exclusive.copied().collect();
         let opens = self.opens();
         let resumed = template
             .recover(&identity, last_sequence, locks, &opens, generation)
@@ -161,6 +163,7 @@ impl Snapshot {
         let fenced = session.fence_predecessor(Box::new(record_sequence)).await;
         fenced.map_err(io::Error::other)?;
         self.has_reservations = true;
+        self.crashed_locks = exclusive;
         Ok(Some(session))
     }
 

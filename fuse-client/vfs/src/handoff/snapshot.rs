@@ -43,6 +43,9 @@ pub struct Snapshot {
     /// The files that had unsynced data in the crash that has just happened.
     #[prost(uint64, repeated, tag = "17")]
     pub(crate) unsynced: Vec<u64>,
+    /// The write locks that were held during a crash.
+    #[prost(message, repeated, tag = "18")]
+    pub(crate) crashed_locks: Vec<v1::Lock>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

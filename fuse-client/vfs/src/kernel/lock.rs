@@ -409,7 +409,15 @@ impl Kernel {
         };
         self.outbox.settled(&[ino]).await?;
         if self.locks.are_held(ino, lock.owner, lock.flock) {
-            synced = synced.and(self.store_closed(ino).await);
+            let ends = |it: &v1::Lock| {
+                (it.owner, it.flock) == (lock.owner, lock.flock)
+                    && it.start <= lock.end
+                    && lock.start <= it.end
+            };
+            let lost = self
+                .crashed_locks
+                .report(ino, &self.cx.coherence.ledger, ends);
+            synced = synced.and(self.store_closed(ino).await).and(lost);
         }
         self.locked_ranges.set(ino, &lock);
         if lock.flock || (lock.start == 0 && lock.end >= i64::MAX as u64) {
@@ -427,12 +435,7 @@ impl Kernel {
     /// Before a lock of `ino` ends. A read lock protects no writes, so it waits for no uploads.
     async fn store_closed(&self, ino: u64) -> FsResult<()> {
         if self.locks.were_exclusive(ino) {
-            let lost = self
-                .cx
-                .coherence
-                .ledger
-                .report(ino, &[crate::ledger::Flag::Unlock]);
-            return self.data.store_closed().await.and(lost);
+            return self.data.store_closed().await;
         }
         self.data.lock_ends();
         Ok(())
@@ -477,7 +480,20 @@ impl Kernel {
     ) -> FsResult<()> {
         // Also for locks of the file: they may end with this close, and the kernel does not wait for that.
         let stored = match self.locks.may_end((handle, ino), process) {
-            true => self.store_closed(ino).await,
+            true => {
+                let file = self.locks.save(handle);
+                let ends = |it: &v1::Lock| {
+                    if it.flock {
+                        file.flock_owners.contains(&it.owner)
+                    } else {
+                        it.owner == process || file.fcntl_owners.contains(&it.owner)
+                    }
+                };
+                let lost = self
+                    .crashed_locks
+                    .report(ino, &self.cx.coherence.ledger, ends);
+                self.store_closed(ino).await.and(lost)
+            }
             false => Ok(()),
         };
         let released = self.release_locks(ino, process, false).await;

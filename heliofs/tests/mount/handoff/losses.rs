@@ -176,8 +176,14 @@ fn a_lock_holder_learns_that_a_file_which_it_closed_under_the_lock_is_lost() {
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
     let lock = File::create_new(mount.join("lock")).unwrap();
     lock.lock().unwrap();
+    let shared = File::create_new(mount.join("shared")).unwrap();
+    shared.lock().unwrap();
+    shared.lock_shared().unwrap();
     drop(unsynced(&mount, ["balance"], "100"));
     mount.crash_worker();
+    // Nothing was lost under this write lock.
+    shared.lock().unwrap();
+    shared.unlock().unwrap();
     assert_eq!(errno(lock.unlock()), EIO);
     assert!(!super::is_locked(&mount.join("lock")));
 }
