@@ -137,8 +137,8 @@ finally:
 fn a_reader_sees_unlocked_appends_where_they_are_stored() {
     on_two_mounts(
         "
-reader, expected = os.open(b, os.O_RDONLY), content(b)
 logs = [os.open(path, os.O_WRONLY | os.O_APPEND) for path in (a, b)]
+reader, expected = os.open(b, os.O_RDONLY), content(b)
 for turn in range(100):
     line = b'line %d;' % turn
     os.write(logs[turn % 2], line)
@@ -183,6 +183,8 @@ fn a_file_that_one_host_has_to_itself_keeps_its_pages_and_needs_no_probe() {
     );
     let mount = Mount::of(&cluster, "vol", &["--metrics", &address]);
     let script = "
+# Beside a local reader, a writer may get no delegation.
+reader = os.open(a, os.O_RDONLY)
 for turn in range(200):
     with open(a, 'ab', 0) as f:
         lock(f), f.write(bytes(1000)), unlock(f)

@@ -69,6 +69,8 @@ pub(crate) struct View {
     padded: u64,
     writers: BTreeMap<u64, Writer>,
     shared_at: Option<Instant>,
+    /// Its first writer here did not get the write delegation.
+    pub(crate) is_contended: bool,
     pub(crate) pages: Pages,
     /// A program on this host has a lock on the file.
     pub(crate) is_locked: bool,
@@ -92,6 +94,7 @@ impl Default for View {
             padded: 0,
             writers: BTreeMap::new(),
             shared_at: None,
+            is_contended: false,
             pages: Pages::Good,
             is_locked: false,
             is_in_use: false,
@@ -269,7 +272,7 @@ impl View {
         self.writers.values().any(|it| *it >= writer)
     }
 
-    /// Another host uses the file while it is open here.
+    /// Another host has changed the file while it is open here.
     pub(crate) fn share(&mut self, now: Instant) {
         self.shared_at = Some(now);
     }
@@ -319,6 +322,7 @@ impl Views {
             {
                 view.doubt();
             }
+            view.is_contended &= !view.writers.is_empty();
         }
     }
 

@@ -32,7 +32,12 @@ impl Kernel {
         if caller.uid != 0 && how.truncate {
             recheck().await?;
         }
+        let is_first = self.cx.coherence.inodes.get(ino).is_none();
         let opened = self.open(ino, how, caller).await?;
+        // Only the first open gets the delegation, unless another host has the file open.
+        if is_first && how.write && !self.cx.holds_write_lease(ino) {
+            self.cx.coherence.views.of(ino).is_contended = true;
+        }
         let caching = self.refresher.opened(ino, opened, flags, can_map_direct);
         let mut result = self.refresher.revalidate(ino).await;
         if result.is_ok() && caller.uid != 0 && !how.truncate {
@@ -52,7 +57,11 @@ impl Kernel {
         (how, flags): (OpenHow, i32),
         caller: Caller,
     ) -> FsResult<()> {
-        let file = self.names.get_attr(ino).await?.attr;
+        let file = match self.names.get_attr(ino).await {
+            // The open reports that, and prepares for the kernel's retry.
+            Err(Errno::STALE) => return Ok(()),
+            entry => entry?.attr,
+        };
         if checked == access(&file) {
             return Ok(());
         }

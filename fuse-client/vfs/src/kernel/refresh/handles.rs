@@ -33,10 +33,11 @@ impl Refresher {
     ) -> Caching {
         let (mode, now) = (flags & libc::O_ACCMODE, Instant::now());
         // The kernel would cache an append where it believes the end to be.
-        let appends_beside_others = mode == libc::O_WRONLY
+        let appends = mode == libc::O_WRONLY
             && flags & (libc::O_APPEND | libc::O_DIRECT) == libc::O_APPEND
             && !self.cx.holds_write_lease(ino);
         let is_direct = self.view(ino, |view| {
+            let appends_beside_others = appends && (view.is_contended || view.is_shared(now));
             if flags & libc::O_TRUNC != 0 {
                 view.emptied(opened.handle);
             }
@@ -44,7 +45,6 @@ impl Refresher {
                 libc::O_RDONLY => {}
                 libc::O_WRONLY if appends_beside_others => {
                     view.add_writer(opened.handle, Writer::Direct);
-                    view.share(now);
                 }
                 libc::O_WRONLY => view.add_writer(opened.handle, Writer::Cached),
                 _ => view.add_writer(opened.handle, Writer::Mappable),
