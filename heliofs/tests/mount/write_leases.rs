@@ -31,7 +31,8 @@ fn objects(bucket: &Path) -> usize {
             let entry = entry.unwrap();
             match entry.file_type().unwrap().is_dir() {
                 true => count(&entry.path()),
-                false => 1,
+                // An unfinished upload has such a name, and `gc` does not list it.
+                false => usize::from(!entry.file_name().to_string_lossy().contains('#')),
             }
         });
         sizes.sum()
