@@ -8,6 +8,8 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::BorrowedFd;
 
+use nix::sys::prctl;
+
 /// Source: `FUSE_NOTIFY_INVAL_INODE` in include/uapi/linux/fuse.h.
 const INVAL_INODE: i32 = 2;
 
@@ -52,7 +54,12 @@ impl Device {
     ///
     /// Errors: `NotFound` if it does not know the inode.
     pub fn outdate(&self, ino: u64, offset: i64) -> io::Result<()> {
-        (&self.0).write_all(&message(ino, offset))
+        let send = || (&self.0).write_all(&message(ino, offset));
+        if offset < 0 {
+            send()
+        } else {
+            waiting_for_pages(send)
+        }
     }
 
     /// Raises the kernel's size of a file to at least `size`, without touching its pages. It waits
@@ -61,10 +68,21 @@ impl Device {
     /// Errors: `NotFound` if it does not know the inode.
     pub(crate) fn raise_size(&self, ino: u64, size: u64) -> io::Result<()> {
         match size.checked_sub(1) {
-            Some(last) => store::nothing_at(&self.0, ino, last),
+            Some(last) => waiting_for_pages(|| store::nothing_at(&self.0, ino, last)),
             None => Ok(()),
         }
     }
+}
+
+/// Sends a notification that may wait for a reply of this mount, in which case not even SIGKILL
+/// ends the thread. Keepers of all releases recognize such a thread by its name, and start the next
+/// worker although the process cannot exit.
+fn waiting_for_pages(send: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let name = prctl::get_name()?;
+    prctl::set_name(c"heliofs-tell")?;
+    let sent = send();
+    prctl::set_name(&name)?;
+    sent
 }
 
 fn message(ino: u64, offset: i64) -> Vec<u8> {

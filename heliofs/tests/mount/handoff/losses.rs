@@ -202,3 +202,34 @@ fn a_lock_file_that_lost_its_content_can_be_locked_again_but_not_read() {
     File::open(&path).unwrap().lock().unwrap();
     assert_eq!(errno(fs::read(&path)), EIO);
 }
+
+const DIRTY_MAPPING: &str = "
+import mmap, os, signal, sys
+fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
+os.ftruncate(fd, 32 << 20)
+os.fsync(fd)
+pages = mmap.mmap(fd, 0)
+pages[::4096] = b'x' * (len(pages) // 4096)
+print('written', flush=True)
+signal.pause()
+";
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_worker_that_is_killed_while_it_drops_dirty_pages_is_replaced() {
+    let cluster = cluster();
+    let mount = Mount::of(&cluster, VOLUME, &[]);
+    let [script, log] = ["mapper.py", "mapper.log"].map(|it| cluster.directory.join(it));
+    fs::write(&script, DIRTY_MAPPING).unwrap();
+    let mut mapper = Process::start("mapper", &log, "python3".as_ref(), |command| {
+        command.arg(&script).arg(mount.join("mapped"));
+    });
+    mapper.wait_for_line("written");
+    // Each new worker drops the pages of open files, and the kernel writes them back one by one.
+    for _ in 0..3 {
+        mount.crash_worker();
+    }
+    mapper.kill();
+    fs::write(mount.join("next"), "served").unwrap();
+    assert_eq!(fs::read(mount.join("next")).unwrap(), b"served");
+}
