@@ -640,6 +640,13 @@ impl Watcher for Coherence {
         }
     }
 
+    fn permissions_dropped(&self, ino: u64) -> BoxFuture<'static, ()> {
+        if !self.has_kernel.load(Ordering::Acquire) {
+            return Box::pin(std::future::ready(()));
+        }
+        Box::pin(self.files.told(ino))
+    }
+
     fn recalled(&self, recall: Recalled) {
         // Without a receiver the mount is going, and the lease goes with the session.
         let _: Result<(), _> = self.recalled.send(recall);

@@ -70,12 +70,8 @@ impl Notices {
     }
 
     /// Returns when the kernel has forgotten all that was added about `ino` before the call.
-    pub(crate) async fn told(&self, ino: u64) {
-        let told = {
-            let mut queue = self.queue.lock();
-            let Some(inode) = queue.inodes.get_mut(&ino) else {
-                return;
-            };
+    pub(crate) fn told(&self, ino: u64) -> impl Future<Output = ()> + Send + use<> {
+        let told = self.queue.lock().inodes.get_mut(&ino).map(|inode| {
             let waiting = match &mut inode.telling {
                 Some(telling) if inode.next.is_nothing() => telling,
                 _ => &mut inode.waiting,
@@ -83,9 +79,13 @@ impl Notices {
             let (sender, told) = oneshot::channel();
             waiting.push(sender);
             told
-        };
-        // The sender goes unused when the mount ends: the kernel is not told any more.
-        let _: Result<(), _> = told.await;
+        });
+        async move {
+            if let Some(told) = told {
+                // The sender goes unused when the mount ends: the kernel is not told any more.
+                let _: Result<(), _> = told.await;
+            }
+        }
     }
 
     /// Gives `tell` one inode after the other, until [`Notices::close`]. Several threads may do so.

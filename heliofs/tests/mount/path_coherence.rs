@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, fchown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Barrier;
@@ -382,5 +382,20 @@ assert os.listxattr(d) == []";
                 "{name}"
             );
         }
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn no_host_goes_by_the_old_permissions_once_a_change_has_returned() {
+    let Hosts { near, far, .. } = &hosts();
+    let (here, there) = (near.join("file"), far.join("file"));
+    File::create(&here).unwrap().sync_all().unwrap();
+    for turn in 1..=20 {
+        assert!(there.is_file());
+        fs::set_permissions(&here, Permissions::from_mode(turn)).unwrap();
+        assert_eq!(fs::metadata(&there).unwrap().mode() & 0o777, turn);
+        chown(&here, Some(turn), None).unwrap();
+        assert_eq!(fs::metadata(&there).unwrap().uid(), turn);
     }
 }

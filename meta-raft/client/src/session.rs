@@ -158,6 +158,12 @@ pub trait Watcher: Send + Sync {
         Box::pin(std::future::ready(()))
     }
 
+    /// Like [`Watcher::names_dropped`], for the mode, owner and ACL of `ino`.
+    fn permissions_dropped(&self, ino: u64) -> BoxFuture<'static, ()> {
+        let _ = ino;
+        Box::pin(std::future::ready(()))
+    }
+
     /// Forget everything: the server no longer remembers what this session was told (the stream was resumed, perhaps with
     /// another leader), or the session is gone. Comes before any later response or renewed lease.
     fn forget_all(&self);

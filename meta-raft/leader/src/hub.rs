@@ -18,7 +18,7 @@ use crate::grace::Grace;
 use crate::interest::StreamId;
 use crate::observer::{AppliedItem, ApplyObserver};
 use crate::reads::{self, Answer};
-use crate::soft::confirming::Removes;
+use crate::soft::confirming::Outdates;
 use crate::soft::{Soft, Telling, Wake};
 
 /// Inodes per volume of which it is remembered who was told about them: about 100 bytes each.
@@ -98,14 +98,14 @@ impl VolumeSessions {
         id
     }
 
-    /// Waits until no session except `by` uses the names that a command has removed.
-    pub(crate) async fn names_dropped(&self, by: u64, removes: Removes) {
-        let directories = match &removes {
-            Removes::Nothing => return,
-            Removes::From(directories) => Some(&directories[..]),
-            Removes::ByPath | Removes::IfReplacing => None,
+    /// Waits until no session except `by` uses what a command has outdated.
+    pub(crate) async fn caches_dropped(&self, by: u64, outdates: Outdates) {
+        let outdated = match &outdates {
+            Outdates::Nothing => return,
+            Outdates::Known(outdated) => Some(&outdated[..]),
+            Outdates::ByPath | Outdates::IfReplacing => None,
         };
-        let confirmed = self.soft().ask_to_confirm(by, directories, Instant::now());
+        let confirmed = self.soft().ask_to_confirm(by, outdated, Instant::now());
         confirmed.await;
     }
 

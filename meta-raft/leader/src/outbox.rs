@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
+pub(crate) use self::unconfirmed::Cached;
 use self::unconfirmed::Unconfirmed;
 use crate::confined::Confined;
 
@@ -100,7 +101,7 @@ pub struct Outbox {
     waiting: Arc<Waiting>,
     /// Of a stream that is shown a pinned position.
     held: Option<Arc<Mutex<Held>>>,
-    /// Present if the client confirms invalidations of names.
+    /// Present if the client confirms invalidations.
     unconfirmed: Option<Arc<Mutex<Unconfirmed>>>,
 }
 
@@ -188,29 +189,31 @@ impl Outbox {
         Some(self.unconfirmed.as_ref()?.lock().lifetime())
     }
 
-    /// Asks for a confirmation for each of `directories` (`None`: all) that may have stale names.
+    /// Asks for a confirmation for each of `outdated` (`None`: all names) that may be in use.
     pub(crate) fn ask_to_confirm(
         &self,
-        directories: Option<&[u64]>,
+        outdated: Option<&[Cached]>,
         now: Instant,
     ) -> Vec<oneshot::Receiver<()>> {
         let Some(unconfirmed) = &self.unconfirmed else {
             return Vec::new();
         };
-        let ask = |&ino: &u64| {
-            let (confirm, confirmed) = unconfirmed.lock().request(ino, now)?;
+        let ask = |&cached: &Cached| {
+            let (Cached::Names(ino) | Cached::Permissions(ino)) = cached;
+            let (confirm, confirmed) = unconfirmed.lock().request(cached, now)?;
             let request = v1::Invalidation {
                 ino,
                 confirm,
+                attr: matches!(cached, Cached::Permissions(_)),
                 ..Default::default()
             };
             self.send_now(Outgoing::Invalidation(request));
             Some(confirmed)
         };
-        match directories {
-            Some(directories) => directories.iter().filter_map(ask).collect(),
+        match outdated {
+            Some(outdated) => outdated.iter().filter_map(ask).collect(),
             None => {
-                let all = unconfirmed.lock().directories();
+                let all = unconfirmed.lock().names();
                 all.iter().filter_map(ask).collect()
             }
         }
@@ -265,9 +268,15 @@ impl Outbox {
         match &outgoing {
             Outgoing::Invalidation(message) => {
                 if let Some(unconfirmed) = &self.unconfirmed
-                    && (message.all_names || !message.names.is_empty())
+                    && message.confirm == 0
                 {
-                    unconfirmed.lock().sent(message.ino, Instant::now());
+                    let (mut unconfirmed, now) = (unconfirmed.lock(), Instant::now());
+                    if message.all_names || !message.names.is_empty() {
+                        unconfirmed.sent(Cached::Names(message.ino), now);
+                    }
+                    if message.attr || message.xattr {
+                        unconfirmed.sent(Cached::Permissions(message.ino), now);
+                    }
                 }
                 self.waiting.invalidations.fetch_add(1, Ordering::Relaxed);
             }

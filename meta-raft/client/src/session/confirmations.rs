@@ -36,7 +36,11 @@ impl Shared {
     pub(super) fn confirm(&self, request: &v1::Invalidation) {
         let (line, number) = (self.state.lock().line(), request.confirm);
         if let (Some(watcher), Some(line)) = (&self.options.watcher, line) {
-            let dropped = watcher.names_dropped(request.ino);
+            let dropped = if request.attr {
+                watcher.permissions_dropped(request.ino)
+            } else {
+                watcher.names_dropped(request.ino)
+            };
             let confirmation = dropped.map(move |()| (line, number)).boxed();
             self.confirmations.pending.lock().push(confirmation);
             self.confirmations.sender.wake();

@@ -1,14 +1,23 @@
-//! The directories in which a client may still use names that the leader has invalidated.
+//! The names and permissions that a client may still use although the leader has invalidated them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
+/// What a kernel uses without asking its mount.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(crate) enum Cached {
+    /// The entries of this directory.
+    Names(u64),
+    /// The mode, owner and ACL of this inode.
+    Permissions(u64),
+}
+
 /// A request for a confirmation that the client has not answered.
 #[derive(Debug)]
 struct Request {
-    directory: u64,
+    cached: Cached,
     /// The last invalidation that the confirmation covers.
     covers: u64,
     waiter: oneshot::Sender<()>,
@@ -17,10 +26,10 @@ struct Request {
 /// The state of one stream. Its size is bounded by the traffic of two lifetimes.
 #[derive(Debug)]
 pub(super) struct Unconfirmed {
-    /// How long after an invalidation the client's cached names have expired by themselves.
+    /// How long after an invalidation the client's copy has expired by itself.
     lifetime: Duration,
-    /// The number and the time of the last invalidation of each directory.
-    directories: HashMap<u64, (u64, Instant)>,
+    /// The number and the time of the last invalidation of each.
+    invalidated: HashMap<Cached, (u64, Instant)>,
     requests: HashMap<u64, Request>,
     last_number: u64,
     pruned: Instant,
@@ -30,7 +39,7 @@ impl Unconfirmed {
     pub(super) fn new(lifetime: Duration, now: Instant) -> Self {
         Self {
             lifetime,
-            directories: HashMap::new(),
+            invalidated: HashMap::new(),
             requests: HashMap::new(),
             last_number: 0,
             pruned: now,
@@ -41,30 +50,31 @@ impl Unconfirmed {
         self.lifetime
     }
 
-    /// Records that names in `directory` were invalidated.
-    pub(super) fn sent(&mut self, directory: u64, now: Instant) {
+    /// Records that `cached` was invalidated.
+    pub(super) fn sent(&mut self, cached: Cached, now: Instant) {
         if now >= self.pruned + self.lifetime {
             self.pruned = now;
-            self.directories
+            self.invalidated
                 .retain(|_, (_, sent)| now < *sent + self.lifetime);
             self.requests.retain(|_, it| !it.waiter.is_closed());
         }
         self.last_number += 1;
-        self.directories.insert(directory, (self.last_number, now));
+        self.invalidated.insert(cached, (self.last_number, now));
     }
 
-    pub(super) fn directories(&self) -> Vec<u64> {
-        self.directories.keys().copied().collect()
+    pub(super) fn names(&self) -> Vec<Cached> {
+        let all = self.invalidated.keys().copied();
+        all.filter(|it| matches!(it, Cached::Names(_))).collect()
     }
 
-    /// Starts a request, unless the client has no stale names in `directory`. Returns its number
+    /// Starts a request, unless the client has no stale copy of `cached`. Returns its number
     /// and a receiver for the confirmation.
     pub(super) fn request(
         &mut self,
-        directory: u64,
+        cached: Cached,
         now: Instant,
     ) -> Option<(u64, oneshot::Receiver<()>)> {
-        let (covers, sent) = *self.directories.get(&directory)?;
+        let (covers, sent) = *self.invalidated.get(&cached)?;
         if now >= sent + self.lifetime {
             return None;
         }
@@ -73,7 +83,7 @@ impl Unconfirmed {
         self.requests.insert(
             self.last_number,
             Request {
-                directory,
+                cached,
                 covers,
                 waiter,
             },
@@ -87,10 +97,10 @@ impl Unconfirmed {
         };
         // The command may have stopped waiting.
         request.waiter.send(()).ok();
-        if let Some((last, _)) = self.directories.get(&request.directory)
+        if let Some((last, _)) = self.invalidated.get(&request.cached)
             && *last == request.covers
         {
-            self.directories.remove(&request.directory);
+            self.invalidated.remove(&request.cached);
         }
     }
 }
@@ -103,16 +113,17 @@ mod tests {
     fn a_confirmation_covers_only_earlier_invalidations_of_its_directory() {
         let (now, lifetime) = (Instant::now(), Duration::from_secs(1));
         let mut stream = Unconfirmed::new(lifetime, now);
-        assert!(stream.request(7, now).is_none());
-        stream.sent(7, now);
-        stream.sent(8, now);
-        let (first, _) = stream.request(7, now).unwrap();
-        stream.sent(7, now);
+        assert!(stream.request(Cached::Names(7), now).is_none());
+        stream.sent(Cached::Names(7), now);
+        stream.sent(Cached::Names(8), now);
+        assert!(stream.request(Cached::Permissions(7), now).is_none());
+        let (first, _) = stream.request(Cached::Names(7), now).unwrap();
+        stream.sent(Cached::Names(7), now);
         stream.confirmed(first);
-        let (second, _) = stream.request(7, now).unwrap();
+        let (second, _) = stream.request(Cached::Names(7), now).unwrap();
         stream.confirmed(second);
-        assert!(stream.request(7, now).is_none());
-        assert!(stream.request(8, now).is_some());
-        assert!(stream.request(8, now + lifetime).is_none());
+        assert!(stream.request(Cached::Names(7), now).is_none());
+        assert!(stream.request(Cached::Names(8), now).is_some());
+        assert!(stream.request(Cached::Names(8), now + lifetime).is_none());
     }
 }

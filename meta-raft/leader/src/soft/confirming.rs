@@ -1,6 +1,6 @@
-//! Read leases on names: a removal is acknowledged only when other mounts no longer use the name.
+//! A removal or a change of permissions is acknowledged only when other mounts go by it.
 //!
-//! A mount and its kernel cache names for no longer than the session's lease. The leader therefore
+//! A mount and its kernel cache both for no longer than the session's lease. The leader therefore
 //! waits for a confirmation or for the end of that lease, whichever comes first. A lease that is
 //! renewed meanwhile does not extend the wait, because the pong follows the invalidation.
 
@@ -9,30 +9,53 @@ use std::time::Instant;
 use heliofs_proto::v1::{self, FsError, command::Op};
 
 use super::Soft;
+use crate::outbox::Cached;
 
-/// The directories from which a command may remove a name.
+/// The names that a command may remove, or the permissions that it may change.
 #[derive(Debug)]
-pub(crate) enum Removes {
+pub(crate) enum Outdates {
     Nothing,
-    From(Vec<u64>),
+    Known(Vec<Cached>),
     /// The command names a path, so its directories are not known here.
     ByPath,
     /// Like `ByPath`, if the command replaces a file.
     IfReplacing,
 }
 
-impl Removes {
+impl Outdates {
     pub(crate) fn of(command: &v1::Command) -> Self {
         match &command.op {
-            Some(Op::Unlink(op)) => Self::From(vec![op.parent]),
-            Some(Op::RemoveTree(op)) => Self::From(vec![op.parent]),
-            Some(Op::Rename(op)) if op.parent == op.new_parent => Self::From(vec![op.parent]),
-            Some(Op::Rename(op)) => Self::From(vec![op.parent, op.new_parent]),
+            Some(Op::Unlink(op)) => Self::names_in(&[op.parent]),
+            Some(Op::RemoveTree(op)) => Self::names_in(&[op.parent]),
+            Some(Op::Rename(op)) if op.parent == op.new_parent => Self::names_in(&[op.parent]),
+            Some(Op::Rename(op)) => Self::names_in(&[op.parent, op.new_parent]),
             Some(Op::Put(op)) if op.remove || op.from_parent != 0 => Self::ByPath,
             Some(Op::Put(_)) => Self::IfReplacing,
+            Some(Op::SetAttr(op)) if op.mode.or(op.uid).or(op.gid).is_some() => {
+                Self::Known(vec![Cached::Permissions(op.ino)])
+            }
+            Some(
+                Op::SetXattr(v1::SetXattr { ino, name, .. })
+                | Op::RemoveXattr(v1::RemoveXattr { ino, name }),
+            ) if name.starts_with(b"system.posix_acl_") => {
+                Self::Known(vec![Cached::Permissions(*ino)])
+            }
             // A batch changes delegated directories, whose leases ended before the grant.
             _ => Self::Nothing,
         }
+    }
+
+    /// The holder will change names without asking and, outside a time slice, permissions too.
+    pub(crate) fn by_delegating(directories: &[u64], is_time_slice: bool) -> Self {
+        if is_time_slice {
+            return Self::names_in(directories);
+        }
+        let both = |&ino: &u64| [Cached::Names(ino), Cached::Permissions(ino)];
+        Self::Known(directories.iter().flat_map(both).collect())
+    }
+
+    fn names_in(directories: &[u64]) -> Self {
+        Self::Known(directories.iter().copied().map(Cached::Names).collect())
     }
 
     /// Narrows it to what the command has done.
@@ -40,18 +63,18 @@ impl Removes {
         match self {
             _ if reply.error() != FsError::None || !reply.held.is_empty() => Self::Nothing,
             Self::IfReplacing if reply.replaced.is_none() => Self::Nothing,
-            removes => removes,
+            outdates => outdates,
         }
     }
 }
 
 impl Soft {
     /// Asks all sessions except `by` to confirm the invalidations that they were sent for
-    /// `directories` (`None`: for any). The future ends when they have, or their leases are over.
+    /// `outdated` (`None`: any names). The future ends when they have, or their leases are over.
     pub(crate) fn ask_to_confirm(
         &self,
         by: u64,
-        directories: Option<&[u64]>,
+        outdated: Option<&[Cached]>,
         now: Instant,
     ) -> impl Future<Output = ()> + Send + use<> {
         let mut waits = Vec::new();
@@ -65,7 +88,7 @@ impl Soft {
             }
             match session.stream.and_then(|it| self.streams.get(&it)) {
                 Some((_, outbox)) => {
-                    let asked = outbox.ask_to_confirm(directories, now);
+                    let asked = outbox.ask_to_confirm(outdated, now);
                     waits.extend(asked.into_iter().map(|it| (expires, Some(it))));
                 }
                 // The client may not have noticed that its stream has ended.

@@ -16,7 +16,7 @@ use crate::hub::VolumeSessions;
 use crate::outbox::Outgoing;
 use crate::reads::Answer;
 use crate::recalls::{Returned, at_once, queries};
-use crate::soft::confirming::Removes;
+use crate::soft::confirming::Outdates;
 use crate::{Failed, ProposeError};
 
 /// Longest that new settings wait for directories: less than a command waits for its answer.
@@ -235,9 +235,8 @@ impl SessionStream {
             }
         }
         if !directories.is_empty() {
-            // The holder will remove names without asking.
-            let removes = Removes::From(directories);
-            volume.names_dropped(session, removes).await;
+            let outdates = Outdates::by_delegating(&directories, time_slice);
+            volume.caches_dropped(session, outdates).await;
         }
         Ok(true)
     }

@@ -13,7 +13,7 @@ use super::{Done, SessionStream, all_returned};
 use crate::confined::numbers_of_command;
 use crate::outbox::Outgoing;
 use crate::soft::Makes;
-use crate::soft::confirming::Removes;
+use crate::soft::confirming::Outdates;
 use crate::{Failed, reads};
 
 /// What was returned is kept for so long for a session that is about to ask again: others could take it again and again.
@@ -53,7 +53,7 @@ impl SessionStream {
             self.respond(id, reads::carrying(v1::response::Body::Reply(reply)));
             return None;
         }
-        let (makes, removes) = (Makes::of(&command), Removes::of(&command));
+        let (makes, outdates) = (Makes::of(&command), Outdates::of(&command));
         let stream = Arc::clone(self);
         Some(async move {
             let reply = match again {
@@ -67,8 +67,8 @@ impl SessionStream {
                     reply
                 }
             };
-            let removed = removes.given(&reply);
-            stream.volume.names_dropped(stream.session, removed).await;
+            let outdated = outdates.given(&reply);
+            stream.volume.caches_dropped(stream.session, outdated).await;
             let seq = reply.position.unwrap_or_default().seq;
             let barrier = stream
                 .volume
