@@ -292,6 +292,11 @@ impl Confined {
         invalidations.retain_mut(|message| {
             // A lease was granted inside, and somebody may wait for it although the inode is gone.
             let lies_inside = message.recalls_read_lease || self.holds(message.ino);
+            if !lies_inside && message.confirm != 0 {
+                // Somebody waits for the confirmation.
+                message.ino = NOWHERE;
+                return true;
+            }
             self.show_ino(&mut message.ino);
             self.show_attrs(&mut message.current);
             lies_inside
