@@ -129,15 +129,24 @@ impl Adapter {
         asked
     }
 
+    /// Serves a request that is no operation of a program, but may wait like one.
+    fn run_recorded(&self, request: &Request, work: impl Future<Output = ()> + Send + 'static) {
+        let record = self.unanswered.any(request);
+        self.run(async move {
+            work.await;
+            drop(record);
+        });
+    }
+
     /// What was answered without waiting.
     fn answered<T: Answer>(&self, mut asked: Asked, result: &FsResult<T>) {
         asked.met(result);
         asked.ended(self.fs.metrics(), result.is_err());
     }
 
-    fn read_access_log(&self, handle: FileHandle, size: u32, reply: ReplyData) {
+    fn read_access_log(&self, request: &Request, handle: FileHandle, size: u32, reply: ReplyData) {
         let (fs, log, gate) = (self.fs.clone(), self.access_log.clone(), self.gate.clone());
-        self.run(async move {
+        self.run_recorded(request, async move {
             let lines = tokio::select! {
                 lines = log.read(handle.0, size as usize, gate.closed()) => lines,
                 // The mount ends, and with it the file.
@@ -287,7 +296,7 @@ impl Filesystem for Adapter {
             return reply.error(fuser::Errno::EPERM);
         }
         if let Some(probe) = self.probe_of(request) {
-            return self.set_attr_for_probe(probe, reply);
+            return self.set_attr_for_probe(request, probe, reply);
         }
         let caller = caller(request);
         let change = AttrChange {
@@ -559,7 +568,7 @@ impl Filesystem for Adapter {
         reply: ReplyData,
     ) {
         if ino.0 == access_log::INO {
-            return self.read_access_log(handle, size, reply);
+            return self.read_access_log(request, handle, size, reply);
         }
         let asked = self.asked(request, Op::Read, format_args!("{ino},{size},{offset}"));
         // Only direct I/O has a lock owner.

@@ -41,7 +41,7 @@ impl Adapter {
         let (fs, Some(probe)) = (self.fs.clone(), self.probe_of(request)) else {
             return reply.error(fuser::Errno::ENOENT);
         };
-        self.run(async move {
+        self.run_recorded(request, async move {
             match fs.refresher().clone().answer_probe(probe, false).await {
                 Ok((entry, to)) => reply::with_lifetime(&fs, &entry, None, to, |lifetime, attr| {
                     fs.coherence().kernel_given(entry.attr.ino);
@@ -52,9 +52,14 @@ impl Adapter {
         });
     }
 
-    pub(super) fn set_attr_for_probe(&self, probe: Arc<Probe>, reply: ReplyAttr) {
+    pub(super) fn set_attr_for_probe(
+        &self,
+        request: &Request,
+        probe: Arc<Probe>,
+        reply: ReplyAttr,
+    ) {
         let fs = self.fs.clone();
-        self.run(async move {
+        self.run_recorded(request, async move {
             match fs.refresher().clone().answer_probe(probe, true).await {
                 Ok((entry, to)) => reply::attr(reply, to)(&fs, Ok(entry)),
                 Err(error) => reply.error(reply::errno(error)),

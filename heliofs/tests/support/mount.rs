@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::{getsockopt, sockopt};
 use nix::unistd::Pid;
 
 use super::cluster::HELIOFS;
@@ -139,9 +140,13 @@ impl Mount {
 
     /// Kills the worker, and waits until the keeper has started another one.
     pub fn crash_worker(&self) {
+        self.crash_worker_with(Signal::SIGKILL);
+    }
+
+    pub fn crash_worker_with(&self, signal: Signal) {
         let recoveries = || self.process.log().matches("recovered from a crash").count();
         let before = recoveries();
-        kill(self.worker(), Signal::SIGKILL).unwrap();
+        kill(self.worker(), signal).unwrap();
         wait_for("the recovery", Duration::from_secs(120), || {
             (recoveries() > before).then_some(())
         });
@@ -152,6 +157,12 @@ impl Mount {
             let text = files.iter().find_map(|it| std::fs::read(it).ok())?;
             let state: serde_json::Value = serde_json::from_slice(&text).ok()?;
             (state["worker_pid"] == worker.as_raw()).then_some(())
+        });
+        wait_for("the control socket", Duration::from_secs(30), || {
+            let socket =
+                std::os::unix::net::UnixStream::connect(format!("/run/heliofs/{pid}.sock")).ok()?;
+            let peer = getsockopt(&socket, sockopt::PeerCredentials).ok()?;
+            (peer.pid() == worker.as_raw()).then_some(())
         });
     }
 

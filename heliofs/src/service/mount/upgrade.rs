@@ -162,8 +162,11 @@ impl Upgrader {
         let mut files = files_in(&request.options);
         files.push(program.clone());
         let device = self.identity.device.clone();
-        // This process itself may have to answer.
-        let checked = tokio::task::spawn_blocking(move || check_elsewhere(&files, &device));
+        // This process itself may have to answer, which the thread's name tells the keeper.
+        let (sender, checked) = tokio::sync::oneshot::channel();
+        let thread = std::thread::Builder::new().name("heliofs-wake".to_owned());
+        let check = move || sender.send(check_elsewhere(&files, &device)).ok();
+        thread.spawn(check).map_err(Failure::new)?;
         checked.await.map_err(Failure::new)??;
         let deadline = Instant::now() + Duration::from_millis(request.within_ms);
         let uncached = mounted.stop_kernel_caching();

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 
+use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{Signal, kill};
 
 use super::session::assert_lock_calls_in_flight_complete;
@@ -57,10 +58,21 @@ fn a_lock_an_unlock_and_a_close_that_were_running_in_a_crash_complete() {
     assert_lock_calls_in_flight_complete(&cluster, &mount(&cluster, &["-o", "threads=1"]));
 }
 
-/// The invalidation waits for the read, so the killed worker cannot exit or close its descriptors.
 #[test]
 #[ignore = "needs root and FUSE"]
 fn a_worker_that_is_killed_while_it_invalidates_a_page_that_is_being_read_is_replaced() {
+    assert_stuck_worker_is_replaced(Signal::SIGKILL);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_worker_whose_core_dump_waits_for_an_invalidation_is_replaced() {
+    setrlimit(Resource::RLIMIT_CORE, 0, 0).unwrap();
+    assert_stuck_worker_is_replaced(Signal::SIGABRT);
+}
+
+/// The invalidation waits for the read, so the killed worker cannot exit or close its descriptors.
+fn assert_stuck_worker_is_replaced(signal: Signal) {
     let cluster = cluster();
     let mount = mount(&cluster, &["--download-limit", "128K"]);
     let other = cluster.mount(VOLUME);
@@ -92,7 +104,7 @@ fn a_worker_that_is_killed_while_it_invalidates_a_page_that_is_being_read_is_rep
         theirs.sync_all().unwrap();
         has_waiting_thread(worker).then_some(())
     });
-    mount.crash_worker();
+    mount.crash_worker_with(signal);
     assert_eq!(read_at(&bystander, 0, 4).unwrap(), b"kept");
     fs::write(mount.join("later"), "later").unwrap();
     assert_eq!(fs::read(other.join("later")).unwrap(), b"later");

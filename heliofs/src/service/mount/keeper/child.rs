@@ -2,10 +2,11 @@
 
 use std::ffi::OsStr;
 use std::fmt;
+use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
@@ -22,6 +23,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// The highest status with which a command reports a failure. A panic exits with 101.
 const FAILURE_STATUS_MAX: u8 = 4;
+
+/// The flag of a thread that has taken a fatal signal. After SIGABRT or SIGSEGV, no thread exits
+/// until all have stopped for the core dump. Source: include/linux/sched.h.
+const PF_SIGNALED: u64 = 0x400;
 
 /// How a worker has ended.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +67,7 @@ pub(super) struct Child {
     pub(super) pid: u32,
     pub(super) link: Link,
     process: tokio::process::Child,
+    in_proc: Option<PathBuf>,
 }
 
 impl Child {
@@ -78,8 +84,10 @@ impl Child {
             .arg(label)
             .arg(theirs.as_raw_fd().to_string())
             .spawn()?;
+        let pid = process.id().expect("nobody has waited for it yet");
         Ok(Self {
-            pid: process.id().expect("nobody has waited for it yet"),
+            pid,
+            in_proc: find_in_proc(pid),
             link,
             process,
         })
@@ -103,7 +111,7 @@ impl Child {
     fn end(&mut self) -> Option<End> {
         match self.process.try_wait() {
             Ok(Some(status)) => Some(End::Exited(status)),
-            Ok(None) | Err(_) => is_stuck(self.pid).then_some(End::Stuck),
+            Ok(None) | Err(_) => is_stuck(self.in_proc.as_ref()?).then_some(End::Stuck),
         }
     }
 
@@ -135,23 +143,35 @@ impl Child {
     }
 }
 
-/// Whether all that is left of a process are threads that wait for the mount itself: those that send
-/// invalidations, and the one that wakes the event loops. Source: proc_pid_stat(5).
-fn is_stuck(pid: u32) -> bool {
-    let stat = |path: &Path| std::fs::read_to_string(path.join("stat")).unwrap_or_default();
-    let is_dead = |stat: &str| {
-        stat.rsplit(") ")
-            .next()
-            .is_some_and(|it| it.starts_with(['Z', 'X']))
+/// The directory of the child `pid` in `/proc`, which may be that of an outer PID namespace.
+fn find_in_proc(pid: u32) -> Option<PathBuf> {
+    let (own, pid) = (fs::read_link("/proc/self").ok()?, pid.to_string());
+    let is_child = |process: &PathBuf| {
+        let status = fs::read_to_string(process.join("status")).unwrap_or_default();
+        let last = |field: &str| {
+            let line = status.lines().find(|it| it.starts_with(field))?;
+            line.split_whitespace().next_back()
+        };
+        last("PPid:") == own.to_str() && last("NSpid:").or(last("Pid:")) == Some(pid.as_str())
     };
-    let process = Path::new("/proc").join(pid.to_string());
-    // In another PID namespace's /proc, the number would be a stranger's.
-    let is_our_proc =
-        || stat("/proc/self".as_ref()).starts_with(&format!("{} ", std::process::id()));
-    if !is_dead(&stat(&process)) || !is_our_proc() {
+    let all = fs::read_dir("/proc").ok()?.flatten().map(|it| it.path());
+    let likely = Path::new("/proc").join(&pid);
+    std::iter::once(likely).chain(all).find(is_child)
+}
+
+/// Whether all that is left of a process are threads that wait for the mount itself: those that send
+/// invalidations, and those that make calls on it. Source: proc_pid_stat(5).
+fn is_stuck(process: &Path) -> bool {
+    let stat = |path: &Path| fs::read_to_string(path.join("stat")).unwrap_or_default();
+    let is_dead = |stat: &str| {
+        let fields = stat.rsplit(") ").next().unwrap_or_default();
+        let flags: Option<u64> = fields.split(' ').nth(6).and_then(|it| it.parse().ok());
+        fields.starts_with(['Z', 'X']) || flags.is_some_and(|it| it & PF_SIGNALED != 0)
+    };
+    if !is_dead(&stat(process)) {
         return false;
     }
-    let threads = std::fs::read_dir(process.join("task"))
+    let threads = fs::read_dir(process.join("task"))
         .into_iter()
         .flatten()
         .flatten();
