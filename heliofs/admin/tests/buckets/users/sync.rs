@@ -1,0 +1,118 @@
+//! `sync` between buckets.
+
+use std::sync::Arc;
+
+use heliofs_admin::progress::Silent;
+use heliofs_admin::sync::{Access, Endpoint, Job, Options, Rules};
+use heliofs_admin::volume::storage::ServerSideEncryption;
+use tokio_util::sync::CancellationToken;
+
+use crate::server::Server;
+use crate::table::{Failure, Outcome, Row};
+
+fn row(changes: &'static [&'static str]) -> Row {
+    Row {
+        // A probe that cannot be removed is only worth a warning.
+        view: |path, content| (!path.contains(".heliofs-probe.")).then(|| content.clone()),
+        needs_order: true,
+        ..Row::changing(changes)
+    }
+}
+
+async fn setup(server: &Server) -> Outcome {
+    for (path, content) in [
+        ("src/a", "the same at both ends"),
+        ("dst/a", "the same at both ends"),
+        ("src/b", "the newer version"),
+        ("dst/b", "outdated"),
+        ("dst/c", "only at the destination"),
+        ("src/d/1", "only at the source"),
+        ("src/d/2", "on the second page"),
+        ("dst/d/2", "on the second page"),
+    ] {
+        server.insert(path, content);
+    }
+    Ok(())
+}
+
+async fn sync(urls: [String; 2], rules: Rules) -> Outcome {
+    let [from, to] = urls.map(|url| Endpoint {
+        url,
+        ..Endpoint::default()
+    });
+    let mut access = Access::default();
+    access.sse = Some(ServerSideEncryption::Aes256);
+    let options = Options {
+        rules,
+        ..Options::default()
+    };
+    let job = Job::prepare_with(&from, &to, options, &access).await?;
+    let cancel = CancellationToken::new();
+    let mut report = job.run(Arc::new(Silent), |_, _| Ok(()), &cancel).await;
+    report.end?;
+    match report.summary.failures.pop() {
+        Some(failed) => Err(Failure::Error(failed.error)),
+        None => Ok(()),
+    }
+}
+
+fn delete_src() -> Rules {
+    Rules {
+        delete_src: true,
+        ..Rules::default()
+    }
+}
+
+#[test]
+fn sync_copies_new_and_changed_objects() {
+    row(&["~dst/b", "+dst/d/1"]).check(setup, async |server| {
+        sync([server.url("src"), server.url("dst")], Rules::default()).await
+    });
+}
+
+#[test]
+fn delete_dst_deletes_only_what_the_source_lacks() {
+    row(&["~dst/b", "-dst/c", "+dst/d/1"]).check(setup, async |server| {
+        let rules = Rules {
+            delete_dst: true,
+            ..Rules::default()
+        };
+        sync([server.url("src"), server.url("dst")], rules).await
+    });
+}
+
+#[test]
+fn delete_src_deletes_only_what_the_destination_has() {
+    let row = row(&[
+        "~dst/b", "+dst/d/1", "-src/a", "-src/b", "-src/d/1", "-src/d/2",
+    ]);
+    row.check(setup, async |server| {
+        sync([server.url("src"), server.url("dst")], delete_src()).await
+    });
+}
+
+#[test]
+fn delete_src_rejects_another_address_of_the_same_bucket() {
+    row(&[]).check(setup, async |server| {
+        match sync([server.url("src"), server.alias("src")], delete_src()).await {
+            Err(Failure::Error(message)) if message.contains("overlap") => Ok(()),
+            Err(failure) => Err(failure),
+            Ok(()) => Err(Failure::wrong("the sync ran")),
+        }
+    });
+}
+
+#[test]
+fn sync_copies_a_large_object_in_parts() {
+    let setup = async |server: &Server| -> Outcome {
+        server.insert("src/large", b"123".repeat((8 << 20) / 3 + 1));
+        Ok(())
+    };
+    row(&["+dst", "+dst/large"]).check(setup, async |server| {
+        sync(
+            [server.url("src/large"), server.url("dst")],
+            Rules::default(),
+        )
+        .await
+    });
+}
