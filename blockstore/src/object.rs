@@ -2,6 +2,7 @@
 //!
 //! - [`backend`]: opens `file`, `s3` and `memory` from a `StorageConfig`
 //! - [`s3`]: bucket URLs, and what only S3 has (create a bucket)
+//! - `requests`: the layer that sends every request, with its deadline and retries
 //! - [`bucket`]: [`Bucket`], the operations on one volume's objects
 //! - [`marker`]: the object that says whose prefix this is
 //! - `aws_credentials`: profiles and roles; `http`: client settings; `trust`: certificate authorities
@@ -29,6 +30,7 @@ pub mod marker;
 pub mod plain;
 mod rate;
 pub mod register;
+mod requests;
 pub mod s3;
 mod storage_class;
 mod trust;

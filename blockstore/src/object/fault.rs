@@ -184,13 +184,28 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
             detail,
         }
     };
-    if UNUSABLE.contains(&code) {
+    // `object_store` reports it as a missing object for some requests only.
+    if code == "NoSuchUpload" {
+        return Fault::Error(StoreError::NotFound { key });
+    }
+    if UNUSABLE.contains(&code) || code == "NoSuchBucket" {
         return Fault::Error(denied(""));
     }
-    if operation == "put" && wants_checksum(code, &said) {
+    // A command that sets a bucket up need not wait for a certificate to become trusted.
+    if operation == "check bucket" && said.contains("not signed by a trusted CA") {
+        return Fault::Error(StoreError::Unavailable {
+            operation,
+            key,
+            waited: std::time::Duration::ZERO,
+            attempts: 1,
+            detail: said,
+        });
+    }
+    let has_write_options = matches!(operation, "put" | "begin");
+    if matches!(operation, "put" | "put part") && wants_checksum(code, &said) {
         return Fault::NoChecksum;
     }
-    if let Some((_, message)) = answer.as_ref().filter(|_| operation == "put") {
+    if let Some((_, message)) = answer.as_ref().filter(|_| has_write_options) {
         // This comes first, because a server that lacks encryption also says `NotImplemented`.
         if let Some(advice) = s3::rejected_setting(code, message) {
             return Fault::Error(StoreError::Denied {
@@ -204,7 +219,6 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
         }
     }
     Fault::Error(match error {
-        Error::NotFound { .. } if code == "NoSuchBucket" => denied(""),
         Error::NotFound { .. } => StoreError::NotFound { key },
         Error::AlreadyExists { .. } | Error::Precondition { .. } => {
             StoreError::AlreadyExists { key, detail: said }
@@ -257,15 +271,24 @@ pub(crate) fn classify(operation: &'static str, key: &str, error: Error) -> Faul
 
 /// `error` of an operation that neither reads a range nor puts under a condition.
 pub(crate) fn as_error(operation: &'static str, key: &str, error: Error) -> StoreError {
-    match classify(operation, key, error) {
-        Fault::Error(error) => error,
-        Fault::OutOfRange => StoreError::Invalid(format!("{operation} `{key}`: range is invalid")),
-        Fault::NoConditions => StoreError::Invalid(format!(
-            "{operation} `{key}`: the object store does not implement this operation"
-        )),
-        Fault::NoChecksum => StoreError::Invalid(format!(
-            "{operation} `{key}`: the bucket's Object Lock requires a checksum with each put"
-        )),
+    classify(operation, key, error).into_error(operation, key)
+}
+
+impl Fault {
+    /// The error for a caller that cannot adapt its request.
+    pub(super) fn into_error(self, operation: &'static str, key: &str) -> StoreError {
+        match self {
+            Self::Error(error) => error,
+            Self::OutOfRange => {
+                StoreError::Invalid(format!("{operation} `{key}`: range is invalid"))
+            }
+            Self::NoConditions => StoreError::Invalid(format!(
+                "{operation} `{key}`: the object store does not implement this operation"
+            )),
+            Self::NoChecksum => StoreError::Invalid(format!(
+                "{operation} `{key}`: the bucket's Object Lock requires a checksum with each put"
+            )),
+        }
     }
 }
 

@@ -105,6 +105,11 @@ impl Flow {
         }
     }
 
+    /// Shows that the current attempt is alive, for a store that is not reached over HTTP.
+    pub(super) fn note_progress() {
+        FLOW.with(|flow| flow.passed(Way::In, 1));
+    }
+
     #[cfg(test)]
     pub(super) fn passed_for_this_task(bytes: u64) {
         FLOW.with(|flow| flow.passed(Way::Out, bytes));
@@ -183,10 +188,15 @@ pub(super) struct Connector {
     /// The most idle connections that are kept.
     pub(super) idle_max: usize,
     pub(super) trust: Trust,
+    /// Replaces the network in tests.
+    pub(super) in_process: Option<HttpClient>,
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        if let Some(service) = &self.in_process {
+            return Ok(HttpClient::new(Client::InProcess(service.clone())));
+        }
         let client = self
             .trust
             .for_reqwest()
@@ -208,24 +218,31 @@ impl HttpConnector for Connector {
                 store: "S3",
                 source: Box::new(error),
             })?;
-        Ok(HttpClient::new(Client(client)))
+        Ok(HttpClient::new(Client::Network(client)))
     }
 }
 
 /// It has no timeout: the retry loop sees whether any bytes move, and sets one.
 #[derive(Debug)]
-struct Client(reqwest::Client);
+enum Client {
+    Network(reqwest::Client),
+    InProcess(HttpClient),
+}
 
 impl Client {
     /// Sends a body in counted pieces, where `object_store` would send it as one.
-    async fn upload(&self, request: HttpRequest, flow: Flow) -> Result<HttpResponse, HttpError> {
+    async fn upload(
+        client: &reqwest::Client,
+        request: HttpRequest,
+        flow: Flow,
+    ) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
         let url = reqwest::Url::parse(&parts.uri.to_string())
             .map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         let mut request = reqwest::Request::new(parts.method, url);
         *request.headers_mut() = parts.headers;
         *request.body_mut() = Some(reqwest::Body::wrap(Counted::new(body, Way::Out, flow)));
-        let answer = self.0.execute(request).await.map_err(failed)?;
+        let answer = client.execute(request).await.map_err(failed)?;
         let (status, headers) = (answer.status(), answer.headers().clone());
         // A few lines at most.
         let text = answer.bytes().await.map_err(failed)?;
@@ -264,13 +281,17 @@ impl HttpService for Client {
 
 impl Client {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let Ok(flow) = FLOW.try_with(Flow::clone) else {
-            return self.0.call(request).await;
+        let flow = FLOW.try_with(Flow::clone).ok();
+        let response = match (self, &flow) {
+            (Self::Network(client), Some(flow)) if request.body().content_length() > PIECE => {
+                return Self::upload(client, request, flow.clone()).await;
+            }
+            (Self::Network(client), _) => client.call(request).await?,
+            (Self::InProcess(service), _) => service.execute(request).await?,
         };
-        if request.body().content_length() > PIECE {
-            return self.upload(request, flow).await;
-        }
-        let response = self.0.call(request).await?;
+        let Some(flow) = flow else {
+            return Ok(response);
+        };
         Ok(response.map(|body| HttpResponseBody::new(Counted::new(body, Way::In, flow))))
     }
 }

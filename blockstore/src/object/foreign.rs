@@ -4,7 +4,7 @@
 //! ended. Any other such response becomes a transport error, which is retried.
 
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
-use reqwest::header::{CONTENT_TYPE, HeaderMap, LOCATION};
+use reqwest::header::{CONTENT_TYPE, ETAG, HeaderMap, LOCATION};
 use reqwest::{Method, StatusCode};
 
 /// S3, Azure and GCS put one of these on every response. Some compatible stores send none.
@@ -13,6 +13,8 @@ const REQUEST_IDS: [&str; 3] = [
     "x-ms-request-id",
     "x-guploader-uploadid",
 ];
+
+const HTML: &str = "text/html";
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -28,12 +30,23 @@ pub(super) fn is_cause_of(error: &(dyn std::error::Error + 'static)) -> bool {
     std::iter::successors(Some(error), |it| it.source()).any(|it| it.is::<Foreign>())
 }
 
+/// Marks a GET or HEAD of an object. The same client also fetches tokens and a bucket's settings.
+#[derive(Clone, Copy)]
+pub(super) struct OfObject;
+
+/// Marks a listing from an Azure account with a hierarchical namespace.
+#[derive(Clone, Copy)]
+pub(super) struct Hierarchical;
+
 /// The kind of a request, which determines what the store's response looks like.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Asked {
+    Object,
+    /// Any other GET or HEAD.
     Read,
     List,
     Change,
+    Delete,
     /// The JSON API of GCS, which manages buckets and has no XML errors.
     Json,
 }
@@ -42,7 +55,9 @@ impl Asked {
     pub(super) fn by(request: &HttpRequest) -> Self {
         let mut query = request.uri().query().unwrap_or_default().split('&');
         match *request.method() {
-            Method::PUT | Method::DELETE => Self::Change,
+            Method::PUT => Self::Change,
+            Method::DELETE => Self::Delete,
+            _ if request.extensions().get::<OfObject>().is_some() => Self::Object,
             _ if has_type(request.headers(), "application/json") => Self::Json,
             Method::POST => Self::Change,
             _ if query.any(|it| matches!(it, "list-type=2" | "comp=list")) => Self::List,
@@ -53,18 +68,28 @@ impl Asked {
     /// Passes the store's own response on. The content of an object is never buffered here.
     pub(super) async fn check(self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
         let status = response.status();
-        if matches!(self, Self::Read) && status.is_success() {
+        let foreign = |what| HttpError::new(HttpErrorKind::Request, Foreign { status, what });
+        if matches!(self, Self::Object) && status.is_success() {
+            if !describes_object(response.headers()) {
+                return Err(foreign("not an object of the store"));
+            }
             return Ok(response);
         }
-        let (head, body) = response.into_parts();
-        let body = body.bytes().await?;
-        match self.objection(status, &head.headers, &String::from_utf8_lossy(&body)) {
-            Some(what) => Err(HttpError::new(
-                HttpErrorKind::Request,
-                Foreign { status, what },
-            )),
-            None => Ok(HttpResponse::from_parts(head, body.into())),
+        if matches!(self, Self::Read) && status.is_success() && !has_type(response.headers(), HTML)
+        {
+            return Ok(response);
         }
+        let (mut head, body) = response.into_parts();
+        let body = body.bytes().await?;
+        let text = String::from_utf8_lossy(&body);
+        if let Some(what) = self.objection(status, &head.headers, &text) {
+            return Err(foreign(what));
+        }
+        // `object_store` drops this element, which other accounts do not send.
+        if matches!(self, Self::List) && text.contains("<ResourceType>") {
+            head.extensions.insert(Hierarchical);
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
     }
 
     fn objection(
@@ -74,10 +99,24 @@ impl Asked {
         body: &str,
     ) -> Option<&'static str> {
         match (status.as_u16(), self) {
+            // S3 names the region of a bucket that is elsewhere.
+            (300..=399, Self::Read) if headers.contains_key("x-amz-bucket-region") => None,
             (300..=399, _) if headers.contains_key(LOCATION) => Some("a redirect"),
-            (404, Self::Read | Self::List | Self::Change) => {
-                let has_id = REQUEST_IDS.iter().any(|it| headers.contains_key(*it));
-                (!has_id && !body.contains("<Code>")).then_some("not from an object store")
+            (200..=299 | 404, Self::Json) => {
+                body.trim_start().starts_with('<').then_some("a web page")
+            }
+            (404, _) => {
+                (!has_id(headers) && !body.contains("<Code>")).then_some("not from an object store")
+            }
+            (200..=299, Self::List) if is_cut_off(body) => {
+                Some("a truncated listing without a continuation token")
+            }
+            (200, Self::Delete) if !has_id(headers) && !body.trim().is_empty() => {
+                Some("not from an object store")
+            }
+            // Some stores label the XML of a bucket's settings as HTML.
+            (200..=299, Self::Read) if has_type(headers, HTML) => {
+                (!has_id(headers) && !body.contains("Configuration>")).then_some("a web page")
             }
             // `object_store` reads any other document as an empty last page.
             (200..=299, Self::List) => {
@@ -85,12 +124,35 @@ impl Asked {
                 (!roots.iter().any(|it| body.contains(it))).then_some("not a listing")
             }
             // GCS labels its empty responses as HTML, and some stores their XML.
-            (200..=299, Self::Change) if has_type(headers, "text/html") => {
+            (200..=299, Self::Change | Self::Delete) if has_type(headers, HTML) => {
                 (!body.trim().is_empty() && !body.contains("UploadResult")).then_some("a web page")
             }
             _ => None,
         }
     }
+}
+
+fn has_id(headers: &HeaderMap) -> bool {
+    REQUEST_IDS.iter().any(|it| headers.contains_key(*it))
+}
+
+/// An object can itself be a web page, so only the headers tell. Web servers send ETags too, but
+/// make them of a file's time and length, while a store's begins with a digest of 128 bits or more.
+fn describes_object(headers: &HeaderMap) -> bool {
+    let is_digest = |etag: &[u8]| {
+        // A proxy that compresses responses marks their ETags as weak.
+        let etag = etag.strip_prefix(b"W/").unwrap_or(etag);
+        let digits = etag.strip_prefix(b"\"").unwrap_or(etag).iter();
+        digits.take_while(|it| it.is_ascii_hexdigit()).count() >= 32
+    };
+    let etag = headers.get(ETAG);
+    has_id(headers) || etag.is_some_and(|it| !has_type(headers, HTML) || is_digest(it.as_bytes()))
+}
+
+/// `object_store` ignores `IsTruncated`, and would end the listing here.
+fn is_cut_off(listing: &str) -> bool {
+    let token = listing.split_once("<NextContinuationToken>");
+    listing.contains("<IsTruncated>true<") && token.is_none_or(|(_, it)| it.starts_with("</"))
 }
 
 fn has_type(headers: &HeaderMap, kind: &str) -> bool {

@@ -67,13 +67,18 @@ pub(crate) fn settings(
     uses_tls: bool,
     options: &StoreOptions,
 ) -> Result<Http, StoreError> {
-    let trust = Trust::for_bucket(bucket, uses_tls)?;
+    #[cfg(any(test, feature = "failing"))]
+    let in_process = crate::layers::in_process::find(bucket);
+    #[cfg(not(any(test, feature = "failing")))]
+    let in_process = None::<HttpClient>;
+    let trust = Trust::for_bucket(bucket, uses_tls && in_process.is_none())?;
     Ok(Http {
         client: ClientOptions::new().with_allow_http(true),
         connector: Connector {
             connect_timeout: CONNECT_TIMEOUT,
             idle_max: options.uploads_max + options.downloads_max,
             trust,
+            in_process,
         },
         // Ours is the only retry loop, so that retries are counted and share one deadline.
         retry: RetryConfig {

@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use async_trait::async_trait;
 
 use super::plain::PlainObject;
+use super::requests::Cursor;
 use crate::StoreError;
 
 /// Behind every key of a directory, in both orders: the last code point.
@@ -26,38 +27,25 @@ pub struct From {
     pub inclusive: bool,
 }
 
-/// Some keys, as the server orders them.
-#[derive(Debug, Default)]
-pub(super) struct Page {
-    pub(super) objects: Vec<PlainObject>,
-    /// For the next page, if there is one.
-    pub(super) token: Option<String>,
+impl From {
+    /// Whether `key` comes before the beginning.
+    pub(super) fn skips(&self, key: &str) -> bool {
+        key < self.key.as_str() || (key == self.key && !self.inclusive)
+    }
 }
 
 /// A server that lists.
 #[async_trait]
 pub(super) trait Pager: Send + Sync {
-    /// Keys that begin with `prefix`, behind `after`, or behind the page that gave `token`. `max`: at most so many; 0 leaves it
-    /// to the server.
-    async fn page(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        token: Option<&str>,
-        max: usize,
-    ) -> Result<Page, StoreError>;
+    /// The next page in the server's order, which may be empty. Advances `cursor`.
+    async fn page(&self, cursor: &mut Cursor) -> Result<Vec<PlainObject>, StoreError>;
 }
 
 /// A part of the tree that is being listed, as the server orders it.
 #[derive(Debug, Default)]
 struct Frame {
-    prefix: String,
-    /// Where the next request begins, unless there is a token.
-    after: Option<String>,
-    token: Option<String>,
+    cursor: Cursor,
     buffer: VecDeque<PlainObject>,
-    /// Nothing follows behind the buffer.
-    ended: bool,
     /// Directories above this key have been looked at.
     previous: String,
     /// Directories that come as soon as the siblings that belong before them have passed; the innermost last.
@@ -79,11 +67,14 @@ impl Deferred {
     }
 
     fn into_frame(self) -> Frame {
+        let mut cursor = Cursor::new(&self.directory, None);
+        if self.objects.is_some() {
+            cursor.advance(None);
+        }
         Frame {
-            ended: self.objects.is_some(),
+            cursor,
             buffer: self.objects.unwrap_or_default(),
-            previous: self.directory.clone(),
-            prefix: self.directory,
+            previous: self.directory,
             ..Frame::default()
         }
     }
@@ -131,12 +122,12 @@ impl<P: Pager> Listing<P> {
     /// Keys that begin with `prefix` (empty, or ending with `/`), from `from` on, which begins with it.
     pub(super) fn new(pager: P, prefix: &str, from: Option<From>, bytewise: bool) -> Self {
         let mut frame = Frame {
-            prefix: prefix.to_owned(),
+            cursor: Cursor::new(prefix, None),
             previous: prefix.to_owned(),
             ..Frame::default()
         };
         if let Some(From { key, inclusive }) = &from {
-            frame.after = match inclusive {
+            frame.cursor.after = match inclusive {
                 true => predecessor(key).filter(|before| before.len() > prefix.len()),
                 false => Some(key.clone()),
             };
@@ -169,11 +160,7 @@ impl<P: Pager> Listing<P> {
     pub(super) async fn next(&mut self) -> Result<Option<PlainObject>, StoreError> {
         while let Some(object) = self.step().await? {
             let key = &object.key;
-            let early = self.from.as_ref().is_some_and(|from| match from.inclusive {
-                true => *key < from.key,
-                false => *key <= from.key,
-            });
-            if early {
+            if self.from.as_ref().is_some_and(|from| from.skips(key)) {
                 continue;
             }
             if let Some(last) = self.last.as_ref().filter(|last| *last >= key) {
@@ -197,19 +184,8 @@ impl<P: Pager> Listing<P> {
             let Some(frame) = self.frames.last_mut() else {
                 return Ok(None);
             };
-            if frame.buffer.is_empty() && !frame.ended {
-                let page = self
-                    .pager
-                    .page(
-                        &frame.prefix,
-                        frame.after.as_deref(),
-                        frame.token.as_deref(),
-                        0,
-                    )
-                    .await?;
-                frame.buffer = page.objects.into();
-                frame.ended = page.token.is_none();
-                frame.token = page.token;
+            if frame.buffer.is_empty() && !frame.cursor.has_ended() {
+                frame.buffer = self.pager.page(&mut frame.cursor).await?.into();
                 continue;
             }
             let key = frame.buffer.front().map(|object| object.key.clone());
@@ -246,7 +222,7 @@ async fn put_off<P: Pager>(pager: &P, frame: &mut Frame, key: &str) -> Result<bo
     let slashes = key
         .bytes()
         .enumerate()
-        .skip(frame.prefix.len())
+        .skip(frame.cursor.prefix.len())
         .filter(|(_, byte)| *byte == b'/');
     for (slash, _) in slashes {
         let directory = &key[..=slash];
@@ -260,11 +236,10 @@ async fn put_off<P: Pager>(pager: &P, frame: &mut Frame, key: &str) -> Result<bo
             .count();
         let behind = match frame.buffer.get(inside) {
             Some(object) => Some(object.key.clone()),
-            None if frame.ended => None,
+            None if frame.cursor.has_ended() => None,
             None => {
                 let end = format!("{directory}{LAST}");
-                let page = pager.page(&key[..slash], Some(&end), None, 1).await?;
-                page.objects.into_iter().next().map(|object| object.key)
+                first_key(pager, Cursor::new(&key[..slash], Some(end))).await?
             }
         };
         if !behind.is_some_and(|behind| belongs_before(directory, &behind)) {
@@ -277,14 +252,22 @@ async fn put_off<P: Pager>(pager: &P, frame: &mut Frame, key: &str) -> Result<bo
             objects: whole.then_some(objects),
         });
         if !whole {
-            frame.after = Some(format!("{directory}{LAST}"));
-            frame.token = None;
-            frame.ended = false;
+            frame.cursor = Cursor::new(&frame.cursor.prefix, Some(format!("{directory}{LAST}")));
         }
         key.clone_into(&mut frame.previous);
         return Ok(true);
     }
     Ok(false)
+}
+
+async fn first_key<P: Pager>(pager: &P, mut cursor: Cursor) -> Result<Option<String>, StoreError> {
+    cursor.keys_max = Some(1);
+    while !cursor.has_ended() {
+        if let Some(object) = pager.page(&mut cursor).await?.into_iter().next() {
+            return Ok(Some(object.key));
+        }
+    }
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -301,6 +284,8 @@ mod tests {
         keys: Vec<String>,
         tree: bool,
         page: usize,
+        /// Every other page is empty.
+        empty_pages: bool,
         requests: AtomicUsize,
     }
 
@@ -314,6 +299,7 @@ mod tests {
                 keys,
                 tree,
                 page,
+                empty_pages: false,
                 requests: AtomicUsize::new(0),
             }
         }
@@ -328,16 +314,15 @@ mod tests {
 
     #[async_trait]
     impl Pager for &Server {
-        async fn page(
-            &self,
-            prefix: &str,
-            after: Option<&str>,
-            token: Option<&str>,
-            max: usize,
-        ) -> Result<Page, StoreError> {
-            self.requests.fetch_add(1, Relaxed);
-            let after = token.or(after);
-            let max = if max == 0 { self.page } else { max };
+        async fn page(&self, cursor: &mut Cursor) -> Result<Vec<PlainObject>, StoreError> {
+            let count = self.requests.fetch_add(1, Relaxed);
+            let (prefix, after) = (&cursor.prefix, cursor.token().or(cursor.after.as_deref()));
+            if self.empty_pages && count.is_multiple_of(2) {
+                let token = after.unwrap_or_default().to_owned();
+                cursor.advance(Some(token));
+                return Ok(Vec::new());
+            }
+            let max = cursor.keys_max.unwrap_or(self.page);
             let mut found: Vec<_> = self
                 .keys
                 .iter()
@@ -352,10 +337,8 @@ mod tests {
                 .collect();
             let more = found.len() > max;
             found.truncate(max);
-            Ok(Page {
-                token: more.then(|| found[max - 1].key.clone()),
-                objects: found,
-            })
+            cursor.advance(more.then(|| found[max - 1].key.clone()));
+            Ok(found)
         }
     }
 
@@ -429,6 +412,7 @@ mod tests {
             page in 1usize..9,
             from in proptest::option::of((key(), any::<bool>())),
             below: bool,
+            empty_pages: bool,
         ) {
             let prefix = if below { "p-q/" } else { "" };
             let inside = names.iter().map(|name| format!("{prefix}{name}"));
@@ -442,7 +426,7 @@ mod tests {
             if below {
                 keys.extend(["p".to_owned(), "p-q-r".to_owned(), "p/x".to_owned(), "z".to_owned()]);
             }
-            let server = Server::new(&keys, tree, page);
+            let server = Server { empty_pages, ..Server::new(&keys, tree, page) };
             prop_assert_eq!(run(&server, prefix, from), expected);
         }
     }

@@ -1,28 +1,33 @@
 //! [`Register`]: one object that is changed only by whoever has read its last version, by conditional puts.
-//!
-//! Nothing is tried again here: of a conditional put that had no answer nobody knows whether it took effect, and only the caller
-//! can tell its own bytes from another's.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use backon::{ConstantBuilder, Retryable};
 use bytes::Bytes;
 use heliofs_proto::v1::StorageConfig;
-use object_store::path::Path;
-use object_store::{
-    Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, UpdateVersion,
-};
+use object_store::{PutMode, UpdateVersion};
 
-use super::backend;
-use super::fault::as_error;
-use crate::{Kind, StoreError, StoreOptions};
+use super::backend::layout;
+use super::requests::{Client, Object, Pending, Put, Requests};
+use crate::{StoreError, StoreOptions};
+
+/// Extra time for the test of conditions. It often follows another put, and GCS throttles the
+/// second write to an object within a second.
+const THROTTLING_ALLOWANCE: Duration = Duration::from_secs(4);
 
 /// A version of the object, as the store calls it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     etag: Option<String>,
     version: Option<String>,
+    is_retained: bool,
+}
+
+impl Version {
+    /// Whether the bucket keeps this version after it is replaced. Always `false` on GCS, whose
+    /// responses do not tell.
+    pub fn is_retained(&self) -> bool {
+        self.is_retained
+    }
 }
 
 /// How a conditional put went.
@@ -36,12 +41,15 @@ pub enum Written {
 
 /// One object of a bucket, below a volume's prefix.
 pub struct Register {
-    store: Arc<dyn ObjectStore>,
-    path: Path,
+    object: Object,
+    requests: Requests,
+    options: StoreOptions,
+    is_gcs: bool,
 }
 
 impl Register {
     /// The object `name` below `volume_name`. Sends nothing; each request has `timeout`.
+    /// A read, write or removal ends within twice that time, including its retries.
     ///
     /// Errors: `Invalid`, also for stores that have no conditional puts (`file`).
     pub fn open(
@@ -50,56 +58,54 @@ impl Register {
         name: &str,
         timeout: Duration,
     ) -> Result<Self, StoreError> {
+        let shards = layout::shards(config)?;
+        let [config] = shards.as_slice() else {
+            return Err(StoreError::Invalid(
+                "a fence store cannot have shards: specify one bucket".to_owned(),
+            ));
+        };
         if config.storage == "file" {
             return Err(StoreError::Invalid(
                 "a directory does not support conditional puts: specify a bucket".to_owned(),
             ));
         }
         let options = StoreOptions {
-            deadline: timeout,
+            deadline: timeout.saturating_mul(2),
             attempt_timeout: timeout,
             memory_cache_bytes: 0,
             ..StoreOptions::default()
         };
-        let backend = backend::open(config, &options)?;
+        let client = Client::open(config, &options)?;
+        let prefix = client.backend().prefix.clone();
         Ok(Self {
-            path: backend.prefix.join(volume_name).join(name),
-            store: backend.store,
+            object: client.object(prefix.join(volume_name).join(name)),
+            requests: Requests::unmetered(&options),
+            options,
+            is_gcs: config.storage == layout::GCS,
         })
     }
 
     /// The object's key.
     pub fn key(&self) -> &str {
-        self.path.as_ref()
+        self.object.path.as_ref()
     }
 
     /// What it holds; `None`: nobody has put it.
     ///
     /// Errors: any but `NotFound` and `AlreadyExists`; `Retry` may succeed next time.
-    pub async fn read(&self) -> Result<Option<(Bytes, Version)>, StoreError> {
-        let found = match self.store.get(&self.path).await {
-            Ok(found) => found,
-            Err(error) => {
-                return match as_error("get", self.key(), error) {
-                    StoreError::NotFound { .. } => Ok(None),
-                    error => Err(error),
-                };
-            }
-        };
-        let version = Version {
-            etag: found.meta.e_tag.clone(),
-            version: found.meta.version.clone(),
-        };
-        let bytes = found.bytes().await;
-        let bytes = bytes.map_err(|error| as_error("get", self.key(), error))?;
-        Ok(Some((bytes, version)))
+    pub fn read(&self) -> Pending<'_, Option<(Bytes, Version)>> {
+        self.within(self.options.deadline, "get", async move {
+            let found = self.requests.find(&self.object).await?;
+            Ok(found.map(|it| (it.bytes, self.version(it.meta.e_tag, it.meta.version))))
+        })
     }
 
-    /// Puts it if it is at `over`; `None`: if it does not exist.
+    /// Puts it if it is at `over`; `None`: if it does not exist. The bytes must differ from those of
+    /// every other write, because they identify this one after a lost response.
     ///
     /// Errors: as [`Register::read`]; after `Retry` it may or may not have taken effect. `Invalid`: the store has no conditional
     /// puts.
-    pub async fn write(&self, bytes: Bytes, over: Option<&Version>) -> Result<Written, StoreError> {
+    pub fn write<'a>(&'a self, bytes: Bytes, over: Option<&'a Version>) -> Pending<'a, Written> {
         let mode = match over {
             None => PutMode::Create,
             Some(version) => PutMode::Update(UpdateVersion {
@@ -107,66 +113,78 @@ impl Register {
                 version: version.version.clone(),
             }),
         };
-        let payload = PutPayload::from_bytes(bytes);
-        let put = self
-            .store
-            .put_opts(&self.path, payload, PutOptions::from(mode));
-        match put.await {
-            Ok(put) => Ok(Written::Done(Version {
-                etag: put.e_tag,
-                version: put.version,
-            })),
-            Err(error @ (Error::AlreadyExists { .. } | Error::Precondition { .. })) => {
-                match as_error("put", self.key(), error) {
-                    // Azure uses the same statuses for an immutable or leased blob.
-                    denied @ StoreError::Denied { .. } => Err(denied),
-                    _ => Ok(Written::Conflict),
-                }
-            }
-            Err(error) => match as_error("put", self.key(), error) {
-                // There is nothing to be replaced.
-                StoreError::NotFound { .. } => Ok(Written::Conflict),
-                error => Err(error),
-            },
-        }
+        self.within(self.options.deadline, "put", async move {
+            let stored = self.requests.put_if(&self.object, bytes, mode).await?;
+            let version = stored.map(|it| self.version(it.e_tag, it.version));
+            Ok(version.map_or(Written::Conflict, Written::Done))
+        })
     }
 
     /// Removes it; it may be gone already.
     ///
     /// Errors: as [`Register::read`].
-    pub async fn remove(&self) -> Result<(), StoreError> {
-        match self.store.delete(&self.path).await {
-            Ok(()) => Ok(()),
-            Err(error) => match as_error("delete", self.key(), error) {
-                StoreError::NotFound { .. } => Ok(()),
-                error => Err(error),
-            },
-        }
+    pub fn remove(&self) -> Pending<'_, ()> {
+        let deleted = self.requests.delete(&self.object);
+        self.within(self.options.deadline, "delete", deleted)
     }
 
     /// Whether the store keeps its word: a put over a version that never was must change nothing.
     ///
     /// Errors: `Invalid` when it does not; else as [`Register::read`].
-    pub async fn check_conditions(&self, now: &Bytes) -> Result<(), StoreError> {
-        let never = Version {
-            etag: Some("\"00000000000000000000000000000000\"".to_owned()),
+    pub fn check_conditions<'a>(&'a self, now: &'a Bytes) -> Pending<'a, ()> {
+        let never = PutMode::Update(UpdateVersion {
+            e_tag: Some("\"00000000000000000000000000000000\"".to_owned()),
             // GCS compares generations instead of ETags, and 0 would mean "absent".
             version: Some("1".to_owned()),
+        });
+        let options = StoreOptions {
+            deadline: self.options.deadline.saturating_add(THROTTLING_ALLOWANCE),
+            ..self.options.clone()
         };
-        // This put changes nothing, so it is safe to repeat. It often follows another one, and GCS
-        // throttles the second write to an object within a second.
-        let pauses = ConstantBuilder::new().with_delay(Duration::from_secs(1));
-        let written = (|| self.write(now.clone(), Some(&never)))
-            .retry(pauses.with_max_times(3))
-            .when(|error| error.kind() == Kind::Retry);
-        match written.await? {
-            Written::Conflict => Ok(()),
-            Written::Done(_) => Err(StoreError::Invalid(format!(
-                "the server of `{}` ignores conditional puts (If-Match), so it cannot be used for \
-                 fencing",
-                self.key()
-            ))),
+        self.within(options.deadline, "put", async move {
+            let (requests, how) = (Requests::unmetered(&options), Put::Exactly(never));
+            match requests.put(&self.object, now.clone().into(), &how).await {
+                Err(StoreError::AlreadyExists { .. } | StoreError::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+                Ok(_) => Err(StoreError::Invalid(format!(
+                    "the server of `{}` ignores conditional puts (If-Match), so it cannot be used \
+                     for fencing",
+                    self.key()
+                ))),
+            }
+        })
+    }
+
+    fn version(&self, etag: Option<String>, version: Option<String>) -> Version {
+        // S3 says `null` while versioning is suspended, and GCS gives every object a generation.
+        let has_id = !matches!(version.as_deref(), None | Some("" | "null"));
+        Version {
+            etag,
+            version,
+            is_retained: has_id && !self.is_gcs,
         }
+    }
+
+    /// Ends `call` after `limit` even if a response still trickles in, because a lease does not
+    /// wait. Every temporary failure becomes `Retry`.
+    fn within<'a, T>(
+        &'a self,
+        limit: Duration,
+        operation: &'static str,
+        call: impl Future<Output = Result<T, StoreError>> + Send + 'a,
+    ) -> Pending<'a, T> {
+        Box::pin(async move {
+            let detail = match tokio::time::timeout(limit, call).await {
+                Ok(Err(StoreError::Unavailable { detail, .. })) => detail,
+                Ok(outcome) => return outcome,
+                Err(_) => "the request timed out".to_owned(),
+            };
+            Err(StoreError::Retry {
+                operation,
+                key: self.key().to_owned(),
+                detail,
+            })
+        })
     }
 }
 

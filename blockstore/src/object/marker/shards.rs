@@ -8,53 +8,38 @@ use futures::future::{BoxFuture, join_all, try_join_all};
 use heliofs_proto::ids::SegmentId;
 
 use super::MARKER_NAME;
+use super::claim::ShardMarker;
+use crate::object::requests::Pending;
 use crate::{Bucket, Kind, StoreError};
 
 /// Only segments get the storage class, so a probe needs a segment's name. No volume reaches this id.
 const PROBE: SegmentId = SegmentId(u64::MAX);
 
 impl Bucket {
-    /// Runs `operation` on all shards at once. The results are in the order of the shards.
-    async fn on_each_shard<T>(
-        &self,
-        operation: impl for<'a> Fn(&'a Self) -> BoxFuture<'a, T>,
-    ) -> Vec<T> {
-        if !self.is_sharded() {
-            return vec![operation(self).await];
-        }
-        let shards = self.shards();
-        let running: Vec<_> = shards.iter().map(operation).collect();
-        join_all(running).await
-    }
-
-    async fn check_each_marker(&self, uuid: &str) -> Vec<Result<(), StoreError>> {
-        let checked = self.on_each_shard(|shard| {
-            let uuid = uuid.to_owned();
-            Box::pin(async move { shard.check_own_marker(&uuid).await })
-        });
-        checked.await
-    }
-
     /// Whether the prefix is the volume's with this uuid, in every shard.
     ///
     /// Errors: `NotFound` when nobody has claimed it; `AlreadyExists` when another volume has;
     /// `Invalid` when the volume has left it, or when it is another shard; `Denied`, `Unavailable`.
-    pub async fn check_marker(&self, uuid: &str) -> Result<(), StoreError> {
-        let checked = self.check_each_marker(uuid).await;
-        // Callers recreate a missing marker, so every other error takes precedence.
-        let errors = checked.into_iter().filter_map(Result::err);
-        let worst = errors.min_by_key(|error| error.kind() == Kind::NotFound);
-        worst.map_or(Ok(()), Err)
+    pub fn check_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let checked = check_each_marker(self, uuid).await;
+            // Callers recreate a missing marker, so every other error takes precedence.
+            let errors = checked.into_iter().filter_map(Result::err);
+            let worst = errors.min_by_key(|error| error.kind() == Kind::NotFound);
+            worst.map_or(Ok(()), Err)
+        })
     }
 
     /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker. If
     /// shards disagree, it is the first one's.
     ///
     /// Errors: `Invalid` for a damaged marker; the store's.
-    pub async fn owner(&self) -> Result<Option<String>, StoreError> {
-        let owners = self.on_each_shard(|shard| Box::pin(shard.own_owner()));
-        let owners: Result<Vec<_>, _> = owners.await.into_iter().collect();
-        Ok(owners?.into_iter().flatten().next())
+    pub fn owner(&self) -> Pending<'_, Option<String>> {
+        Box::pin(async move {
+            let owners = on_each_shard(self, |shard| Box::pin(ShardMarker::of(shard).owner()));
+            let owners: Result<Vec<_>, _> = owners.await.into_iter().collect();
+            Ok(owners?.into_iter().flatten().next())
+        })
     }
 
     /// Claims the prefix for the volume with this uuid. Claiming it again is fine, and so is coming
@@ -62,81 +47,119 @@ impl Bucket {
     ///
     /// Errors: `AlreadyExists` when another volume's data is stored there; `Invalid` when the bucket
     /// is another shard; `Denied`, `Unavailable`.
-    pub async fn claim_marker(&self, uuid: &str) -> Result<(), StoreError> {
-        if !self.is_sharded() {
-            return self.claim_own_marker(uuid).await;
-        }
-        for checked in self.check_each_marker(uuid).await {
-            if let Err(taken @ StoreError::AlreadyExists { .. }) = checked {
-                return Err(taken);
+    pub fn claim_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
+        Box::pin(async move {
+            if !self.reach.is_sharded() {
+                return ShardMarker::of(self).claim(uuid).await;
             }
-        }
-        // One after the other: the first shard decides a race between two volumes, and two
-        // addresses of one bucket meet each other's marker.
-        for shard in self.shards() {
-            shard.claim_own_marker(uuid).await?;
-        }
-        Ok(())
+            for checked in check_each_marker(self, uuid).await {
+                if let Err(taken @ StoreError::AlreadyExists { .. }) = checked {
+                    return Err(taken);
+                }
+            }
+            // One after the other: the first shard decides a race between two volumes, and two
+            // addresses of one bucket meet each other's marker.
+            for shard in self.shards() {
+                ShardMarker::of(&shard).claim(uuid).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Deletes the markers that name this uuid, for a claim that nothing refers to.
-    pub async fn release_marker(&self, uuid: &str) -> Result<(), StoreError> {
-        let checked = self.check_each_marker(uuid).await;
-        for (shard, checked) in self.shards().into_iter().zip(checked) {
-            if checked.is_ok() {
-                shard.delete(MARKER_NAME).await?;
+    ///
+    /// Errors: `Denied` or `Unavailable` if one of them may remain.
+    pub fn release_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let (checked, mut outcome) = (check_each_marker(self, uuid).await, Ok(()));
+            for (shard, checked) in self.shards().into_iter().zip(checked) {
+                match checked {
+                    Ok(()) => outcome = outcome.and(shard.delete(MARKER_NAME).await),
+                    Err(unread @ (StoreError::Denied { .. } | StoreError::Unavailable { .. })) => {
+                        outcome = outcome.and(Err(unread));
+                    }
+                    // There is no marker, or it is not that of this claim.
+                    Err(_) => {}
+                }
             }
-        }
-        Ok(())
+            outcome
+        })
     }
 
     /// The volume with this uuid has its objects in the bucket at `to` from now on: nobody who still
     /// uses this one stores more here.
-    pub async fn leave(&self, uuid: &str, to: &str) -> Result<(), StoreError> {
-        let left = self.on_each_shard(|shard| {
-            let marker = shard.marker(uuid, Some(to));
-            Box::pin(shard.put(MARKER_NAME, marker))
-        });
-        left.await.into_iter().collect()
+    pub fn leave<'a>(&'a self, uuid: &'a str, to: &'a str) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let left = on_each_shard(self, |shard| {
+                let marker = ShardMarker::of(shard).encode(uuid, Some(to));
+                shard.put(MARKER_NAME, marker)
+            });
+            left.await.into_iter().collect()
+        })
     }
 
     /// Whether `other` is this very bucket under another address.
     ///
     /// Errors: `Invalid` if that is true of some shards only; the store's.
-    pub async fn is_same_as(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
-        let (ours, theirs) = (self.shards(), other.shards());
-        let pairs = ours.iter().zip(&theirs);
-        let compared: Vec<_> = pairs.map(|(a, b)| a.is_same_bucket(b, uuid)).collect();
-        let same = try_join_all(compared).await?;
-        match same.iter().filter(|is_same| **is_same).count() {
-            0 => Ok(false),
-            count if count == ours.len() && count == theirs.len() => Ok(true),
-            _ => Err(StoreError::Invalid(
-                "the two addresses have some shards in common, but not all".to_owned(),
-            )),
-        }
+    pub fn is_same_as<'a>(&'a self, other: &'a Self, uuid: &'a str) -> Pending<'a, bool> {
+        Box::pin(async move {
+            let (ours, theirs) = (self.shards(), other.shards());
+            let pairs = ours.iter().zip(&theirs);
+            let compared: Vec<_> = pairs
+                .map(|(a, b)| ShardMarker::of(a).is_same_bucket(b, uuid))
+                .collect();
+            let same = try_join_all(compared).await?;
+            match same.iter().filter(|is_same| **is_same).count() {
+                0 => Ok(false),
+                count if count == ours.len() && count == theirs.len() => Ok(true),
+                _ => Err(StoreError::Invalid(
+                    "the two addresses have some shards in common, but not all".to_owned(),
+                )),
+            }
+        })
     }
 
     /// Whether the credentials can store objects in every shard.
-    pub async fn check_writes(&self) -> Result<(), StoreError> {
-        self.probe(&format!("{MARKER_NAME}-writable")).await
+    pub fn check_writes(&self) -> Pending<'_, ()> {
+        Box::pin(async move { probe(self, &format!("{MARKER_NAME}-writable")).await })
     }
 
     /// Whether every shard accepts a segment with the volume's encryption and storage class.
-    pub async fn check_segment_writes(&self) -> Result<(), StoreError> {
-        self.probe(&PROBE.object_name()).await
+    pub fn check_segment_writes(&self) -> Pending<'_, ()> {
+        Box::pin(async move { probe(self, &PROBE.object_name()).await })
     }
+}
 
-    async fn probe(&self, name: &str) -> Result<(), StoreError> {
-        let probed = self.on_each_shard(|shard| {
-            let name = name.to_owned();
-            Box::pin(async move {
-                shard.put(&name, Bytes::from_static(b"\n")).await?;
-                shard.delete(&name).await
-            })
-        });
-        probed.await.into_iter().collect()
+/// Runs `operation` on all shards at once. The results are in the order of the shards.
+async fn on_each_shard<T>(
+    bucket: &Bucket,
+    operation: impl for<'a> Fn(&'a Bucket) -> BoxFuture<'a, T>,
+) -> Vec<T> {
+    if !bucket.reach.is_sharded() {
+        return vec![operation(bucket).await];
     }
+    let shards = bucket.shards();
+    let running: Vec<_> = shards.iter().map(operation).collect();
+    join_all(running).await
+}
+
+async fn check_each_marker(bucket: &Bucket, uuid: &str) -> Vec<Result<(), StoreError>> {
+    let checked = on_each_shard(bucket, |shard| {
+        let uuid = uuid.to_owned();
+        Box::pin(async move { ShardMarker::of(shard).check(&uuid).await })
+    });
+    checked.await
+}
+
+async fn probe(bucket: &Bucket, name: &str) -> Result<(), StoreError> {
+    let probed = on_each_shard(bucket, |shard| {
+        let name = name.to_owned();
+        Box::pin(async move {
+            shard.put(&name, Bytes::from_static(b"\n")).await?;
+            shard.delete(&name).await
+        })
+    });
+    probed.await.into_iter().collect()
 }
 
 #[cfg(test)]
