@@ -1,10 +1,11 @@
-//! Finds AWS credentials for a bucket that has none in its settings.
+//! Finds AWS credentials for a bucket: in its settings, or else on this machine.
 //!
 //! `aws-config` implements each source. Its default chain is not used, because that asks the
 //! instance metadata service on every machine, prefers the default profile to a role, and moves on
 //! to another identity when a source is merely unreachable.
 
-mod refresh;
+#[cfg(feature = "failing")]
+pub(super) mod scripted;
 mod source;
 
 use std::collections::HashMap;
@@ -12,12 +13,14 @@ use std::sync::{Arc, LazyLock};
 
 use aws_config::profile::ProfileSet;
 use aws_runtime::env_config::file::EnvConfigFiles;
+use heliofs_proto::v1::StorageConfig;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AwsCredential, AwsCredentialProvider};
+use object_store::client::HttpClient;
 use parking_lot::Mutex;
 
-use self::refresh::Refreshing;
 use self::source::{Chain, Instance, Source};
+use super::backend::credentials::{Credential, MALFORMED, Refreshing, renewing};
 use super::fault::innermost;
 use super::http::Http;
 use crate::StoreError;
@@ -36,37 +39,57 @@ const CREDENTIAL_SETTINGS: [&str; 6] = [
 type Identity = (Vec<Source>, String);
 
 /// A process opens its buckets many times, and all of them share one set of credentials.
-static PROVIDERS: LazyLock<Mutex<HashMap<Identity, AwsCredentialProvider>>> =
+static PROVIDERS: LazyLock<Mutex<HashMap<Identity, Arc<Refreshing<Chain>>>>> =
     LazyLock::new(Mutex::default);
 
-/// Chooses the source of the credentials. It sends no request.
+/// Chooses the source of the credentials, and makes `client` renew them. It sends no request.
 ///
 /// Errors: `Denied` if there is no source, or its settings are incomplete.
 pub(super) fn find(
-    bucket: &str,
+    config: &StorageConfig,
     region: &str,
     http: &Http,
-) -> Result<AwsCredentialProvider, StoreError> {
+    client: HttpClient,
+) -> Result<(AwsCredentialProvider, HttpClient), StoreError> {
     let denied = |detail| StoreError::Denied {
         operation: "open",
-        key: bucket.to_owned(),
+        key: config.bucket.clone(),
         detail,
     };
+    let fixed = |credential: AwsCredential| {
+        if !credential.is_well_formed() {
+            return Err(denied(MALFORMED.to_owned()));
+        }
+        let provider: AwsCredentialProvider = Arc::new(StaticCredentialProvider::new(credential));
+        Ok((provider, client.clone()))
+    };
+    if !config.access_key.is_empty() {
+        return fixed(AwsCredential {
+            key_id: config.access_key.clone(),
+            secret_key: config.secret_key.clone(),
+            token: None,
+        });
+    }
+    #[cfg(feature = "failing")]
+    if let Some(source) = scripted::source() {
+        let provider = Arc::new(Refreshing::new(source));
+        return Ok((provider.clone(), renewing(client, &provider)));
+    }
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     if let Some(key_id) = variable("AWS_ACCESS_KEY_ID") {
         let half = || "AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not".to_owned();
-        return Ok(Arc::new(StaticCredentialProvider::new(AwsCredential {
+        return fixed(AwsCredential {
             key_id,
             secret_key: variable("AWS_SECRET_ACCESS_KEY").ok_or_else(|| denied(half()))?,
             token: variable("AWS_SESSION_TOKEN"),
-        })));
+        });
     }
     let sources = choose(&variable, &profile_has_credentials, is_ec2()).map_err(denied)?;
     let mut providers = PROVIDERS.lock();
     let provider = providers
         .entry((sources.clone(), region.to_owned()))
         .or_insert_with(|| Arc::new(Refreshing::new(Chain::new(sources, region, http))));
-    Ok(Arc::clone(provider))
+    Ok((provider.clone(), renewing(client, provider)))
 }
 
 /// The sources to ask, in order. `profile` tells whether a profile has credentials, or `None` if it

@@ -2,7 +2,8 @@
 
 pub(super) mod azure;
 pub(super) mod checksums;
-mod cloud;
+pub(super) mod cloud;
+pub(super) mod credentials;
 mod directories;
 pub(super) mod gcs;
 pub mod layout;
@@ -13,17 +14,56 @@ use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use heliofs_proto::v1::StorageConfig;
+use object_store::list::PaginatedListStore;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
+use object_store::multipart::MultipartStore;
 use object_store::{ObjectStore, PutMode, PutPayload, PutResult, path::Path};
 use parking_lot::Mutex;
 
 pub use self::azure::is_sas_token;
 use self::checksums::Checksums;
 pub use self::gcs::service_account;
-use super::s3;
+#[cfg(feature = "failing")]
+pub use super::aws_credentials::scripted::credentials_on_this_thread;
+pub use super::requests::prefixes;
+use super::s3::{self, S3Place};
 use super::storage_class::for_segments;
 use crate::{StoreError, StoreOptions};
+
+/// No store accepts a longer address, and `object_store` panics when a URL exceeds 64 KiB.
+const ADDRESS_BYTES_MAX: usize = 4096;
+
+/// Uploads in parts and lists in pages, which [`ObjectStore`] does not expose.
+pub(super) trait Paged: MultipartStore + PaginatedListStore + std::fmt::Debug {}
+
+impl<T: MultipartStore + PaginatedListStore + std::fmt::Debug> Paged for T {}
+
+/// What only S3, Azure and GCS have.
+#[derive(Clone, Debug)]
+pub(super) struct Remote {
+    pub(super) paged: Arc<dyn Paged>,
+    pub(super) place: S3Place,
+    /// Set if the service is S3.
+    pub(super) s3: Option<s3::Signed>,
+}
+
+impl Remote {
+    /// Describes a place of another service in the terms of S3.
+    fn at(paged: impl Paged, endpoint: String, bucket: String, prefix: String) -> Self {
+        Self {
+            paged: Arc::new(paged),
+            place: S3Place {
+                endpoint: Some(endpoint),
+                bucket,
+                prefix,
+                region: String::new(),
+                host_style: false,
+            },
+            s3: None,
+        }
+    }
+}
 
 /// An opened object store.
 #[derive(Clone, Debug)]
@@ -34,6 +74,8 @@ pub(crate) struct Backend {
     pub(crate) prefix: Path,
     /// Where the `file` backend keeps its objects.
     pub(crate) directory: Option<PathBuf>,
+    /// Set unless the objects are in a directory or in memory.
+    pub(super) remote: Option<Remote>,
     /// Set for S3 over plain HTTP.
     checksums: Option<Arc<Checksums>>,
 }
@@ -44,26 +86,34 @@ impl Backend {
             store,
             prefix: Path::default(),
             directory: None,
+            remote: None,
             checksums: None,
         }
     }
 
-    fn remote(store: impl ObjectStore, prefix: &str, config: &StorageConfig) -> Self {
+    fn remote(store: impl ObjectStore, remote: Remote, config: &StorageConfig) -> Self {
         Self {
-            prefix: Path::from(prefix),
+            prefix: Path::from(remote.place.prefix.as_str()),
+            remote: Some(remote),
             ..Self::over(for_segments(Arc::new(store), &config.storage_class))
         }
     }
 
     fn s3(config: &StorageConfig, options: &StoreOptions) -> Result<Self, StoreError> {
-        let (builder, place) = s3::builder(config, options)?;
+        let (signed, builder) = s3::Signed::open(config, options)?;
+        let (store, place) = (signed.store.clone(), signed.place.clone());
         let invalid = |error| s3::invalid(config, &error);
         // Object Lock needs a checksum that the store is sure to know.
         let checksums = (place.plain_http() && !options.put_checksums)
-            .then(|| Checksums::new(builder.clone(), &config.storage_class));
+            .then(|| Checksums::new(builder, &config.storage_class));
+        let remote = Remote {
+            paged: Arc::new(store.clone()),
+            place,
+            s3: Some(signed),
+        };
         Ok(Self {
             checksums: checksums.transpose().map_err(invalid)?.map(Arc::new),
-            ..Self::remote(builder.build().map_err(invalid)?, &place.prefix, config)
+            ..Self::remote(store, remote, config)
         })
     }
 
@@ -102,6 +152,11 @@ static MEMORY_BUCKETS: LazyLock<Mutex<HashMap<String, Arc<InMemory>>>> =
 /// Opens the one bucket that `config` names, which must not be sharded. Sends nothing.
 pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Backend, StoreError> {
     writing::check(config)?;
+    if config.bucket.len() > ADDRESS_BYTES_MAX {
+        return Err(StoreError::Invalid(format!(
+            "the bucket's address is longer than {ADDRESS_BYTES_MAX} bytes"
+        )));
+    }
     match config.storage.as_str() {
         "file" => {
             let directory = file_directory(config)?;
@@ -122,11 +177,18 @@ pub(crate) fn open(config: &StorageConfig, options: &StoreOptions) -> Result<Bac
         "s3" => Backend::s3(config, options),
         layout::AZURE => {
             let (store, place) = azure::open(config, options)?;
-            Ok(Backend::remote(store, &place.prefix, config))
+            let remote = Remote::at(
+                store.client(),
+                place.endpoint,
+                place.container,
+                place.prefix,
+            );
+            Ok(Backend::remote(store, remote, config))
         }
         layout::GCS => {
-            let opened = gcs::open(config, options)?;
-            Ok(Backend::remote(opened.store, &opened.place.prefix, config))
+            let gcs::Opened { store, place, .. } = gcs::open(config, options)?;
+            let remote = Remote::at(store.clone(), place.endpoint, place.bucket, place.prefix);
+            Ok(Backend::remote(store, remote, config))
         }
         "memory" => {
             let mut buckets = MEMORY_BUCKETS.lock();
@@ -151,27 +213,6 @@ pub async fn create_bucket(
         Box::pin(create_one(&shard, options)).await?;
     }
     Ok(())
-}
-
-/// The names directly below the bucket that `config` names, which must not be sharded. Each volume
-/// has one.
-///
-/// Errors: `Denied`, `Unavailable`, `Invalid`.
-pub async fn prefixes(
-    config: &StorageConfig,
-    options: &StoreOptions,
-) -> Result<Vec<String>, StoreError> {
-    let backend = open(config, options)?;
-    let metrics = crate::metrics::Metrics::new("", None);
-    let list = || async {
-        let listed = backend.store.list_with_delimiter(Some(&backend.prefix));
-        (listed.await).map_err(|error| super::fault::as_error("list", &config.bucket, error))
-    };
-    let patience = super::attempts::Patience::new(options);
-    let listed = patience.attempts(&metrics, "list", &config.bucket, 0, list);
-    let prefixes = listed.await?.common_prefixes;
-    let names = prefixes.iter().filter_map(Path::filename);
-    Ok(names.map(str::to_owned).collect())
 }
 
 async fn create_one(config: &StorageConfig, options: &StoreOptions) -> Result<(), StoreError> {

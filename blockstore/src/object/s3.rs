@@ -1,30 +1,20 @@
-//! S3: which bucket a URL means, its client, and what `object_store` cannot do (create a bucket, ask how it keeps deleted objects).
+//! S3: which bucket a URL means, and its client.
 
-use std::time::Duration;
+mod manage;
+mod signed;
 
-use aws_sdk_s3::config::retry::RetryConfig as SdkRetry;
-use aws_sdk_s3::config::timeout::TimeoutConfig;
-use aws_sdk_s3::config::{Credentials, Region};
-use aws_sdk_s3::error::{ProvideErrorMetadata, SdkError};
-use aws_sdk_s3::types::{
-    BucketLocationConstraint, BucketVersioningStatus, CreateBucketConfiguration,
-};
-use aws_smithy_http_client::proxy::ProxyConfig;
 use heliofs_proto::v1::StorageConfig;
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum, S3ConditionalPut};
-use object_store::client::HttpConnector;
+use object_store::client::{HttpClient, HttpConnector};
 
-use super::aws_credentials;
-use super::fault::{as_error, innermost, refusal};
-use super::http::{self, CONNECT_TIMEOUT};
-use super::trust::{Trust, untrusted};
+pub use self::manage::{create_bucket, keeps_deleted};
+pub(super) use self::signed::Signed;
+use super::backend::cloud::is_url;
+use super::{aws_credentials, http};
 use crate::{StoreError, StoreOptions};
 
 /// S3's default region, and the one that most compatible servers expect in signatures.
 const REGION_DEFAULT: &str = "us-east-1";
-
-/// Whoever creates a volume does not wait longer to learn what the bucket keeps.
-const ASKED_WITHIN: Duration = Duration::from_secs(3);
 
 /// Providers whose hosts have the bucket's name in front, and what the label behind it begins with. All but Amazon refuse requests with
 /// the bucket in the path.
@@ -209,6 +199,31 @@ impl S3Place {
         })
     }
 
+    /// The URL of the bucket, as `object_store` builds it.
+    fn url(&self) -> String {
+        let Self { bucket, region, .. } = self;
+        match (self.address(), self.host_style) {
+            (Some(address), true) => address,
+            (Some(address), false) => format!("{address}/{bucket}"),
+            (None, true) => format!("https://{bucket}.s3.{region}{AMAZON}"),
+            (None, false) => format!("https://s3.{region}{AMAZON}/{bucket}"),
+        }
+    }
+
+    /// Fails unless requests can be signed. [`Self::parse`] accepts more, because it also sees the
+    /// patterns of sharded volumes.
+    fn check(&self) -> Result<(), StoreError> {
+        let (url, region) = (self.url(), &self.region);
+        let why = if region.contains(|it: char| it.is_control() || "/?#@".contains(it)) {
+            format!("{region:?} is not a region; write its name, such as eu-west-1")
+        } else if !is_url(&url) {
+            format!("{url:?} is not a valid URL; check the bucket's name, host, port and region")
+        } else {
+            return Ok(());
+        };
+        Err(StoreError::Invalid(why))
+    }
+
     pub(super) fn plain_http(&self) -> bool {
         self.endpoint
             .as_deref()
@@ -221,9 +236,8 @@ pub fn open(
     config: &StorageConfig,
     options: &StoreOptions,
 ) -> Result<(AmazonS3, S3Place), StoreError> {
-    let (builder, place) = builder(config, options)?;
-    let store = builder.build().map_err(|error| invalid(config, &error))?;
-    Ok((store, place))
+    let (signed, _) = Signed::open(config, options)?;
+    Ok((signed.store, signed.place))
 }
 
 pub(super) fn invalid(config: &StorageConfig, error: &object_store::Error) -> StoreError {
@@ -231,23 +245,17 @@ pub(super) fn invalid(config: &StorageConfig, error: &object_store::Error) -> St
 }
 
 /// The clients that clones of the result build share their connections and credentials.
-pub(super) fn builder(
+fn builder(
     config: &StorageConfig,
+    place: &S3Place,
     options: &StoreOptions,
-) -> Result<(AmazonS3Builder, S3Place), StoreError> {
-    let place = S3Place::parse(&config.bucket, &config.region)?;
+) -> Result<(AmazonS3Builder, HttpClient), StoreError> {
+    place.check()?;
     let http = http::settings(&config.bucket, !place.plain_http(), options)?;
     let client = http.connector.connect(&http.client);
     let client = client.map_err(|error| invalid(config, &error))?;
     let mut builder = with_encryption(AmazonS3Builder::new(), config)?;
-    builder = match config.access_key.is_empty() {
-        true => {
-            builder.with_credentials(aws_credentials::find(&config.bucket, &place.region, &http)?)
-        }
-        false => builder
-            .with_access_key_id(&config.access_key)
-            .with_secret_access_key(&config.secret_key),
-    };
+    let (credentials, client) = aws_credentials::find(config, &place.region, &http, client)?;
     if let Some(address) = place.address() {
         builder = builder.with_endpoint(address);
     }
@@ -259,6 +267,7 @@ pub(super) fn builder(
         builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     let builder = builder
+        .with_credentials(credentials)
         .with_bucket_name(&place.bucket)
         .with_region(&place.region)
         .with_virtual_hosted_style_request(place.host_style)
@@ -268,9 +277,9 @@ pub(super) fn builder(
         // TLS protects the body already; over plain HTTP the signature's SHA-256 does.
         .with_unsigned_payload(!place.plain_http())
         .with_client_options(http.client)
-        .with_http_connector(http::Shared(client))
+        .with_http_connector(http::Shared(client.clone()))
         .with_retry(http.retry);
-    Ok((builder, place))
+    Ok((builder, client))
 }
 
 /// Requests server-side encryption for every new object. Control objects are included, because a
@@ -327,152 +336,6 @@ pub(super) fn rejects_conditions(code: &str, message: &str) -> bool {
             names_condition
         }
         _ => false,
-    }
-}
-
-/// Amazon's own client, with the keys that `store` has now.
-pub(super) async fn sdk(
-    store: &AmazonS3,
-    place: &S3Place,
-    options: &StoreOptions,
-) -> Result<aws_sdk_s3::Client, StoreError> {
-    let keys = store.credentials().get_credential().await;
-    let keys = keys.map_err(|error| as_error("open", &place.bucket, error))?;
-    let trust = Trust::for_bucket(&place.bucket, !place.plain_http())?;
-    let mut sdk = aws_sdk_s3::Config::builder()
-        .behavior_version_latest()
-        .http_client(trust.for_aws_sdk(ProxyConfig::from_env()))
-        .region(Region::new(place.region.clone()))
-        .credentials_provider(Credentials::new(
-            &keys.key_id,
-            &keys.secret_key,
-            keys.token.clone(),
-            None,
-            "heliofs",
-        ))
-        .force_path_style(!place.host_style)
-        // All attempts fit into the shortest deadline: one that runs out hides why they failed.
-        .retry_config(
-            SdkRetry::standard()
-                .with_max_attempts(5)
-                .with_max_backoff(Duration::from_millis(1500)),
-        )
-        .timeout_config(
-            TimeoutConfig::builder()
-                .connect_timeout(CONNECT_TIMEOUT)
-                .operation_attempt_timeout(options.attempt_timeout)
-                .operation_timeout(options.deadline)
-                .build(),
-        );
-    if let Some(endpoint) = &place.endpoint {
-        sdk = sdk.endpoint_url(endpoint);
-    }
-    Ok(aws_sdk_s3::Client::from_conf(sdk.build()))
-}
-
-/// Creates the bucket unless it exists.
-///
-/// Errors: `Denied` (no right to create, name taken by another account, another region), `Unavailable` (no answer). Keys that may not
-/// look at the bucket are no error: the first request for an object tells more.
-pub async fn create_bucket(
-    config: &StorageConfig,
-    options: &StoreOptions,
-) -> Result<(), StoreError> {
-    let (store, place) = open(config, options)?;
-    let client = sdk(&store, &place, options).await?;
-    match client.head_bucket().bucket(&place.bucket).send().await {
-        Ok(_) => return Ok(()),
-        Err(error) => match error.raw_response().map(|answer| answer.status().as_u16()) {
-            Some(404) => {}
-            Some(403) => return Ok(()),
-            _ => return Err(explain("check bucket", config, &place, options, &error)),
-        },
-    }
-    let mut request = client.create_bucket().bucket(&place.bucket);
-    if place.is_amazon() && place.region != REGION_DEFAULT {
-        request = request.create_bucket_configuration(
-            CreateBucketConfiguration::builder()
-                .location_constraint(BucketLocationConstraint::from(place.region.as_str()))
-                .build(),
-        );
-    }
-    match request.send().await {
-        Ok(_) => {
-            tracing::info!(bucket = config.bucket, "created the bucket");
-            Ok(())
-        }
-        // Two `format` at once.
-        Err(error) if error.code() == Some("BucketAlreadyOwnedByYou") => Ok(()),
-        Err(error) => Err(explain("create bucket", config, &place, options, &error)),
-    }
-}
-
-/// Why deleted objects of the bucket go on to take space, as far as its keys may ask.
-pub async fn keeps_deleted(config: &StorageConfig, options: &StoreOptions) -> Vec<&'static str> {
-    let ask = async {
-        let (store, place) = open(config, options).ok()?;
-        let client = sdk(&store, &place, options).await.ok()?;
-        let versions = client.get_bucket_versioning().bucket(&place.bucket).send();
-        let locks = client
-            .get_object_lock_configuration()
-            .bucket(&place.bucket)
-            .send();
-        let (versions, locks) = tokio::join!(versions, locks);
-        let versioned = versions
-            .is_ok_and(|found| found.status() == Some(&BucketVersioningStatus::Enabled))
-            .then_some(
-                "the bucket keeps versions of deleted objects: add a lifecycle rule that expires \
-                 noncurrent versions",
-            );
-        let rule = |found: aws_sdk_s3::operation::get_object_lock_configuration::GetObjectLockConfigurationOutput| {
-            found
-                .object_lock_configuration
-                .is_some_and(|lock| lock.rule.is_some())
-        };
-        let locked = locks
-            .is_ok_and(rule)
-            .then_some("the bucket's Object Lock keeps deleted objects until their retention ends");
-        Some(versioned.into_iter().chain(locked).collect())
-    };
-    let asked = tokio::time::timeout(ASKED_WITHIN, ask).await;
-    asked.ok().flatten().unwrap_or_default()
-}
-
-fn explain<E>(
-    operation: &'static str,
-    config: &StorageConfig,
-    place: &S3Place,
-    options: &StoreOptions,
-    error: &SdkError<E>,
-) -> StoreError
-where
-    E: std::error::Error + ProvideErrorMetadata + 'static,
-{
-    let key = config.bucket.clone();
-    let answer = error.raw_response();
-    let status = answer.map(|answer| answer.status().as_u16());
-    let region = answer.and_then(|answer| answer.headers().get("x-amz-bucket-region"));
-    let detail = match (region, error.code(), status) {
-        (Some(region), _, Some(300..=400)) if region != place.region => {
-            format!("the bucket is in region {region}; add --region {region}")
-        }
-        (_, Some(code), _) => refusal(code, error.message().unwrap_or_default()),
-        (_, None, Some(status)) => refusal("", &format!("the server responded with {status}")),
-        (_, None, None) => untrusted(error).unwrap_or_else(|| innermost(error)),
-    };
-    match status {
-        Some(300..=499) => StoreError::Denied {
-            operation,
-            key,
-            detail,
-        },
-        _ => StoreError::Unavailable {
-            operation,
-            key,
-            waited: options.deadline,
-            attempts: 5,
-            detail,
-        },
     }
 }
 
@@ -620,6 +483,29 @@ mod tests {
         );
         let china = S3Place::parse("photos", "cn-north-1").unwrap();
         assert!(china.is_amazon() && china.endpoint.unwrap().ends_with(".cn"));
+    }
+
+    #[test]
+    fn a_typo_in_the_address_the_region_or_the_key_is_an_error() {
+        for (bucket, region, key, expected) in [
+            ("http://127.0.0.1/<bucket>", "", "k", "not a valid URL"),
+            ("http://127.0.0.1/data\r", "", "k", "not a valid URL"),
+            ("http://127.0.0.1:90000/data", "", "k", "not a valid URL"),
+            ("http://127.0.0.1:PORT/data", "", "k", "not a valid URL"),
+            ("http://127.0.0.1/b?style=host", "", "k", "not a valid URL"),
+            ("http://[::1/data", "", "k", "not a valid URL"),
+            ("http://127.0.0.1/data", "eu\n", "k", "not a region"),
+            ("http://127.0.0.1/data", "", "k\r", "line break"),
+        ] {
+            let config = StorageConfig {
+                bucket: bucket.to_owned(),
+                region: region.to_owned(),
+                access_key: key.to_owned(),
+                ..StorageConfig::default()
+            };
+            let error = open(&config, &StoreOptions::default()).unwrap_err();
+            assert!(error.to_string().contains(expected), "{bucket}: {error}");
+        }
     }
 
     #[test]

@@ -114,7 +114,7 @@ impl Options {
             },
             read_only_credentials: self.read_only_keys.change(),
             core_level: self.core_level,
-            fence: self.fence.options(),
+            fence: self.fence.options()?,
             abandon_fence: self.abandon_fence,
         })
     }

@@ -41,9 +41,10 @@ pub(crate) struct Options {
     /// [default: the one at META-URL].
     #[arg(long, alias = "metaStoreID", value_name = "NAME")]
     meta_store: Option<String>,
-    /// The type of object storage.
-    #[arg(long, value_enum, default_value = "file")]
-    storage: Storage,
+    /// The type of object store [default: the one that the address implies, or `file` for a bare
+    /// name].
+    #[arg(long, value_enum)]
+    storage: Option<Storage>,
     /// The bucket: a directory, http://HOST:PORT/BUCKET, https://BUCKET.s3.REGION.amazonaws.com,
     /// https://ACCOUNT.blob.core.windows.net/CONTAINER, gs://BUCKET or BUCKET [default for `file`:
     /// ~/.local/share/heliofs/buckets].
@@ -111,9 +112,10 @@ impl Options {
         if let Some(name) = &self.block_store {
             return Ok(Location::BlockStore(name.clone()));
         }
-        let kind = self.storage.at(self.bucket.as_deref().unwrap_or_default());
+        let named = self.bucket.as_deref().unwrap_or_default();
+        let kind = Storage::infer(self.storage, named, Storage::File);
         let credentials = credentials(self.keys.find_for(kind)?);
-        let address = match (self.storage, &self.bucket) {
+        let address = match (self.storage.unwrap_or(Storage::File), &self.bucket) {
             (_, Some(bucket)) => bucket.clone(),
             (Storage::S3, None) => return Err(Failure::usage("an S3 volume needs --bucket").hint(
                 "pass --bucket http://HOST:PORT/BUCKET or https://BUCKET.s3.REGION.amazonaws.com",
@@ -162,7 +164,7 @@ impl Options {
             write: self.writing.settings()?,
             deletion_grace: self.deletion_grace,
             backup: (!self.no_backup).then_some(self.backup_retention),
-            fence: self.fence.options(),
+            fence: self.fence.options()?,
             force: self.force,
         })
     }

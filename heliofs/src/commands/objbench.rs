@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units::{self, show_size};
 use crate::show::{output, progress};
-use crate::target::storage::{Keys, Storage};
+use crate::target::storage::{Keys, Storage, Writing, place, region_of};
 
 /// Where, and how much.
 #[derive(Args)]
@@ -21,11 +21,14 @@ pub(crate) struct Options {
     /// An existing bucket: a directory, or an address as for `heliofs format --bucket`.
     #[arg(value_name = "BUCKET")]
     bucket: String,
-    /// The type of object store.
-    #[arg(long, value_enum, default_value = "s3")]
-    storage: Storage,
+    /// The type of object store [default: the one that the address implies, or `s3` for a bare
+    /// name].
+    #[arg(long, value_enum)]
+    storage: Option<Storage>,
     #[command(flatten)]
     keys: Keys,
+    #[command(flatten)]
+    writing: Writing,
     /// The bucket's region, if its URL does not include one.
     #[arg(long, default_value = "")]
     region: String,
@@ -64,16 +67,17 @@ impl Measured {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let kind = options.storage.at(&options.bucket);
+    let kind = Storage::infer(options.storage, &options.bucket, Storage::S3);
     let (access_key, secret_key) = options.keys.find_for(kind)?;
-    let config = StorageConfig {
+    let mut config = StorageConfig {
         storage: kind.name().to_owned(),
-        bucket: options.bucket.clone(),
+        bucket: place(kind.name(), &options.bucket)?,
         access_key,
         secret_key,
-        region: options.region.clone(),
+        region: region_of(kind, &options.bucket, &options.region),
         ..StorageConfig::default()
     };
+    options.writing.settings()?.apply(&mut config)?;
     let store_options = StoreOptions {
         memory_cache_bytes: 0,
         uploads_max: options.threads.max(1),

@@ -28,18 +28,9 @@ pub(crate) struct BucketFlags {
 }
 
 impl BucketFlags {
-    fn kind(&self, address: &str) -> StorageKind {
-        let is_path = address.starts_with(['/', '.']) || address.starts_with("file://");
-        match self.storage {
-            Some(storage) => storage.at(address),
-            None if is_path => StorageKind::File,
-            None => StorageKind::of_url(address),
-        }
-    }
-
     /// The bucket at `address`. With `are_stored`, the cluster may keep its credentials.
     pub(crate) fn location(&self, address: &str, are_stored: bool) -> Outcome<BucketLocation> {
-        let kind = self.kind(address);
+        let kind = Storage::infer(self.storage, address, Storage::S3);
         if kind == StorageKind::S3
             && self.storage.is_none()
             && std::path::Path::new(address).is_dir()

@@ -36,11 +36,14 @@ impl Storage {
         StorageKind::from(self).name()
     }
 
-    /// S3 is the default of some commands, so an address that is clearly another's overrides it.
-    pub(crate) fn at(self, address: &str) -> StorageKind {
-        match self {
-            Self::S3 => StorageKind::of_url(address),
-            other => other.into(),
+    /// The kind of the bucket at `address`, with `given` as the value of `--storage`. If neither
+    /// tells, it is `bare`, the command's default.
+    pub(crate) fn infer(given: Option<Self>, address: &str, bare: Self) -> StorageKind {
+        match given {
+            // Scripts pass `s3` for any object store.
+            Some(Self::S3) => StorageKind::of_url(address),
+            Some(other) => other.into(),
+            None => StorageKind::of_address(address).unwrap_or(bare.into()),
         }
     }
 }
@@ -64,9 +67,9 @@ pub(crate) fn region_of(kind: StorageKind, address: &str, given: &str) -> String
     }
 }
 
-/// How the object store keeps new objects.
+/// How the object store encrypts new objects.
 #[derive(Args, Clone, Default)]
-pub(crate) struct Writing {
+pub(crate) struct Encrypting {
     /// Server-side encryption of new objects: `aes256` for keys that the object store manages,
     /// `kms` for a KMS key, or `none` for the bucket's default.
     #[arg(long, value_name = "KIND")]
@@ -75,6 +78,19 @@ pub(crate) struct Writing {
     /// name on GCS, or an encryption scope on Azure.
     #[arg(long, alias = "sse-kms-key-id", value_name = "KEY")]
     sse_kms_key: Option<String>,
+}
+
+impl Encrypting {
+    pub(crate) fn kind(&self) -> Outcome<Option<ServerSideEncryption>> {
+        ServerSideEncryption::parse(self.sse.as_deref(), self.sse_kms_key.as_deref())
+    }
+}
+
+/// How the object store keeps new objects.
+#[derive(Args, Clone, Default)]
+pub(crate) struct Writing {
+    #[command(flatten)]
+    encrypting: Encrypting,
     /// The storage class or access tier of new data objects, such as STANDARD_IA, NEARLINE or Cool,
     /// or `none` for the bucket's default. Classes that need a restore before a read are rejected.
     #[arg(long, value_name = "CLASS")]
@@ -88,7 +104,7 @@ impl Writing {
                 .hint("`--storage-class none` selects the bucket's default"));
         }
         Ok(WriteSettings {
-            sse: ServerSideEncryption::parse(self.sse.as_deref(), self.sse_kms_key.as_deref())?,
+            sse: self.encrypting.kind()?,
             storage_class: self.storage_class.clone(),
         })
     }
@@ -246,4 +262,27 @@ fn is_temporary(access_key: &str) -> bool {
     let says = |name: &str| std::env::var(name).unwrap_or_default();
     access_key.starts_with("ASIA")
         || (!says("AWS_SESSION_TOKEN").is_empty() && says("AWS_ACCESS_KEY_ID") == access_key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_decides_unless_it_is_a_bare_name_or_the_flag_is_given() {
+        use Storage::{Azure, File, Gcs, S3};
+        for (given, address, bare, expected) in [
+            (None, "http://127.0.0.1/data", File, S3),
+            (None, "gs://data", File, Gcs),
+            (None, "az://data@account", File, Azure),
+            (None, "./data", S3, File),
+            (None, "file:///data", S3, File),
+            (None, "data", File, File),
+            (None, "data", S3, S3),
+            (Some(Azure), "http://127.0.0.1/account/data", File, Azure),
+        ] {
+            let found = Storage::infer(given, address, bare);
+            assert_eq!(found, StorageKind::from(expected), "{address}");
+        }
+    }
 }

@@ -5,7 +5,9 @@ use std::time::Duration;
 use clap::Args;
 use heliofs_admin::volume::Lazy;
 use heliofs_admin::volume::fencing::{FenceChoice, FenceOptions};
+use heliofs_admin::volume::storage::ServerSideEncryption;
 
+use crate::show::failure::Outcome;
 use crate::show::units;
 use crate::target::buckets::find_keys;
 use crate::target::storage::{Keys, credentials};
@@ -33,6 +35,13 @@ pub(crate) struct FenceAccess {
         requires = "fence_store"
     )]
     fence_region: String,
+    /// Server-side encryption in the fence store: `aes256`, `kms`, or `none` for the bucket's
+    /// default.
+    #[arg(long, value_name = "KIND", requires = "fence_store")]
+    fence_sse: Option<String>,
+    /// The fence store's KMS key or encryption scope, which implies --fence-sse kms.
+    #[arg(long, value_name = "KEY", requires = "fence_store")]
+    fence_sse_kms_key: Option<String>,
     /// A region that cannot renew the marker stops writing after this time. A forced promotion
     /// waits for the lease to expire.
     #[arg(long, value_parser = units::parse_duration, default_value = "10s", value_name = "TIME")]
@@ -40,14 +49,17 @@ pub(crate) struct FenceAccess {
 }
 
 impl FenceAccess {
-    pub(crate) fn options(&self) -> FenceOptions {
+    pub(crate) fn options(&self) -> Outcome<FenceOptions> {
+        let kms_key = self.fence_sse_kms_key.as_deref();
+        let sse = ServerSideEncryption::parse(self.fence_sse.as_deref(), kms_key)?;
         let (access_key, secret_key) =
             (self.fence_access_key.clone(), self.fence_secret_key.clone());
-        FenceOptions {
-            store: match self.fence_store.as_deref() {
-                None => FenceChoice::Unchanged,
-                Some("none") => FenceChoice::None,
-                Some(bucket) => FenceChoice::Bucket(bucket.to_owned()),
+        Ok(FenceOptions {
+            store: match (self.fence_store.as_deref(), sse) {
+                (None, _) => FenceChoice::Unchanged,
+                (Some("none"), _) => FenceChoice::None,
+                (Some(bucket), None) => FenceChoice::Bucket(bucket.to_owned()),
+                (Some(bucket), Some(sse)) => FenceChoice::encrypted(bucket, &sse),
             },
             region: self.fence_region.clone(),
             lease: self.fence_lease,
@@ -57,6 +69,6 @@ impl FenceAccess {
                 keys.map_or_else(|| Keys::default().find_for(kind), Ok)
                     .map(credentials)
             }),
-        }
+        })
     }
 }

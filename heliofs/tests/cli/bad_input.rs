@@ -83,7 +83,13 @@ fn a_name_is_formatted_once_and_a_bucket_belongs_to_one_volume() {
     };
     let url = cluster.url();
     cluster
-        .run(&["format", &url, "photos", "--bucket", "http://host/bucket"])
+        .run(&[
+            "format",
+            &url,
+            "photos",
+            "--storage=file",
+            "--bucket=http://127.0.0.1:1/bucket",
+        ])
         .failure(2, "is not a directory");
     format(&cluster, &["--capacity", "1G"]).success();
     format(&cluster, &[]).failure(1, "already has a volume `photos`");

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
@@ -57,6 +58,50 @@ fn the_metadata_service_is_asked_without_the_proxy_and_again_after_a_lost_connec
             !heads.is_empty() && heads.iter().all(is_for_bucket),
             "{heads:?} {ran:?}"
         );
+    }
+}
+
+#[test]
+fn a_rejected_token_is_replaced_and_a_valid_one_outlasts_the_metadata_service() {
+    for (bucket, listing) in [
+        (
+            "az+http://HOST/account/data/",
+            "<EnumerationResults><Blobs/></EnumerationResults>",
+        ),
+        ("gs+http://HOST/data/", "<ListBucketResult/>"),
+    ] {
+        let (home, tokens, requests) = (scratch(), AtomicU32::new(0), AtomicU32::new(0));
+        let service = serve(move |_| {
+            let number = tokens.fetch_add(1, Relaxed);
+            let expiry = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() + 200;
+            let token = serde_json::json!({"access_token": format!("word{number}"),
+                "expires_in": 200, "expires_on": expiry.to_string()});
+            (if number < 2 { 200 } else { 410 }, token.to_string())
+        });
+        let port = serve(move |request| {
+            if !request.head.contains("Bearer word1") {
+                (401, String::new())
+            } else if requests.fetch_add(1, Relaxed) < 2 {
+                // The retries need the token after the service has gone down.
+                (503, String::new())
+            } else {
+                (200, listing.to_owned())
+            }
+        });
+        let service = format!("127.0.0.1:{service}");
+        let mut command = Command::new(HELIOFS);
+        command
+            .env_clear()
+            .env("HOME", home.path())
+            .env("IDENTITY_ENDPOINT", format!("http://{service}/token"))
+            .env("GCE_METADATA_HOST", &service)
+            .env("GCE_METADATA_IP", &service)
+            .args([
+                "sync",
+                &bucket.replace("HOST", &format!("127.0.0.1:{port}")),
+            ])
+            .arg(home.path().join("copy"));
+        run(&mut command).success();
     }
 }
 

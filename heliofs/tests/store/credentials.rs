@@ -226,6 +226,19 @@ fn a_profile_may_assume_a_role_run_a_process_or_use_sso() {
 }
 
 #[test]
+fn a_profile_is_read_again_when_the_store_says_that_its_key_has_expired() {
+    let machine = Machine::new();
+    let file = machine.home.path().join(".aws/config");
+    let rotation = std::sync::Once::new();
+    machine.s3.gate(move |request, _| {
+        rotation.call_once(|| fs::write(&file, PROFILES.replace("of-static", "next")).unwrap());
+        let is_old = request.head.contains("Credential=of-static/");
+        is_old.then_some((400, "ExpiredToken"))
+    });
+    machine.sync(&["AWS_PROFILE=static"]).success();
+}
+
+#[test]
 fn a_disabled_metadata_service_is_not_asked_even_by_a_profile() {
     let machine = Machine::new();
     assert_eq!(machine.key(&[DISABLED]), "of-default");

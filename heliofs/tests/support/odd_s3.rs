@@ -40,14 +40,19 @@ pub enum Habit {
     ReturnsCrc,
     /// This access key has expired.
     Expired(&'static str),
+    /// Requests that begin so are denied.
+    Forbids(&'static str),
     /// Listings are in descending order.
     Unordered,
     /// A proxy responds with this status and a web page to the next request that begins so.
     Intercepts(&'static str, u16),
 }
 
+type Gate = Box<dyn Fn(&Request, bool) -> Option<(u16, &'static str)> + Send>;
+
 #[derive(Default)]
 struct State {
+    gate: Mutex<Option<Gate>>,
     habits: Mutex<Vec<Habit>>,
     /// By bucket and key.
     objects: Mutex<BTreeMap<String, Vec<u8>>>,
@@ -92,6 +97,15 @@ impl OddS3 {
     /// From now on.
     pub fn set(&self, habits: &[Habit]) {
         *self.state.habits.lock().unwrap() = habits.to_vec();
+    }
+
+    /// `gate` sees each request and whether its object exists, and may reject it with a status and
+    /// an error code.
+    pub fn gate(
+        &self,
+        gate: impl Fn(&Request, bool) -> Option<(u16, &'static str)> + Send + 'static,
+    ) {
+        *self.state.gate.lock().unwrap() = Some(Box::new(gate));
     }
 
     pub fn put(&self, key: &str, bytes: &[u8]) {
@@ -224,6 +238,12 @@ impl State {
         if let Some(page) = self.intercept(request) {
             return page;
         }
+        let exists = self.objects.lock().unwrap().contains_key(&path);
+        if let Some(gate) = &*self.gate.lock().unwrap()
+            && let Some((status, code)) = gate(request, exists)
+        {
+            return Answer::refusal(status, code);
+        }
         for habit in &habits {
             match habit {
                 Habit::RejectsHeader(header, code, message)
@@ -232,6 +252,9 @@ impl State {
                     let error =
                         format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
                     return Answer::new(400, error);
+                }
+                Habit::Forbids(start) if request.head.starts_with(start) => {
+                    return Answer::refusal(403, "AccessDenied");
                 }
                 Habit::Expired(key) if request.head.contains(&format!("Credential={key}/")) => {
                     return Answer::refusal(400, "ExpiredToken");
@@ -261,13 +284,20 @@ impl State {
             );
         }
         let mut objects = self.objects.lock().unwrap();
+        let versioned = |answer: Answer| {
+            if has(Habit::Versions) {
+                answer.header("x-amz-version-id", "v1")
+            } else {
+                answer
+            }
+        };
         match path.trim_end_matches('/').split_once('/') {
             None => self.bucket(&request.method, &path, &habits, &objects, &asked),
             Some(_) => match request.method.as_str() {
                 "GET" | "HEAD" => match objects.get(&path) {
                     None if has(Habit::NoListing) => Answer::refusal(403, "AccessDenied"),
                     None => Answer::refusal(404, "NoSuchKey"),
-                    Some(bytes) => read(request, bytes),
+                    Some(bytes) => versioned(read(request, bytes)),
                 },
                 "PUT" if has(Habit::Lock) && !has_checksum(request) => {
                     let wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock \
@@ -282,8 +312,15 @@ impl State {
                     if only_new && !has(Habit::NoConditions) && objects.contains_key(&path) {
                         return Answer::refusal(412, "PreconditionFailed");
                     }
+                    let over = request
+                        .head
+                        .lines()
+                        .find_map(|it| it.strip_prefix("if-match: "));
+                    if over.is_some_and(|it| it != "\"x\"") && !has(Habit::NoConditions) {
+                        return Answer::refusal(412, "PreconditionFailed");
+                    }
                     objects.insert(path, request.body.clone());
-                    let stored = Answer::new(200, "").header("ETag", "\"x\"");
+                    let stored = versioned(Answer::new(200, "").header("ETag", "\"x\""));
                     let mut headers = request.head.lines().filter_map(|it| it.split_once(": "));
                     match headers.find(|(name, _)| *name == CRC && has(Habit::ReturnsCrc)) {
                         Some((name, crc)) => stored.header(name, crc),

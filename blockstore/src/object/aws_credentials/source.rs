@@ -1,7 +1,7 @@
 //! Asks a profile or a role for credentials.
 
 use std::fmt;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
@@ -16,11 +16,12 @@ use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials;
 use aws_credential_types::provider::error::CredentialsError;
 use aws_smithy_http_client::proxy::ProxyConfig;
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::client::HttpError;
 
 use super::one_line;
-use super::refresh::Fetch;
+use crate::object::backend::cloud::is_url;
+use crate::object::backend::credentials::{Failure, Fetch, Fetched};
 use crate::object::fault::innermost;
 use crate::object::http::{CONNECT_TIMEOUT, Http};
 use crate::object::trust::untrusted;
@@ -170,6 +171,13 @@ impl Chain {
                 provider.provide_credentials().await
             }
             Source::Container => self.container().provide_credentials().await,
+            Source::Instance(Instance {
+                endpoint: Some(url),
+                ..
+            }) if !is_url(url) => {
+                let why = format!("`{url}` is not an HTTP URL");
+                Err(CredentialsError::invalid_configuration(why))
+            }
             Source::Instance(instance) if instance.allows_v1 => {
                 let found = self.ask_with_v1_fallback(instance).await;
                 found.map_err(|error| match has_no_role(&error) {
@@ -184,7 +192,9 @@ impl Chain {
 
 #[async_trait]
 impl Fetch for Chain {
-    async fn fetch(&self) -> Result<Credentials, String> {
+    type Credential = AwsCredential;
+
+    async fn fetch(&self) -> Result<Fetched<AwsCredential>, Failure> {
         let sources = self.chosen.get().map(std::slice::from_ref);
         let mut failures = Vec::new();
         for source in sources.unwrap_or(&self.sources) {
@@ -194,7 +204,14 @@ impl Fetch for Chain {
                         tracing::info!("the bucket credentials come from {source}");
                         source.clone()
                     });
-                    return Ok(credentials);
+                    return Ok(Fetched {
+                        credential: Arc::new(AwsCredential {
+                            key_id: credentials.access_key_id().to_owned(),
+                            secret_key: credentials.secret_access_key().to_owned(),
+                            token: credentials.session_token().map(str::to_owned),
+                        }),
+                        expiry: credentials.expiry(),
+                    });
                 }
                 Err(error) => error,
             };
@@ -210,7 +227,8 @@ impl Fetch for Chain {
                 break;
             }
         }
-        Err(failures.join(", and "))
+        // The providers have already retried what was transient.
+        Err(Failure::permanent(failures.join(", and ")))
     }
 }
 

@@ -2,17 +2,21 @@
 
 mod container;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use heliofs_proto::v1::StorageConfig;
-use object_store::azure::{AzureAccessKey, AzureConfigKey as Key, MicrosoftAzureBuilder};
+use object_store::azure::{
+    AzureAccessKey, AzureConfigKey as Key, AzureCredential, MicrosoftAzureBuilder,
+};
 use object_store::client::HttpConnector;
 
 pub(in crate::object) use self::container::Container;
 use self::container::Scoped;
-use super::cloud::{self, Address, Machine, Named, ThisMachine, first_segment, without_query};
+use super::cloud::{self, Address, Machine, ThisMachine, first_segment, without_query};
+use super::credentials::{Identities, Refreshing, Tokens, renewing};
 use super::writing;
 use crate::object::http;
+use crate::object::requests::on_bucket;
 use crate::{StoreError, StoreOptions};
 
 /// The hosts of the public cloud, the government cloud, the Chinese cloud and DNS zone endpoints.
@@ -25,6 +29,9 @@ const DOMAINS: [&str; 4] = [
 
 /// The firmware of every Azure virtual machine reports this asset tag.
 const ASSET_TAG: &str = "7783-7084-3265-9085-8269-3286-77";
+
+static IDENTITIES: Identities<Vec<(Key, String)>, AzureCredential> =
+    LazyLock::new(Default::default);
 
 /// Where a container is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -179,15 +186,29 @@ pub(in crate::object) fn open(
         .with_endpoint(place.endpoint.clone())
         .with_client_options(http.client)
         .with_retry(http.retry);
-    let asking = settings
-        .into_iter()
-        .fold(builder.clone(), |it, (key, value)| {
-            it.with_config(key, value)
-        })
-        .with_http_connector(for_tokens)
-        .build()
-        .map_err(invalid)?;
-    let credentials = Named::new(asking.credentials(), source);
+    let is_identity = settings.iter().any(|(key, _)| *key == Key::CredentialType);
+    let mut asking = builder.clone();
+    for (key, value) in settings.clone() {
+        if matches!(key, Key::MsiEndpoint | Key::AuthorityHost) && !cloud::is_url(&value) {
+            return Err(StoreError::Invalid(format!(
+                "`{value}` is not an HTTP URL; check IDENTITY_ENDPOINT and AZURE_AUTHORITY_HOST"
+            )));
+        }
+        asking = asking.with_config(key, value);
+    }
+    let tokens = Tokens::new(source, for_tokens, move |connector| {
+        let store = asking.clone().with_http_connector(connector).build();
+        Ok(store.map_err(|it| it.to_string())?.credentials().clone())
+    });
+    let tokens =
+        tokens.map_err(|why| StoreError::Invalid(format!("container `{shown}`: {why}")))?;
+    let credentials = Arc::new(Refreshing::new(tokens));
+    let (client, credentials) = if is_identity {
+        let shared = Arc::clone(IDENTITIES.lock().entry(settings).or_insert(credentials));
+        (renewing(client, &shared), shared)
+    } else {
+        (client, credentials)
+    };
     let scoped = Scoped {
         client,
         credentials: credentials.clone(),
@@ -211,7 +232,7 @@ pub(super) async fn create_bucket(
 ) -> Result<(), StoreError> {
     let (container, _) = open(config, options)?;
     let create = || container.create();
-    if cloud::retry("create container", &config.bucket, options, create).await? {
+    if on_bucket("create container", &config.bucket, options, create).await? {
         tracing::info!(bucket = config.bucket, "created the container");
     }
     Ok(())

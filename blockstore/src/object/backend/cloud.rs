@@ -1,18 +1,15 @@
-//! What Azure and GCS share: addresses, credentials found on the machine, and plain requests.
+//! What the clouds share: addresses, facts about the machine, and plain requests.
 
-use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use async_trait::async_trait;
 use object_store::Error;
-use object_store::client::{CredentialProvider, HttpClient, HttpError, HttpRequest};
-use reqwest::Method;
+use object_store::client::{HttpClient, HttpRequest};
+use reqwest::{Method, Url};
 
-use crate::metrics::Metrics;
-use crate::object::attempts::Patience;
-use crate::object::fault::{as_error, innermost};
-use crate::{StoreError, StoreOptions};
+/// Whether requests can be sent to `text`. `object_store` passes a URL through two parsers, and
+/// panics if either rejects it.
+pub(in crate::object) fn is_url(text: &str) -> bool {
+    let has_scheme = |it: HttpRequest| matches!(it.uri().scheme_str(), Some("http" | "https"));
+    Url::parse(text).is_ok() && request(Method::GET, text, String::new()).is_ok_and(has_scheme)
+}
 
 /// The parts of `SCHEME://AUTHORITY/PATH`. The path has no slashes at its ends.
 pub(super) struct Address<'a> {
@@ -49,7 +46,7 @@ impl<'a> Address<'a> {
         }
         let endpoint = format!("{scheme}://{}", self.authority);
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "-._:[]".contains(it);
-        match self.authority.chars().all(is_plain) && reqwest::Url::parse(&endpoint).is_ok() {
+        match self.authority.chars().all(is_plain) && is_url(&endpoint) {
             true => Ok(endpoint),
             false => Err("its host is invalid"),
         }
@@ -102,70 +99,9 @@ impl Machine for &[(&str, &str)] {
     }
 }
 
-/// Credentials that name their source when it fails, and whose `Debug` form shows no secret.
-pub(super) struct Named<T> {
-    provider: Arc<dyn CredentialProvider<Credential = T>>,
-    source: &'static str,
-    has_worked: AtomicBool,
-}
-
-impl<T> Named<T> {
-    pub(super) fn new(
-        provider: &Arc<dyn CredentialProvider<Credential = T>>,
-        source: &'static str,
-    ) -> Arc<Self> {
-        Arc::new(Self {
-            provider: Arc::clone(provider),
-            source,
-            has_worked: AtomicBool::new(false),
-        })
-    }
-}
-
-impl<T> fmt::Debug for Named<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.source)
-    }
-}
-
-#[async_trait]
-impl<T: Send + Sync> CredentialProvider for Named<T> {
-    type Credential = T;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let error = match self.provider.get_credential().await {
-            Ok(credential) => {
-                self.has_worked.store(true, Ordering::Relaxed);
-                return Ok(credential);
-            }
-            Err(error) => error,
-        };
-        let reason = innermost(&error);
-        let is_busy = ["429", "500", "502", "503", "504"]
-            .iter()
-            .any(|status| reason.contains(&format!("responded with {status}")));
-        let first: &(dyn std::error::Error + 'static) = &error;
-        let mut causes = std::iter::successors(Some(first), |cause| cause.source());
-        // A timeout or a lost connection says nothing about the identity.
-        let is_transient = is_busy || causes.any(|cause| cause.is::<HttpError>());
-        let source = format!("{} provided no credentials ({reason})", self.source).into();
-        Err(
-            match is_transient || self.has_worked.load(Ordering::Relaxed) {
-                // The request is retried until its deadline.
-                true => Error::Generic {
-                    store: "credentials",
-                    source,
-                },
-                false => Error::Unauthenticated {
-                    path: String::new(),
-                    source,
-                },
-            },
-        )
-    }
-}
-
-pub(super) fn generic(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+pub(in crate::object) fn generic(
+    error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> Error {
     Error::Generic {
         store: "HTTP",
         source: error.into(),
@@ -173,7 +109,11 @@ pub(super) fn generic(error: impl Into<Box<dyn std::error::Error + Send + Sync>>
 }
 
 /// A request that `object_store` has no call for.
-pub(super) fn request(method: Method, url: &str, body: String) -> Result<HttpRequest, Error> {
+pub(in crate::object) fn request(
+    method: Method,
+    url: &str,
+    body: String,
+) -> Result<HttpRequest, Error> {
     let length = body.len();
     let mut request = HttpRequest::new(body.into());
     *request.method_mut() = method;
@@ -184,13 +124,16 @@ pub(super) fn request(method: Method, url: &str, body: String) -> Result<HttpReq
 }
 
 /// A response to such a request.
-pub(super) struct Response {
-    pub(super) status: u16,
-    pub(super) body: String,
+pub(in crate::object) struct Response {
+    pub(in crate::object) status: u16,
+    pub(in crate::object) body: String,
 }
 
 impl Response {
-    pub(super) async fn to(client: &HttpClient, request: HttpRequest) -> Result<Self, Error> {
+    pub(in crate::object) async fn to(
+        client: &HttpClient,
+        request: HttpRequest,
+    ) -> Result<Self, Error> {
         let response = client.execute(request).await.map_err(generic)?;
         let status = response.status().as_u16();
         let body = response.into_body().bytes().await.map_err(generic)?;
@@ -198,36 +141,22 @@ impl Response {
         Ok(Self { status, body })
     }
 
+    pub(in crate::object) fn success(self) -> Result<(), Error> {
+        self.into_body().map(drop)
+    }
+
     /// Reports a failure in the form that `object_store` uses, so that it is classified alike.
-    pub(super) fn success(self) -> Result<(), Error> {
+    pub(in crate::object) fn into_body(self) -> Result<String, Error> {
         let Self { status, body } = self;
+        if (200..300).contains(&status) {
+            return Ok(body);
+        }
         let source = format!("status code: {status}: {body}").into();
         let path = String::new();
         match status {
-            200..=299 => Ok(()),
             404 => Err(Error::NotFound { path, source }),
             409 => Err(Error::AlreadyExists { path, source }),
             _ => Err(generic(source)),
         }
     }
-}
-
-/// Retries an operation on the bucket itself as those on its objects are retried.
-pub(super) async fn retry<T, F>(
-    operation: &'static str,
-    bucket: &str,
-    options: &StoreOptions,
-    attempt: impl Fn() -> F,
-) -> Result<T, StoreError>
-where
-    F: Future<Output = Result<T, Error>>,
-{
-    let once = || {
-        let outcome = attempt();
-        async move { outcome.await.map_err(|it| as_error(operation, bucket, it)) }
-    };
-    let (patience, metrics) = (Patience::new(options), Metrics::new(bucket, None));
-    patience
-        .attempts(&metrics, operation, bucket, 0, once)
-        .await
 }

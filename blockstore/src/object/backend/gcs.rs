@@ -1,22 +1,28 @@
 //! Google Cloud Storage: which bucket an address means, its credentials and its client.
 
+use std::sync::{Arc, LazyLock};
+
 use async_trait::async_trait;
 use heliofs_proto::v1::StorageConfig;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService,
 };
-use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder};
+use object_store::gcp::{GcpCredential, GoogleCloudStorage, GoogleCloudStorageBuilder};
 use object_store::{ClientOptions, Error};
 use reqwest::Method;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use serde_json::{Value, json};
 
-use super::cloud::{self, Address, Machine, Named, Response, ThisMachine};
+use super::cloud::{self, Address, Machine, Response, ThisMachine};
+use super::credentials::{Identities, Refreshing, Tokens, renewing};
 use super::writing;
 use crate::object::http;
+use crate::object::requests::on_bucket;
 use crate::{StoreError, StoreOptions};
 
 const ENDPOINT: &str = "https://storage.googleapis.com";
+
+static IDENTITIES: Identities<Source, GcpCredential> = LazyLock::new(Default::default);
 
 /// Where a bucket is.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,13 +52,36 @@ impl Place {
 }
 
 /// Where credentials come from.
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Hash)]
 enum Source {
     /// The JSON key of a service account.
     Key(String),
     /// The path of Application Default Credentials.
     File(String),
     MetadataService,
+}
+
+impl Source {
+    /// The errors of the JSON parser quote what it read, so they are replaced.
+    fn build(&self, builder: GoogleCloudStorageBuilder) -> Result<GoogleCloudStorage, String> {
+        match self {
+            Self::Key(key) => builder.with_service_account_key(key).build().map_err(|_| {
+                "the secret key is not the JSON key of a service account; HMAC keys work with \
+                 --storage s3 --bucket https://storage.googleapis.com/BUCKET"
+                    .to_owned()
+            }),
+            Self::File(path) => {
+                let built = builder.with_application_credentials(path).build();
+                built.map_err(|_| {
+                    format!(
+                        "`{path}` is unreadable, or holds neither a service account key nor a \
+                         user's credentials"
+                    )
+                })
+            }
+            Self::MetadataService => builder.build().map_err(|error| error.to_string()),
+        }
+    }
 }
 
 /// Sends nothing. `object_store` asks the metadata service whenever it has no other credentials,
@@ -165,39 +194,27 @@ pub(in crate::object) fn open(
         .with_bucket_name(&place.bucket)
         .with_client_options(http.client)
         .with_retry(http.retry);
-    let asking = builder.clone().with_http_connector(for_tokens);
-    // The errors of the JSON parser quote what it read, so they are replaced.
-    let (name, key, asking) = match source {
-        Source::Key(key) => {
-            let asking = asking.with_service_account_key(&key).build().map_err(|_| {
-                denied(
-                    "the secret key is not the JSON key of a service account; HMAC keys work \
-                     with --storage s3 --bucket https://storage.googleapis.com/BUCKET",
-                )
-            })?;
-            ("the service account key", Some(key), asking)
-        }
-        Source::File(path) => {
-            let asking = asking.with_application_credentials(&path).build().map_err(|_| {
-                denied(&format!(
-                    "`{path}` is unreadable, or holds neither a service account key nor a user's \
-                     credentials"
-                ))
-            })?;
-            let key = ThisMachine.file(&path);
-            ("Application Default Credentials", key, asking)
-        }
-        Source::MetadataService => {
-            let name = "the instance's service account (metadata service)";
-            (name, None, asking.build().map_err(invalid)?)
-        }
+    let (name, key) = match &source {
+        Source::Key(key) => ("the service account key", Some(key.clone())),
+        Source::File(path) => ("Application Default Credentials", ThisMachine.file(path)),
+        Source::MetadataService => ("the instance's service account (metadata service)", None),
     };
+    let (identity, asking) = (source.clone(), builder.clone());
+    let tokens = Tokens::new(name, for_tokens, move |connector| {
+        let store = source.build(asking.clone().with_http_connector(connector))?;
+        Ok(store.credentials().clone())
+    });
+    let mut credentials = Arc::new(Refreshing::new(tokens.map_err(|why| denied(&why))?));
+    if !matches!(identity, Source::Key(_)) {
+        credentials = Arc::clone(IDENTITIES.lock().entry(identity).or_insert(credentials));
+    }
+    let client = renewing(client, &credentials);
     let encrypting = Encrypting {
         client: client.clone(),
         kms_key: writing::kms_key_header(config)?,
     };
     let store = builder
-        .with_credentials(Named::new(asking.credentials(), name))
+        .with_credentials(credentials)
         .with_http_connector(encrypting)
         .build()
         .map_err(invalid)?;
@@ -257,7 +274,7 @@ pub(super) async fn create_bucket(
     options: &StoreOptions,
 ) -> Result<(), StoreError> {
     let (opened, bucket) = (open(config, options)?, &config.bucket);
-    if !cloud::retry("check bucket", bucket, options, || opened.is_missing()).await? {
+    if !on_bucket("check bucket", bucket, options, || opened.is_missing()).await? {
         return Ok(());
     }
     let project = opened.project.as_deref().ok_or_else(|| {
@@ -267,7 +284,7 @@ pub(super) async fn create_bucket(
         ))
     })?;
     let create = || opened.create(project, &config.region);
-    cloud::retry("create bucket", bucket, options, create).await?;
+    on_bucket("create bucket", bucket, options, create).await?;
     tracing::info!(bucket, "created the bucket");
     Ok(())
 }

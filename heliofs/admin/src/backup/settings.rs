@@ -11,7 +11,7 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 
 use super::state::{BackupInfo, State, fetch, has_problem, is_on, no_backup, wait_for};
 use crate::volume::format::BucketLocation;
-use crate::volume::storage::store_options;
+use crate::volume::storage::{ServerSideEncryption, WriteSettings, store_options};
 use crate::volume::{Lazy, guard, lookup, required_key};
 
 /// The default retention period, and the default time between two verifications.
@@ -44,6 +44,24 @@ pub struct CreateOptions {
 /// the prefix in a separate bucket. That the nodes cannot reach the bucket is not an error: the
 /// result reports it.
 pub async fn create(target: &Target, options: &CreateOptions) -> Result<BackupInfo> {
+    create_with_sse(target, options, None).await
+}
+
+/// As [`create`], and sets the server-side encryption of a separate bucket. With `None`, a bucket
+/// that the backup already uses keeps its setting.
+///
+/// # Errors
+///
+/// As for [`create`]. It also fails if `sse` is set without a separate bucket.
+pub async fn create_with_sse(
+    target: &Target,
+    options: &CreateOptions,
+    sse: Option<ServerSideEncryption>,
+) -> Result<BackupInfo> {
+    let sets_sse = sse.is_some();
+    if sets_sse && options.bucket.is_none() {
+        return Err(needs_separate_bucket());
+    }
     guard::admin(&target.cluster).await?;
     let volume = lookup::find(&target.cluster, &target.volume).await?;
     lookup::not_a_mirror(&volume)?;
@@ -75,7 +93,12 @@ pub async fn create(target: &Target, options: &CreateOptions) -> Result<BackupIn
     let own = volume.storage.clone().unwrap_or_default();
     let bucket = Bucket::open(&own, lookup::prefix(&volume), &store_options())?;
     bucket.check_owner().await?;
-    let store = claim(&volume, location).await?;
+    if location.shards != 1 {
+        return Err(Error::usage("a backup is stored in a single bucket"));
+    }
+    let (mut store, known) = (location.storage()?, before.record.and_then(|it| it.store));
+    ServerSideEncryption::set(sse, &mut store, known.as_ref())?;
+    let store = claim(&volume, store, sets_sse).await?;
     let new = Some(store.clone())
         .filter(|it| !it.bucket.is_empty())
         .unwrap_or(own);
@@ -90,6 +113,11 @@ pub async fn create(target: &Target, options: &CreateOptions) -> Result<BackupIn
         let error = error.context("record the backup's new bucket in the volume's");
         error.hint("the backup has moved; repeat the command, so that a recovery finds it")
     })
+}
+
+fn needs_separate_bucket() -> Error {
+    Error::usage("--sse applies only to a separate bucket, which --bucket names")
+        .hint("`heliofs config --sse` sets it for the volume's own bucket")
 }
 
 /// The settings of a new backup. `key` is that of an encrypted volume.
@@ -136,16 +164,13 @@ pub(super) fn volume_key(
 }
 
 /// Marks the volume's prefix in a separate bucket. For the volume's own bucket, the result is empty.
-async fn claim(volume: &v1::Volume, location: &BucketLocation) -> Result<StorageConfig> {
-    if location.shards != 1 {
-        return Err(Error::usage("a backup is stored in a single bucket"));
-    }
+async fn claim(volume: &v1::Volume, store: StorageConfig, sets_sse: bool) -> Result<StorageConfig> {
     let own = volume.storage.clone().unwrap_or_default();
     // The uuid of a replica bucket begins with its source's, so all regions agree on this.
     let origin = format!("{}-backup", own.uuid.split('-').next().unwrap_or_default());
     let store = StorageConfig {
         uuid: format!("{origin}-{:08x}", rand::random::<u32>()),
-        ..location.storage()?
+        ..store
     };
     create_bucket(&store, &store_options()).await?;
     let bucket = Bucket::open(&store, lookup::prefix(volume), &store_options())?;
@@ -159,8 +184,14 @@ async fn claim(volume: &v1::Volume, location: &BucketLocation) -> Result<Storage
         .hint("choose another bucket, or add a directory to its address")
     };
     match bucket.owner().await? {
+        Some(owner) if owner == own.uuid && sets_sse => return Err(needs_separate_bucket()),
         Some(owner) if owner == own.uuid => return Ok(StorageConfig::default()),
-        Some(uuid) if uuid.starts_with(&origin) => return Ok(StorageConfig { uuid, ..store }),
+        Some(uuid) if uuid.starts_with(&origin) => {
+            if sets_sse {
+                WriteSettings::expect_accepted(&bucket).await?;
+            }
+            return Ok(StorageConfig { uuid, ..store });
+        }
         None if bucket.list("").await?.is_empty() => {}
         _ => return Err(taken()),
     }

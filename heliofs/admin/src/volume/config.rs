@@ -12,6 +12,9 @@ use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
 
 use self::rebucket::Move;
+pub(super) use self::rebucket::has_unfinished_move;
+#[doc(hidden)]
+pub use self::rebucket::move_objects;
 use crate::progress::Progress;
 use crate::volume::fencing::{self, FenceOptions};
 use crate::volume::lookup::{find, prefix};
@@ -32,10 +35,10 @@ pub struct ConfigOptions {
     /// How long an unreferenced object stays in the bucket.
     pub deletion_grace: Option<Duration>,
     /// A new address of the bucket, or another bucket, to which the objects are copied. The region
-    /// is reset unless `region` is set too.
+    /// is reset unless `region` is set too. An interrupted move is completed first.
     pub bucket: Option<String>,
     /// Switches to `bucket` without copying if the current bucket cannot be read. Shards that can
-    /// be read are still copied.
+    /// be read are still copied. It also gives up an interrupted move that cannot be completed.
     pub abandon_bucket: bool,
     /// The bucket's region.
     pub region: Option<String>,
@@ -109,7 +112,7 @@ pub async fn configure(
             mirror.source, mirror.volume
         )));
     }
-    let fence = options.fence.resolve()?;
+    let fence = options.fence.resolve(volume.fence.as_ref())?;
     if fence.is_some() || options.fence.is_none() {
         guard::admin(&target.cluster).await?;
         guard::not_a_drill(&volume)?;
@@ -173,6 +176,7 @@ pub async fn configure(
         moving = Some(
             Move::begin(
                 authority,
+                target.cluster.token().secret(),
                 &volume,
                 &storage,
                 options.abandon_bucket,
@@ -206,13 +210,15 @@ pub async fn configure(
         volume
     };
     if let Some(moving) = moving {
-        moving.finish().await?;
+        moving.finish().await.map_err(|error| {
+            error.hint("the volume uses the new bucket, which may lack recent objects; keep the old one, and repeat the command to complete the move")
+        })?;
     }
     if (fence.is_some() || options.fence.is_none()) && !options.abandon_fence {
         fencing::give_up(&target.cluster, &volume, fence.as_ref()).await?;
     }
     let volume = match fence {
-        Some(store) => fencing::fence(&target.cluster, &volume, store).await?,
+        Some(store) => fencing::fence(&target.cluster, &volume, store, progress).await?,
         None if options.fence.is_none() => {
             let update = UpdateVolumeRequest {
                 name: volume.name,

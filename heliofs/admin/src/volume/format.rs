@@ -218,7 +218,7 @@ async fn make(
     };
     heliofs_proto::input::check_storage(&storage, None).map_err(Error::usage)?;
     heliofs_proto::input::check_settings(&settings, None).map_err(Error::usage)?;
-    let fence = options.fence.resolve()?;
+    let fence = options.fence.resolve(None)?;
     if let Some(fence) = &fence {
         fencing::known_by_all(cluster, fence).await?;
         settings.core_level = settings.core_level.max(fencing::feature_version(fence));
@@ -234,7 +234,7 @@ async fn make(
         deployment::placed(first).await?;
     }
     if let Some(store) = fence {
-        created = fencing::fence(cluster, &created, store)
+        created = fencing::fence(cluster, &created, store, progress)
             .await
             .map_err(|failure| {
                 failure.hint("the volume was created without a fence store: add one with `heliofs config --fence-store`")

@@ -25,9 +25,10 @@ pub(crate) struct Create {
     /// The identifier by which commands refer to it.
     #[arg(long)]
     code: String,
-    /// The kind of store.
-    #[arg(long, alias = "apiCode", value_enum, default_value = "file")]
-    storage: Storage,
+    /// The type of object store [default: the one that the address implies, or `file` for a bare
+    /// name].
+    #[arg(long, alias = "apiCode", value_enum)]
+    storage: Option<Storage>,
     /// A directory, or an address as for `heliofs format --bucket`. It is created if it does not exist.
     #[arg(long)]
     bucket: String,
@@ -108,9 +109,9 @@ impl Create {
         let cluster = self.place.cluster()?;
         let region = self.region_code.as_deref();
         self.provider.check(&cluster, region).await?;
-        let kind = self.storage.at(&self.bucket);
-        let (access_key, secret_key) = match (self.storage, &self.keys_file) {
-            (Storage::File, Some(_)) => {
+        let kind = Storage::infer(self.storage, &self.bucket, Storage::File);
+        let (access_key, secret_key) = match (kind, &self.keys_file) {
+            (StorageKind::File, Some(_)) => {
                 return Err(Failure::usage("a directory needs no credentials"));
             }
             (_, Some(file)) => read_keys(file)?,

@@ -17,6 +17,7 @@ use crate::target::backups::BucketFlags;
 use crate::target::connect::Access;
 use crate::target::passphrase::PassphraseSource;
 use crate::target::resolve::require_whole;
+use crate::target::storage::Encrypting;
 use crate::volume::{print_result, volume_key};
 
 /// Which volume, and its settings.
@@ -40,6 +41,8 @@ pub(crate) struct CreateOptions {
     bucket: Option<String>,
     #[command(flatten)]
     flags: BucketFlags,
+    #[command(flatten)]
+    encrypting: Encrypting,
     #[command(flatten)]
     passphrase: PassphraseSource,
 }
@@ -111,7 +114,7 @@ pub(super) async fn create(options: CreateOptions, json: bool) -> Outcome {
         bucket: bucket.transpose()?,
         key: Some(volume_key(&options.passphrase)),
     };
-    let info = settings::create(&target, &wanted).await?;
+    let info = settings::create_with_sse(&target, &wanted, options.encrypting.kind()?).await?;
     match json {
         true => print_result(&info),
         false => describe(&info),

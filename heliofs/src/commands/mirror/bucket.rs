@@ -15,9 +15,10 @@ use crate::target::storage::{Keys, Storage, Writing, region_of};
 pub(crate) struct Options {
     #[command(flatten)]
     at: At,
-    /// The kind of store that holds the replica bucket.
-    #[arg(long, value_enum, default_value = "s3")]
-    storage: Storage,
+    /// The type of object store [default: the one that the address implies, or `s3` for a bare
+    /// name].
+    #[arg(long, value_enum)]
+    storage: Option<Storage>,
     /// The replica bucket: a directory, or an address as for `heliofs format --bucket`.
     #[arg(long)]
     bucket: Option<String>,
@@ -54,7 +55,7 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
     }
     let settings = bucket::Options {
         bucket: options.bucket.map(|bucket| {
-            let kind = options.storage.at(&bucket);
+            let kind = Storage::infer(options.storage, &bucket, Storage::S3);
             Replica {
                 storage: kind,
                 region: region_of(kind, &bucket, &options.region),

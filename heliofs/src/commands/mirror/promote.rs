@@ -71,25 +71,25 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn settings(&self) -> promote::Options {
-        promote::Options {
+    fn settings(&self) -> Outcome<promote::Options> {
+        Ok(promote::Options {
             source: self.source.clone(),
             source_access: other_cluster(self.access.for_source(self.source_token_file.clone())),
             timeout: self.timeout,
             force: self.force,
-            fence: self.fence.options(),
+            fence: self.fence.options()?,
             i_know_the_source_is_dead: self.i_know_the_source_is_dead,
             even_if_stopped: self.even_if_stopped,
             even_if_superseded: self.even_if_superseded,
             even_if_incomplete: self.even_if_incomplete,
             replace_credentials: self.keys.given(),
             credentials: self.keys.lazy(),
-        }
+        })
     }
 }
 
 pub(super) async fn run(options: Options, json: bool) -> Outcome {
-    let settings = options.settings();
+    let settings = options.settings()?;
     let announce = |promoted: &Promoted| match json {
         true => Ok(()),
         false => print_promoted(promoted),

@@ -170,10 +170,18 @@ impl Job<'_> {
         let saved = found.secrets.clone().unwrap_or_default();
         let mut backup_store = None;
         if part.contents.catalog.separate_bucket {
-            let named = StorageConfig {
+            let mut named = StorageConfig {
                 uuid: part.uuid.clone().unwrap_or_default(),
                 ..part.bucket.clone()
             };
+            if let Some(saved) = saved
+                .store
+                .as_ref()
+                .filter(|it| it.storage == named.storage)
+            {
+                named.sse.clone_from(&saved.sse);
+                named.sse_kms_key.clone_from(&saved.sse_kms_key);
+            }
             backup_store = Some(self.to_store(named, saved.store).await?);
         }
         let own = self.to_store(found.storage(), saved.volume.and_then(|it| it.storage));

@@ -40,11 +40,7 @@ pub(super) async fn second(
         Some(given) => (given.access_key.clone(), given.secret_key.clone()),
         None => (storage.access_key.clone(), storage.secret_key.clone()),
     };
-    let local = bucket.starts_with('/') || bucket.starts_with("file://");
-    let kind = match local {
-        true => StorageKind::File,
-        false => StorageKind::of_url(bucket),
-    };
+    let kind = StorageKind::of_address(bucket).unwrap_or(StorageKind::S3);
     let options = StoreOptions {
         deadline: Duration::from_secs(30),
         memory_cache_bytes: 0,

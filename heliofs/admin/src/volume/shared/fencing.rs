@@ -4,14 +4,16 @@ pub(crate) mod takeover;
 
 use std::time::Duration;
 
-use blockstore::StoreOptions;
+use blockstore::object::Register;
+use blockstore::{StoreError, StoreOptions};
 use heliofs_proto::limits::CORE_LEVEL_FAST_PATHS;
 use heliofs_proto::v1::{FenceStore, StorageConfig, UpdateVolumeRequest, Volume};
 use heliofs_sdk::{Error, ErrorKind, Result};
 use meta_client::Cluster;
 use mirror_sync::fence::{self, TakeError, marker::Me};
 
-use crate::volume::storage::StorageKind;
+use crate::progress::Progress;
+use crate::volume::storage::{ServerSideEncryption, StorageKind};
 use crate::volume::{Lazy, LazyCredentials};
 
 /// Shorter ones would lapse at every hiccup of a store.
@@ -29,7 +31,36 @@ pub enum FenceChoice {
     /// No fence store.
     None,
     /// The S3, Azure or GCS bucket at this address. The server must support conditional PUT requests.
+    /// The address may end with `#sse=KIND` or `#sse=kms,KEY`, which [`Self::encrypted`] appends.
     Bucket(String),
+}
+
+/// No bucket's address contains a `#`. A new field or variant would break existing callers.
+const SSE: &str = "#sse=";
+
+impl FenceChoice {
+    /// The bucket at `address`, whose marker is written with this server-side encryption.
+    pub fn encrypted(address: &str, sse: &ServerSideEncryption) -> Self {
+        let kind = match sse {
+            ServerSideEncryption::BucketDefault => "none",
+            ServerSideEncryption::Aes256 => "aes256",
+            ServerSideEncryption::Kms(None) => "kms",
+            ServerSideEncryption::Kms(Some(key)) => &format!("kms,{key}"),
+        };
+        Self::Bucket(format!("{address}{SSE}{kind}"))
+    }
+}
+
+/// The inverse of [`FenceChoice::encrypted`].
+fn split_encryption(bucket: &str) -> Result<(&str, Option<ServerSideEncryption>)> {
+    let Some((address, sse)) = bucket.split_once(SSE) else {
+        return Ok((bucket, None));
+    };
+    let mut parts = sse.splitn(2, ',');
+    Ok((
+        address,
+        ServerSideEncryption::parse(parts.next(), parts.next())?,
+    ))
 }
 
 /// A fence store: a bucket outside both regions, whose marker says which of them may write.
@@ -74,7 +105,7 @@ impl FenceOptions {
     pub(crate) fn or_known(&self, mut known: Option<FenceStore>) -> Result<Option<FenceStore>> {
         let store = known.as_mut().and_then(|fence| fence.store.as_mut());
         let Some(store) = store.filter(|_| self.store == FenceChoice::Unchanged) else {
-            return self.resolve();
+            return self.resolve(known.as_ref());
         };
         if store.write_withheld || self.replace_credentials {
             let kind = StorageKind::known(&store.storage)?;
@@ -91,8 +122,8 @@ impl FenceOptions {
         Ok(known)
     }
 
-    /// The store that is named; `None`: none is.
-    pub(crate) fn resolve(&self) -> Result<Option<FenceStore>> {
+    /// The store that is named, if any. `known` is the one that the volume has now.
+    pub(crate) fn resolve(&self, known: Option<&FenceStore>) -> Result<Option<FenceStore>> {
         if self.store == FenceChoice::Unchanged && self.replace_credentials {
             return Err(Error::usage(
                 "--fence-access-key and --fence-secret-key need --fence-store",
@@ -105,21 +136,24 @@ impl FenceOptions {
             return Err(Error::usage("--fence-lease is out of bounds")
                 .hint("choose a value from 1s to 10m"));
         }
+        let (bucket, sse) = split_encryption(bucket)?;
         let kind = StorageKind::of_url(bucket);
         if kind == StorageKind::Gcs && self.lease < GCS_LEASE_MIN {
             return Err(Error::usage("--fence-lease is too short for GCS")
                 .hint("choose at least 10s, because GCS limits how often an object is replaced"));
         }
         let (access_key, secret_key) = self.credentials(kind)?;
+        let mut store = StorageConfig {
+            storage: kind.name().to_owned(),
+            bucket: bucket.to_owned(),
+            access_key,
+            secret_key,
+            region: self.region.clone(),
+            ..StorageConfig::default()
+        };
+        ServerSideEncryption::set(sse, &mut store, known.and_then(|it| it.store.as_ref()))?;
         Ok(Some(FenceStore {
-            store: Some(StorageConfig {
-                storage: kind.name().to_owned(),
-                bucket: bucket.clone(),
-                access_key,
-                secret_key,
-                region: self.region.clone(),
-                ..StorageConfig::default()
-            }),
+            store: Some(store),
             lease_ms: u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX),
         }))
     }
@@ -146,6 +180,7 @@ pub(crate) fn written_here(volume: &Volume) -> Result<()> {
 pub(crate) fn feature_version(fence: &FenceStore) -> u32 {
     match fence.store.as_ref().and_then(StorageKind::of) {
         Some(StorageKind::Azure | StorageKind::Gcs) => CORE_LEVEL_FAST_PATHS,
+        _ if fence.store.iter().any(|it| !it.sse.is_empty()) => CORE_LEVEL_FAST_PATHS,
         _ => 0,
     }
 }
@@ -159,7 +194,8 @@ fn known_by_mirrors(volume: &Volume, fence: &FenceStore) -> Result<()> {
         return Ok(());
     }
     Err(Error::new(format!(
-        "a fence store on Azure or GCS needs feature version {needed}, but {} has {found}",
+        "a fence store on Azure or GCS or with --fence-sse needs feature version {needed}, \
+         but {} has {found}",
         volume.name
     ))
     .hint("upgrade all metadata nodes and mirrors first, or use a fence store on S3"))
@@ -199,11 +235,33 @@ pub(crate) async fn prepare(cluster: &Cluster, volume: &Volume, store: &FenceSto
         ..StoreOptions::default()
     };
     blockstore::object::create_bucket(&bucket, &options).await?;
+    // A missing permission or a wrong KMS key must show before the present fence store is given up.
+    // The test object stays, because a fence store need not allow deletions.
+    if volume.fence.is_some() {
+        let name = ".heliofs-fence-probe";
+        let probe = Register::open(
+            &bucket,
+            fence::prefix(volume),
+            name,
+            options.attempt_timeout,
+        )?;
+        let failed = |error: StoreError| not_claimed(error.into());
+        let version = probe.read().await.map_err(failed)?.map(|it| it.1);
+        probe
+            .write("\n".into(), version.as_ref())
+            .await
+            .map_err(failed)?;
+    }
     Ok(())
 }
 
 /// Makes the volume's marker name this cluster, then tells the cluster to keep it.
-pub(crate) async fn fence(cluster: &Cluster, volume: &Volume, store: FenceStore) -> Result<Volume> {
+pub(crate) async fn fence(
+    cluster: &Cluster,
+    volume: &Volume,
+    store: FenceStore,
+    progress: &dyn Progress,
+) -> Result<Volume> {
     prepare(cluster, volume, &store).await?;
     let status = cluster.status().await?;
     let me = Me {
@@ -215,17 +273,37 @@ pub(crate) async fn fence(cluster: &Cluster, volume: &Volume, store: FenceStore)
     let register = fence::open(&store, fence::prefix(volume))?;
     fence::claim(&register, me, &url, fence::lease(&store))
         .await
-        .map_err(|error| {
-            Error::new(error).hint(
-                "if that region is permanently lost, delete the marker object in the fence store first",
-            )
-        })?;
+        .map_err(not_claimed)?;
+    // Unlike the bucket's settings, this can be read with the permissions that a fence store needs.
+    if register
+        .read()
+        .await?
+        .is_some_and(|(_, version)| version.is_retained())
+    {
+        progress.note(&format!("warning: {}", fence::VERSIONED));
+    }
     let update = UpdateVolumeRequest {
         name: volume.name.clone(),
         fence: Some(store),
         ..UpdateVolumeRequest::default()
     };
     Ok(cluster.update_volume(update).await?)
+}
+
+fn not_claimed(error: TakeError) -> Error {
+    match error {
+        // `format` replaces the hint, so the message names the permissions.
+        TakeError::Store(StoreError::Denied { .. }) => Error::new(format!(
+            "{error}; a fence store needs GetObject, PutObject and ListBucket"
+        ))
+        .hint("without ListBucket, S3 denies access to a marker that does not exist yet"),
+        TakeError::Store(_) => {
+            Error::new(error).hint("check the fence store's address, and repeat the command")
+        }
+        _ => Error::new(error).hint(
+            "if that region is permanently lost, delete the marker object in the fence store first",
+        ),
+    }
 }
 
 /// Gives up the marker of the fence store that the volume has now, before it gets `next`, another one or none: a mirror that does

@@ -68,6 +68,15 @@ impl StorageKind {
         named.unwrap_or(Self::S3)
     }
 
+    /// The kind that a path or a URL implies. A bare name implies none, because it could be a
+    /// directory or a bucket.
+    pub fn of_address(address: &str) -> Option<Self> {
+        if address.starts_with(['/', '.']) || address.starts_with("file://") {
+            return Some(Self::File);
+        }
+        address.contains("://").then(|| Self::of_url(address))
+    }
+
     /// The storage type of `shards` new buckets at `address`.
     ///
     /// # Errors

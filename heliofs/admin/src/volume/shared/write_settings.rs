@@ -47,6 +47,24 @@ impl ServerSideEncryption {
             }
         }))
     }
+
+    /// Sets the encryption of a backup's bucket or a fence store. If none is `wanted`, a bucket that
+    /// is named again keeps the one that it had `before`.
+    pub(crate) fn set(
+        wanted: Option<Self>,
+        store: &mut StorageConfig,
+        before: Option<&StorageConfig>,
+    ) -> Result<()> {
+        if let Some(before) = before.filter(|it| it.bucket == store.bucket) {
+            store.sse.clone_from(&before.sse);
+            store.sse_kms_key.clone_from(&before.sse_kms_key);
+        }
+        let settings = WriteSettings {
+            sse: wanted,
+            storage_class: None,
+        };
+        settings.apply(store)
+    }
 }
 
 /// Changes how new objects are stored. A setting that is `None` stays as it is.

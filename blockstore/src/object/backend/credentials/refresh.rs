@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use aws_credential_types::Credentials;
 use object_store::Error;
-use object_store::aws::AwsCredential;
 use object_store::client::CredentialProvider;
 use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-/// The metadata service has the next credentials at least five minutes before the expiry.
+use super::{Credential, Failure, Fetch, Fetched, MALFORMED};
+
+/// AWS's metadata service has the next credentials at least five minutes before the expiry.
 const REFRESH_AHEAD: Duration = Duration::from_secs(300);
 
 /// This close to the expiry, a request waits for the refresh, because it could arrive too late.
@@ -27,33 +28,22 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// This ends the wait for a credential process that hangs.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Provides new credentials, or a sentence that says why there are none.
-#[async_trait]
-pub(super) trait Fetch: fmt::Debug + Send + Sync + 'static {
-    async fn fetch(&self) -> Result<Credentials, String>;
-}
-
 /// Times are on the wall clock, which keeps running while the machine is suspended.
-struct Cached {
-    credential: Arc<AwsCredential>,
+struct Cached<T> {
+    credential: Arc<T>,
     refresh_at: SystemTime,
     wait_at: Option<SystemTime>,
     expiry: Option<SystemTime>,
 }
 
-impl Cached {
-    fn new(credentials: &Credentials, now: SystemTime) -> Self {
-        let expiry = credentials.expiry();
+impl<T> Cached<T> {
+    fn new(Fetched { credential, expiry }: Fetched<T>, now: SystemTime) -> Self {
         let before_expiry = |most: Duration, share: u32| {
             let lifetime = expiry?.duration_since(now).unwrap_or_default();
             Some(expiry? - most.min(lifetime / share))
         };
         Self {
-            credential: Arc::new(AwsCredential {
-                key_id: credentials.access_key_id().to_owned(),
-                secret_key: credentials.secret_access_key().to_owned(),
-                token: credentials.session_token().map(str::to_owned),
-            }),
+            credential,
             refresh_at: before_expiry(REFRESH_AHEAD, 2).unwrap_or(now + REREAD_AFTER),
             wait_at: before_expiry(WAIT_AHEAD, 4),
             expiry,
@@ -61,18 +51,33 @@ impl Cached {
     }
 }
 
-#[derive(Default)]
-struct State {
-    cached: Option<Cached>,
+struct State<T> {
+    cached: Option<Cached<T>>,
     /// Why the last fetch failed, if it did.
-    failure: Option<String>,
+    failure: Option<Failure>,
+    /// When the last fetch ended.
     fetched: Option<Instant>,
+    /// How many fetches have begun.
+    fetches: u64,
 }
 
-/// The credentials of `source`, always current.
-pub(super) struct Refreshing<F> {
+impl<T: Credential> State<T> {
+    fn has(&self, credential: &T) -> bool {
+        self.cached
+            .as_ref()
+            .is_some_and(|it| *it.credential == *credential)
+    }
+
+    fn pause_left(&self) -> Duration {
+        self.fetched
+            .map_or(Duration::ZERO, |at| PAUSE.saturating_sub(at.elapsed()))
+    }
+}
+
+/// The credentials of `source`, always current. The `Debug` form shows no secret.
+pub(in crate::object) struct Refreshing<F: Fetch> {
     source: Arc<F>,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<State<F::Credential>>>,
     /// The task that fetches holds this lock.
     fetching: Arc<tokio::sync::Mutex<()>>,
 }
@@ -84,51 +89,91 @@ impl<F: Fetch> fmt::Debug for Refreshing<F> {
 }
 
 impl<F: Fetch> Refreshing<F> {
-    pub(super) fn new(source: F) -> Self {
+    pub(in crate::object) fn new(source: F) -> Self {
         Self {
             source: Arc::new(source),
-            state: Arc::default(),
+            state: Arc::new(Mutex::new(State {
+                cached: None,
+                failure: None,
+                fetched: None,
+                fetches: 0,
+            })),
             fetching: Arc::default(),
         }
     }
 
-    /// Starts a fetch unless one is running or has just ended. It is a task of its own, because a
-    /// request may time out sooner than the source responds.
-    fn start_fetch(&self) {
+    /// The cached credentials, whether they are valid or not.
+    pub(super) fn current(&self) -> Option<Arc<F::Credential>> {
+        let state = self.state.lock();
+        state.cached.as_ref().map(|it| Arc::clone(&it.credential))
+    }
+
+    /// Replaces credentials that the store has rejected. Returns false if the source has no others.
+    pub(super) async fn replace(&self, used: &F::Credential) -> Result<bool, String> {
+        let is_current = || self.state.lock().has(used);
+        let seen = self.state.lock().fetches;
+        // A fetch that began before the rejection may have missed a rotation.
+        while is_current() {
+            let fetching = Arc::clone(&self.fetching).lock_owned().await;
+            if !is_current() {
+                break;
+            }
+            let state = self.state.lock();
+            if state.fetches > seen {
+                return state
+                    .failure
+                    .as_ref()
+                    .map_or(Ok(false), |it| Err(it.why.clone()));
+            }
+            drop(state);
+            self.spawn_fetch(fetching);
+        }
+        Ok(true)
+    }
+
+    /// Starts a fetch unless one is running or has just ended.
+    pub(super) fn start_fetch(&self) {
         let Ok(fetching) = Arc::clone(&self.fetching).try_lock_owned() else {
             return;
         };
-        if self
-            .state
-            .lock()
-            .fetched
-            .is_some_and(|at| at.elapsed() < PAUSE)
-        {
-            return;
+        if self.state.lock().pause_left().is_zero() {
+            self.spawn_fetch(fetching);
         }
+    }
+
+    /// A fetch is a task of its own, because a request may time out before the source responds.
+    fn spawn_fetch(&self, fetching: OwnedMutexGuard<()>) {
         let (source, state) = (Arc::clone(&self.source), Arc::clone(&self.state));
+        let pause = state.lock().pause_left();
         tokio::spawn(async move {
-            let fetched = tokio::time::timeout(FETCH_TIMEOUT, source.fetch()).await;
-            let late = |_| Err("the source of the credentials did not respond".to_owned());
+            tokio::time::sleep(pause).await;
+            state.lock().fetches += 1;
+            let fetched = match tokio::time::timeout(FETCH_TIMEOUT, source.fetch()).await {
+                Ok(Ok(it)) if !it.credential.is_well_formed() => Err(Failure::permanent(MALFORMED)),
+                Ok(fetched) => fetched,
+                Err(_) => Err(Failure::permanent(
+                    "the source of the credentials did not respond",
+                )),
+            };
             let mut state = state.lock();
             state.fetched = Some(Instant::now());
-            match fetched.unwrap_or_else(late) {
-                Ok(credentials) => {
-                    state.cached = Some(Cached::new(&credentials, SystemTime::now()));
+            match fetched {
+                Ok(fetched) => {
+                    state.cached = Some(Cached::new(fetched, SystemTime::now()));
                     state.failure = None;
                 }
-                Err(why) => {
+                Err(failure) => {
                     if state.cached.is_some() && state.failure.is_none() {
-                        tracing::warn!("cannot refresh the bucket credentials: {why}");
+                        tracing::warn!("cannot refresh the bucket credentials: {}", failure.why);
                     }
-                    state.failure = Some(why);
+                    state.failure = Some(failure);
                 }
             }
             drop(fetching);
         });
     }
 
-    async fn at(&self, now: impl Fn() -> SystemTime) -> object_store::Result<Arc<AwsCredential>> {
+    async fn at(&self, now: impl Fn() -> SystemTime) -> object_store::Result<Arc<F::Credential>> {
         let is_before = |time: Option<SystemTime>| time.is_none_or(|time| now() < time);
         let usable = match &self.state.lock().cached {
             Some(cached) if now() < cached.refresh_at => return Ok(Arc::clone(&cached.credential)),
@@ -142,7 +187,7 @@ impl<F: Fetch> Refreshing<F> {
         drop(self.fetching.lock().await);
         let state = self.state.lock();
         let retry = |why: &str| Error::Generic {
-            store: "S3",
+            store: "credentials",
             source: why.to_owned().into(),
         };
         match (&state.cached, &state.failure) {
@@ -151,10 +196,11 @@ impl<F: Fetch> Refreshing<F> {
             (Some(cached), None) => Ok(Arc::clone(&cached.credential)),
             (Some(cached), _) if is_before(cached.expiry) => Ok(Arc::clone(&cached.credential)),
             // A source that has worked will work again, so the request is retried.
-            (Some(_), Some(why)) => Err(retry(why)),
-            (None, Some(why)) => Err(Error::Unauthenticated {
+            (Some(_), Some(failure)) => Err(retry(&failure.why)),
+            (None, Some(failure)) if failure.is_transient => Err(retry(&failure.why)),
+            (None, Some(failure)) => Err(Error::Unauthenticated {
                 path: String::new(),
-                source: why.clone().into(),
+                source: failure.why.clone().into(),
             }),
             (None, None) => Err(retry("the request for credentials was interrupted")),
         }
@@ -163,9 +209,9 @@ impl<F: Fetch> Refreshing<F> {
 
 #[async_trait]
 impl<F: Fetch> CredentialProvider for Refreshing<F> {
-    type Credential = AwsCredential;
+    type Credential = F::Credential;
 
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+    async fn get_credential(&self) -> object_store::Result<Arc<F::Credential>> {
         self.at(SystemTime::now).await
     }
 }
@@ -173,6 +219,8 @@ impl<F: Fetch> CredentialProvider for Refreshing<F> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+
+    use object_store::gcp::GcpCredential;
 
     use super::*;
     use crate::Kind;
@@ -190,13 +238,18 @@ mod tests {
 
     #[async_trait]
     impl Fetch for Role {
-        async fn fetch(&self) -> Result<Credentials, String> {
+        type Credential = GcpCredential;
+
+        async fn fetch(&self) -> Result<Fetched<GcpCredential>, Failure> {
             let key = (self.calls.fetch_add(1, Relaxed) + 1).to_string();
             tokio::time::sleep(Duration::from_secs(1)).await;
             let expiry = self.lifetime.map(|lifetime| SystemTime::now() + lifetime);
             match self.down.load(Relaxed) {
-                true => Err("the role is down".to_owned()),
-                false => Ok(Credentials::new(key, "secret", None, expiry, "test")),
+                true => Err(Failure::permanent("the role is down")),
+                false => Ok(Fetched {
+                    credential: Arc::new(GcpCredential { bearer: key }),
+                    expiry,
+                }),
             }
         }
     }
@@ -212,7 +265,7 @@ mod tests {
     async fn key(role: &Refreshing<Role>, later: Duration) -> Result<String, Kind> {
         let found = role.at(|| SystemTime::now() + later).await;
         let found = found.map_err(|error| as_error("get", "k", error).kind())?;
-        Ok(found.key_id.clone())
+        Ok(found.bearer.clone())
     }
 
     /// Lets a running fetch and the pause after it end, in simulated time.

@@ -1,0 +1,161 @@
+//! Enforces the manual's IAM policies in a mock of S3, which also requires SSE-KMS.
+
+use std::fs;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use crate::support::faults::Request;
+use crate::support::odd_s3::OddS3;
+use crate::support::{Cluster, Ran, scratch};
+
+const MANUAL: &str = include_str!("../../../docs/guide/buckets.md");
+const KMS_KEY: &str = "arn:aws:kms:REGION:ACCOUNT:key/KEY";
+
+/// The statements of the first policy after the heading that begins with `name`.
+fn statements(name: &str) -> Vec<Value> {
+    let mut sections = MANUAL.split("\n### ");
+    let section = sections.find(|it| it.to_lowercase().starts_with(name));
+    let block = section.expect(name).split("```").nth(1).unwrap();
+    let policy: Value = block.strip_prefix("json").unwrap().parse().unwrap();
+    policy["Statement"].as_array().unwrap().clone()
+}
+
+fn grants(statement: &Value, action: &str, resource: &str) -> bool {
+    let pattern = statement["Resource"].as_str().unwrap();
+    let start = pattern.strip_suffix('*');
+    statement["Effect"] == "Allow"
+        && statement["Action"]
+            .as_array()
+            .unwrap()
+            .contains(&action.into())
+        && start.map_or(resource == pattern, |it| resource.starts_with(it))
+}
+
+/// The actions and resources that S3 checks, in the manual's placeholders.
+fn needs(request: &Request, exists: bool) -> Vec<(&'static str, String)> {
+    let (path, query) = request
+        .target
+        .split_once('?')
+        .unwrap_or((&request.target, ""));
+    let key = path.splitn(3, '/').nth(2).unwrap_or_default();
+    let bucket = "arn:aws:s3:::BUCKET".to_owned();
+    let object = format!(
+        "{bucket}/{}",
+        key.replacen("team/vol/", "PREFIX/VOLUME/", 1)
+    );
+    let kms = KMS_KEY.to_owned();
+    match (request.method.as_str(), key) {
+        ("HEAD", "") => vec![("s3:ListBucket", bucket)],
+        ("GET", "") if query.contains("list-type") => vec![("s3:ListBucket", bucket)],
+        (_, "") => vec![("another action on the bucket", bucket)],
+        ("GET" | "HEAD", _) if exists => vec![("s3:GetObject", object), ("kms:Decrypt", kms)],
+        ("GET" | "HEAD", _) => vec![("s3:GetObject", object), ("s3:ListBucket", bucket)],
+        ("DELETE", _) => vec![("s3:DeleteObject", object)],
+        _ => vec![("s3:PutObject", object), ("kms:GenerateDataKey", kms)],
+    }
+}
+
+/// A cluster, and a store in which each access key has the policy of that name.
+struct Account {
+    cluster: Cluster,
+    s3: OddS3,
+    /// An action that is taken out of the fence store's policies.
+    withheld: Arc<Mutex<&'static str>>,
+}
+
+impl Account {
+    fn with_volume() -> Self {
+        let account = Self {
+            cluster: Cluster::with_dirs(1, |_, _| None, &[]),
+            s3: OddS3::start(&[]),
+            withheld: Arc::default(),
+        };
+        let withheld = Arc::clone(&account.withheld);
+        account.s3.gate(move |request, exists| {
+            let head = &request.head;
+            let signer = head.split_once("Credential=").unwrap().1;
+            let id = signer.split('/').next().unwrap();
+            let policy = [statements(id), statements("kms")].concat();
+            let is_allowed = needs(request, exists).iter().all(|(action, resource)| {
+                (id, *action) != ("fence", *withheld.lock())
+                    && policy.iter().any(|it| grants(it, action, resource))
+            });
+            let is_plain = !head.contains("x-amz-server-side-encryption: aws:kms");
+            if !is_allowed || request.method == "PUT" && is_plain {
+                return Some((403, "AccessDenied"));
+            }
+            // Every object of the mock has the ETag "x".
+            let is_stale = head.contains("\nif-match:") && !head.contains("\nif-match: \"x\"");
+            is_stale.then_some((412, "PreconditionFailed"))
+        });
+        account
+            .run(
+                "read-write",
+                "format META --bucket STORE/data/team --sse kms",
+            )
+            .success();
+        account
+    }
+
+    fn run(&self, policy: &str, line: &str) -> Ran {
+        let line = line.replace("META", &self.cluster.volume_url("vol"));
+        let line = line.replace("STORE/", &self.s3.url(""));
+        let words: Vec<_> = line.split(' ').collect();
+        self.cluster.run_with(&words, |command| {
+            command.env("HELIOFS_ACCESS_KEY", policy);
+            command.env("HELIOFS_SECRET_KEY", "secret");
+        })
+    }
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn the_documented_policies_are_enough_for_a_volume_its_backup_and_sync() {
+    let (account, copy) = (Account::with_volume(), scratch());
+    let mount = account.cluster.mount("vol");
+    fs::write(mount.join("file"), vec![1; 100_000]).unwrap();
+    mount.unmount();
+    fs::write(copy.path().join("file"), "text").unwrap();
+    let copy = copy.path().display();
+    let download = format!("sync STORE/copy/team/vol/ {copy}/again/");
+    let upload = format!("sync {copy}/ STORE/copy/team/vol/ --sse kms --delete-dst");
+    let separate = "backup create META --bucket STORE/backup/team";
+    account
+        .run("read-write", separate)
+        .failure(1, "AccessDenied");
+    let encrypted = format!("{separate} --sse kms");
+    for (policy, line) in [
+        ("read-write", "fsck META --level data"),
+        ("read-write", "gc META"),
+        ("read-write", &encrypted),
+        // Naming the bucket again keeps its encryption.
+        ("read-write", separate),
+        ("read-write", "backup mark META moved"),
+        ("read-only", "backup list STORE/backup/team vol"),
+        ("read-write", &upload),
+        ("read-only", &download),
+    ] {
+        account.run(policy, line).success();
+    }
+}
+
+#[test]
+fn a_fence_store_needs_its_documented_policy_and_keeps_its_encryption() {
+    let account = Account::with_volume();
+    let plain = "config META --fence-store STORE/fence/team";
+    let encrypted = format!("{plain} --fence-sse kms");
+    account.run("fence", plain).failure(1, "AccessDenied");
+    for action in ["s3:ListBucket", "s3:GetObject", "s3:PutObject"] {
+        *account.withheld.lock() = action;
+        account.run("fence", &encrypted).failure(1, &action[3..]);
+    }
+    *account.withheld.lock() = "";
+    account.run("fence", &encrypted).success();
+    let wrong = format!("{plain} --fence-sse aes256");
+    account.run("fence", &wrong).failure(1, "AccessDenied");
+    for line in [plain, "config META --fence-store none"] {
+        account.run("fence", line).success();
+    }
+}
