@@ -29,12 +29,36 @@ pub const NAME: &str = ".heliofs-fence";
 /// A renewal that is slow may still be in time.
 const TURNS_PER_LEASE: u32 = 5;
 
-/// Opens the marker of a volume; each request may take a third of a lease.
+/// The bounds of a request's timeout unless it renews the lease. A short lease must not make a
+/// command fail at a brief outage, and a long one must not make a failover wait for a dead store.
+const TIMEOUT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(15));
+
+/// What an operator is told about a fence store that keeps replaced versions.
+#[doc(hidden)]
+pub const VERSIONED: &str = "the fence store has versioning, so it keeps a version of the marker \
+    for every renewal, and some stores reject writes after too many; use a bucket without \
+    versioning, or add a lifecycle rule that expires noncurrent versions after one day";
+
+/// Opens the marker of a volume, to read it or to change its owner.
 ///
 /// Errors: `Invalid`.
 pub fn open(fence: &v1::FenceStore, prefix: &str) -> Result<Register, StoreError> {
+    let timeout = renewal_timeout(fence).clamp(TIMEOUT.0, TIMEOUT.1);
+    open_with(fence, prefix, timeout)
+}
+
+fn open_with(
+    fence: &v1::FenceStore,
+    prefix: &str,
+    timeout: Duration,
+) -> Result<Register, StoreError> {
     let store = fence.store.clone().unwrap_or_default();
-    Register::open(&store, prefix, NAME, lease(fence) / 3)
+    Register::open(&store, prefix, NAME, timeout)
+}
+
+/// A renewal begins after a fifth of the lease, so a stalled attempt and its retry both end in time.
+fn renewal_timeout(fence: &v1::FenceStore) -> Duration {
+    lease(fence) / 3
 }
 
 /// How long a renewal holds.

@@ -14,7 +14,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::marker::{Marker, Me, Stored, Verdict};
-use super::{TURNS_PER_LEASE, lease, open, prefix};
+use super::{TURNS_PER_LEASE, VERSIONED, lease, open_with, prefix, renewal_timeout};
 use crate::target::{Standing, Target};
 
 /// How often volumes are looked at that may have got, or lost, a fence store.
@@ -111,7 +111,7 @@ impl Keeper {
 async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
     let id = VolumeId(volume.id);
     let fence = volume.fence.clone().unwrap_or_default();
-    let register = match open(&fence, prefix(&volume)) {
+    let register = match open_with(&fence, prefix(&volume), renewal_timeout(&fence)) {
         Ok(register) => register,
         Err(error) => {
             target.stand(
@@ -131,10 +131,26 @@ async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
     };
     // What was held before this failed holds on: `until` says how long.
     let mut until: Option<BootInstant> = None;
+    let (mut was_slow, mut was_versioned) = (false, false);
     loop {
         let (begun, begun_wall) = (BootInstant::now(), SystemTime::now());
-        let rest = match one.turn(cluster).await {
+        let renewed = one.turn(cluster).await;
+        // A retry that succeeds would otherwise hide how close the volume came to being read-only.
+        let is_slow = BootInstant::now() > begun + one.lease / TURNS_PER_LEASE;
+        if is_slow && !was_slow {
+            tracing::warn!(
+                volume = one.name,
+                lease = ?one.lease,
+                "the fence store is slow to respond; the volume becomes read-only if its lease ends"
+            );
+        }
+        was_slow = is_slow;
+        let rest = match renewed {
             Ok(()) => {
+                if !was_versioned && one.version.as_ref().is_some_and(Version::is_retained) {
+                    was_versioned = true;
+                    tracing::warn!(volume = one.name, "{VERSIONED}");
+                }
                 if until.is_none_or(|until| until < begun) {
                     tracing::info!(
                         volume = one.name,
@@ -150,7 +166,12 @@ async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
                         until_wall: begun_wall + one.lease,
                     }),
                 );
-                one.lease / TURNS_PER_LEASE
+                // The lease counts from the start of the renewal, so a slow one leaves less of it.
+                if is_slow {
+                    RETRY
+                } else {
+                    one.lease / TURNS_PER_LEASE
+                }
             }
             Err(Missed::Superseded { by, epoch }) => {
                 one.superseded(&by, epoch).await;
@@ -166,6 +187,12 @@ async fn keep(target: Arc<dyn Target>, volume: v1::Volume, cluster: u32) {
                 one.version = None;
                 if until.is_none_or(|until| until <= BootInstant::now()) {
                     one.lapsed(format!("the fence store is unreachable: {why}"));
+                } else {
+                    tracing::warn!(
+                        volume = one.name,
+                        why,
+                        "cannot renew the fence marker; retrying"
+                    );
                 }
                 RETRY
             }

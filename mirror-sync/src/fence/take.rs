@@ -1,10 +1,12 @@
 //! Makes a marker name this cluster: when a volume gets a fence store, and when a mirror is promoted.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use blockstore::StoreError;
 use blockstore::object::register::Version;
 use blockstore::object::{Register, Written};
+use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::marker::{Marker, Me, Stored};
 
@@ -18,7 +20,7 @@ const LOOKS_PER_LEASE: u32 = 10;
 const LEASES_MAX: u32 = 4;
 
 /// Of a put without an answer nobody knows whether it took effect: it is looked at again, this often.
-const TRIES: usize = 10;
+const TRIES: usize = 3;
 
 /// What the one before is known to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +106,24 @@ pub async fn holder(register: &Register, volume: u32) -> Result<Option<Marker>, 
     })
 }
 
+/// Returns whether a conditional put is known to have taken effect. Otherwise the caller decides
+/// again from what the marker says now. `unknown` counts the puts with an unknown outcome.
+async fn replace(
+    register: &Register,
+    bytes: Bytes,
+    over: Option<&Version>,
+    unknown: &mut usize,
+) -> Result<bool, StoreError> {
+    match register.write(bytes, over).await {
+        Err(error @ StoreError::Retry { .. }) if *unknown < TRIES => {
+            tracing::debug!(%error, "it is unknown whether the fence marker was replaced");
+            *unknown += 1;
+            Ok(false)
+        }
+        written => Ok(matches!(written?, Written::Done(_))),
+    }
+}
+
 /// Who gave the marker up had taken the volume over from `me`.
 fn superseded(me: Me, last: &Marker) -> bool {
     last.cluster != me.cluster && last.epoch > me.epoch
@@ -123,20 +143,10 @@ pub async fn take_over(
     let begun = Instant::now();
     // Since when which version has been there without a change.
     let mut watched: Option<(String, Instant)> = None;
-    let mut failures = 0;
+    let mut unknown = 0;
     loop {
-        let (marker, version) = match look(register, me.volume).await {
-            Ok(Found::Marker(marker, version)) => (marker, version),
-            Ok(Found::Nothing | Found::GivenUp(..)) => {
-                return Err(TakeError::NoMarker(register.key().to_owned()));
-            }
-            Err(TakeError::Store(error @ StoreError::Retry { .. })) if failures < TRIES => {
-                tracing::debug!(%error, "cannot read the fence marker");
-                failures += 1;
-                tokio::time::sleep(lease / LOOKS_PER_LEASE).await;
-                continue;
-            }
-            Err(error) => return Err(error),
+        let Found::Marker(marker, version) = look(register, me.volume).await? else {
+            return Err(TakeError::NoMarker(register.key().to_owned()));
         };
         // After it was read: what its writer did before is over by then.
         let now = Instant::now();
@@ -166,21 +176,11 @@ pub async fn take_over(
             continue;
         }
         let taken = Marker::new(me, url, lease);
-        match register.write(taken.encode(), Some(&version)).await {
-            Ok(Written::Done(_)) => {
-                return Ok(Taken {
-                    waited: begun.elapsed(),
-                    before: Some(marker),
-                });
-            }
-            Ok(Written::Conflict) => {}
-            Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "it is unknown whether the fence marker was taken over");
-                failures += 1;
-                // GCS accepts only one write per second to an object.
-                tokio::time::sleep(longest / LOOKS_PER_LEASE).await;
-            }
-            Err(error) => return Err(error.into()),
+        if replace(register, taken.encode(), Some(&version), &mut unknown).await? {
+            return Ok(Taken {
+                waited: begun.elapsed(),
+                before: Some(marker),
+            });
         }
     }
 }
@@ -194,7 +194,7 @@ pub async fn claim(
     url: &str,
     lease: Duration,
 ) -> Result<(), TakeError> {
-    let mut failures = 0;
+    let mut unknown = 0;
     loop {
         let marker = Marker::new(me, url, lease);
         let over = match look(register, me.volume).await? {
@@ -218,16 +218,8 @@ pub async fn claim(
                 return Ok(());
             }
         };
-        match register.write(marker.encode(), over.as_ref()).await {
-            // On the next look it is ours.
-            Ok(Written::Done(_) | Written::Conflict) => {}
-            Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "it is unknown whether the fence marker was created");
-                failures += 1;
-                tokio::time::sleep(lease / LOOKS_PER_LEASE).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
+        // On the next look it is ours.
+        replace(register, marker.encode(), over.as_ref(), &mut unknown).await?;
     }
 }
 
@@ -236,7 +228,7 @@ pub async fn claim(
 ///
 /// Errors: `TakenBy` when another cluster has the marker; the store's.
 pub async fn give_up(register: &Register, me: Me) -> Result<(), TakeError> {
-    let mut failures = 0;
+    let mut unknown = 0;
     loop {
         let (marker, version) = match look(register, me.volume).await? {
             Found::GivenUp(last, _) if superseded(me, &last) => {
@@ -248,16 +240,8 @@ pub async fn give_up(register: &Register, me: Me) -> Result<(), TakeError> {
             }
             Found::Marker(marker, version) => (marker, version),
         };
-        match register.write(marker.tombstone(), Some(&version)).await {
-            // On the next look it is seen. Its keeper renews it a few times in a lease: that can't go on for long.
-            Ok(Written::Done(_) | Written::Conflict) => {}
-            Err(error @ StoreError::Retry { .. }) if failures < TRIES => {
-                tracing::debug!(%error, "it is unknown whether the fence marker was released");
-                failures += 1;
-                tokio::time::sleep(marker.lease() / LOOKS_PER_LEASE).await;
-            }
-            Err(error) => return Err(error.into()),
-        }
+        // On the next look it is seen. Its keeper renews it a few times in a lease: that can't go on for long.
+        replace(register, marker.tombstone(), Some(&version), &mut unknown).await?;
     }
 }
 
@@ -439,7 +423,11 @@ mod tests {
             secret_key: "secret".to_owned(),
             ..StorageConfig::default()
         };
-        let register = Register::open(&config, "vol", "marker", lease).unwrap();
+        let fence = FenceStore {
+            store: Some(config),
+            lease_ms: 2000,
+        };
+        let register = crate::fence::open(&fence, "vol").unwrap();
         let taken = take_over(&register, me(2, 1), "", lease, How::Demoted).await;
         assert_eq!(taken.unwrap().before.unwrap().cluster, 1);
     }

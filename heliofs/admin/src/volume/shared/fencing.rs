@@ -274,20 +274,21 @@ pub(crate) async fn fence(
     fence::claim(&register, me, &url, fence::lease(&store))
         .await
         .map_err(not_claimed)?;
-    // Unlike the bucket's settings, this can be read with the permissions that a fence store needs.
-    if register
-        .read()
-        .await?
-        .is_some_and(|(_, version)| version.is_retained())
-    {
-        progress.note(&format!("warning: {}", fence::VERSIONED));
-    }
     let update = UpdateVolumeRequest {
         name: volume.name.clone(),
         fence: Some(store),
         ..UpdateVolumeRequest::default()
     };
-    Ok(cluster.update_volume(update).await?)
+    let fenced = cluster.update_volume(update).await?;
+    // Unlike the bucket's settings, this can be read with the permissions that a fence store needs.
+    match register.read().await {
+        Ok(Some((_, version))) if version.is_retained() => {
+            progress.note(&format!("warning: {}", fence::VERSIONED));
+        }
+        Ok(_) => {}
+        Err(error) => tracing::warn!(%error, "cannot tell whether the fence store has versioning"),
+    }
+    Ok(fenced)
 }
 
 fn not_claimed(error: TakeError) -> Error {
