@@ -273,6 +273,12 @@ impl Run<'_> {
             .map(|damage| damage.id)
             .collect();
         if !damaged.is_empty() {
+            if super::config::has_unfinished_move(self.bucket).await? {
+                self.progress.note(
+                    "warning: a move to this bucket is unfinished, so the former bucket may have \
+                     the missing objects; keep it, and repeat `heliofs config --bucket`",
+                );
+            }
             let users = segments::users(self.session, &damaged);
             findings.users = self.interrupt.unless_stopped(users).await?;
         }

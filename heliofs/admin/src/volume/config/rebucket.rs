@@ -1,20 +1,23 @@
 //! A volume's objects in another bucket, or under another address: what the new one lacks is copied before and after the cluster says
 //! where they are, since mounts go on writing.
 
+mod unfinished;
+
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use blockstore::object::create_bucket;
 use blockstore::object::marker::is_about_the_bucket;
-use blockstore::{Bucket, Kind, StoreError, StoreOptions};
+use blockstore::{AgeKey, Bucket, Kind, StoreError, StoreOptions};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use heliofs_backup::index::DIRECTORY;
-use heliofs_backup::lineage::evidence;
+use heliofs_backup::lineage::{Claim, Standing, evidence};
 use heliofs_proto::v1::{StorageConfig, Volume};
 use heliofs_sdk::internal::readdress::LOOK_EVERY;
 use heliofs_sdk::{Error, ErrorKind, Result};
 use object_store::PutPayload;
+use tokio::time::Instant;
 
 use crate::progress::{Progress, Silent, Unit};
 use crate::volume::guard::{self, Authority};
@@ -26,6 +29,9 @@ const PARALLEL: usize = 16;
 /// Mounts that have not heard of it may write to the old bucket for so long.
 const HEARD_WITHIN: Duration = LOOK_EVERY.saturating_mul(2);
 
+/// One of a volume's buckets, or why it cannot be read.
+type Shard = Result<Bucket, StoreError>;
+
 /// The bucket that a volume leaves, and the one that it comes to.
 pub(super) struct Move {
     /// Each old shard that is copied, and the new one that replaces it.
@@ -34,34 +40,32 @@ pub(super) struct Move {
 }
 
 impl Move {
+    fn to(storage: &StorageConfig) -> Self {
+        Self {
+            pairs: Vec::new(),
+            storage: storage.clone(),
+        }
+    }
+
     /// Makes the new bucket the volume's, and copies what it lacks.
     ///
     /// Errors: it is another volume's; the buckets'.
     pub(super) async fn begin(
         authority: Authority,
+        token: &str,
         volume: &Volume,
         new: &StorageConfig,
         abandon: bool,
         progress: &dyn Progress,
     ) -> Result<Self> {
         let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
-        // Opening fails for a directory that does not exist.
-        let open_marked = async |storage: &StorageConfig| {
-            let bucket = Bucket::open(storage, prefix, &options)?;
-            bucket.check_owner().await?;
-            Ok::<_, StoreError>(bucket)
-        };
-        let mut moving = Self {
-            pairs: Vec::new(),
-            storage: new.clone(),
-        };
-        let marked = open_marked(new).await;
+        let marked = open_marked(new, prefix).await;
         if lookup::borrows_bucket(volume) {
             if marked.is_err() {
                 lookup::not_demoted(volume)?;
             }
             // The objects are the source's, so only the address by which they are read may change.
-            return marked.map(|_| moving).map_err(|error| {
+            return marked.map(|_| Self::to(new)).map_err(|error| {
                 Error::new(format!(
                     "{} does not own its objects and cannot move them: {error}",
                     volume.name
@@ -76,28 +80,85 @@ impl Move {
                 .await?
                 .required()?;
         }
-        let lost = from.iter().find_map(|shard| shard.as_ref().err());
-        let lost = lost.filter(|_| !abandon);
-        // The old address still works then, so the new markers may be those of an interrupted move.
-        if let Some(error) = lost.filter(|_| from.iter().any(Result::is_ok)) {
-            return Err(Error::new(format!(
-                "cannot copy from one of the current shards: {error}"
+        if !abandon {
+            expect_nothing_lost(&from, marked.as_ref().ok()).await?;
+        }
+        let key = unfinished::key(token);
+        Self::resume(volume, &from, &key, abandon, progress).await?;
+        Self::fill(volume, from, new, &key, progress).await
+    }
+
+    /// Completes the move into the volume's `current` shards, if one was interrupted.
+    async fn resume(
+        volume: &Volume,
+        current: &[Shard],
+        key: &AgeKey,
+        abandon: bool,
+        progress: &dyn Progress,
+    ) -> Result<()> {
+        let mut moving = Self::to(&volume.storage.clone().unwrap_or_default());
+        let give_up = |error: Error| {
+            if abandon {
+                progress.note(&format!("note: an interrupted move is given up: {error}"));
+                return Ok(());
+            }
+            Err(error.context("complete an interrupted move").hint(
+                "repeat the command with the token that began the move, when the former bucket can \
+                 be read; or copy its segments with `heliofs sync`, and then add \
+                 --abandon-bucket",
             ))
-            .hint(
-                "nothing was changed; if that shard is lost, `heliofs fsck --repair` creates it \
-                     again, or --abandon-bucket copies only the other shards",
-            ));
+        };
+        for (index, shard) in current.iter().enumerate() {
+            let Ok(to) = shard else { continue };
+            let Some(marker) = unfinished::read(to).await? else {
+                continue;
+            };
+            match open_former(volume, &marker, index, key).await {
+                Ok(from) if to.is_same_as(&from, to.uuid()).await? => {}
+                Ok(from) => {
+                    let (prefix, options) = (lookup::prefix(volume), StoreOptions::default());
+                    let to = Bucket::open_shard(&moving.storage, index, prefix, &options)?;
+                    moving.pairs.push((from, to));
+                    continue;
+                }
+                Err(error) => give_up(error)?,
+            }
+            to.delete(unfinished::NAME).await?;
         }
-        // With the marker in place, it is the same bucket at a new address, or a copy of it.
-        if let Some(error) = lost.filter(|_| marked.is_err()) {
-            return Err(
-                Error::new(format!("cannot copy from the current bucket: {error}")).hint(
-                    "nothing was changed; if it is lost, --abandon-bucket switches without copying",
-                ),
-            );
+        if !moving.pairs.is_empty() {
+            progress.note("note: completing an interrupted move");
         }
+        if let Err(error) = moving.finish().await {
+            give_up(error)?;
+            for (_, to) in &moving.pairs {
+                to.delete(unfinished::NAME).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Claims the new bucket, and copies the shards that can be read.
+    async fn fill(
+        volume: &Volume,
+        from: Vec<Shard>,
+        new: &StorageConfig,
+        key: &AgeKey,
+        progress: &dyn Progress,
+    ) -> Result<Self> {
+        let (options, prefix) = (StoreOptions::default(), lookup::prefix(volume));
+        let (mut moving, current) = (Self::to(new), volume.storage.clone().unwrap_or_default());
         create_bucket(new, &options).await?;
         let bucket = Bucket::open(new, prefix, &options)?;
+        // With only the volume's marker, the bucket would pass for a complete copy. Nothing is
+        // written to a prefix that may be another volume's, though.
+        let is_claimable = match evidence::markers(&bucket).await {
+            Ok(_) | Err(StoreError::NotFound { .. }) => true,
+            Err(error @ StoreError::Unavailable { .. }) => return Err(error.into()),
+            Err(_) => false,
+        };
+        if is_claimable {
+            unfinished::write_all(&bucket, &from, &current, key).await?;
+        }
         match bucket.claim_marker(&new.uuid).await {
             Err(StoreError::AlreadyExists { .. }) => {
                 return Err(Error::new(format!(
@@ -109,6 +170,9 @@ impl Move {
             }
             claimed => claimed?,
         }
+        if !is_claimable {
+            unfinished::write_all(&bucket, &from, &current, key).await?;
+        }
         let is_sharded = from.len() > 1;
         for (index, (from, to)) in from.into_iter().zip(bucket.shards()).enumerate() {
             match from {
@@ -117,6 +181,7 @@ impl Move {
                     evidence::copy(&from, &to).await?;
                     copy(&from, &to, progress).await?;
                     moving.pairs.push((from, to));
+                    continue;
                 }
                 Err(error) if is_sharded => progress.note(&format!(
                     "note: shard {index} is not copied, because it can't be read: {error}"
@@ -126,6 +191,7 @@ impl Move {
                     "note: nothing is copied, because the previous bucket can't be read: {error}"
                 )),
             }
+            to.delete(unfinished::NAME).await?;
         }
         Ok(moving)
     }
@@ -137,9 +203,9 @@ impl Move {
         if self.pairs.is_empty() {
             return Ok(());
         }
-        // The copy may have taken hours.
+        // The copy may have taken hours. This also accepts a bucket that the volume has left.
         for (old, _) in &self.pairs {
-            old.check_owner().await?;
+            evidence::markers(old).await?;
         }
         for (old, _) in &self.pairs {
             match old.leave(&self.storage.uuid, &self.storage.bucket).await {
@@ -149,20 +215,118 @@ impl Move {
             }
         }
         let until = Instant::now() + HEARD_WITHIN;
-        while Instant::now() < until {
+        let mut is_last = false;
+        while !is_last {
             tokio::time::sleep(Duration::from_secs(1)).await;
+            // A slow pass that began earlier may have listed the bucket before the last write.
+            is_last = Instant::now() >= until;
             let pairs = self.pairs.iter();
             let copies: Vec<_> = pairs.map(|(old, new)| copy(old, new, &Silent)).collect();
             try_join_all(copies).await?;
+        }
+        for (_, new) in &self.pairs {
+            new.delete(unfinished::NAME).await?;
         }
         Ok(())
     }
 }
 
+/// The requests that a move sends to its buckets, without a cluster. This is for tests.
+pub async fn move_objects(volume: &Volume, new: &StorageConfig) -> Result<()> {
+    let (current, prefix) = (
+        volume.storage.clone().unwrap_or_default(),
+        lookup::prefix(volume),
+    );
+    let marked = open_marked(new, prefix).await;
+    let from = segments::marked_shards(&current, prefix, &StoreOptions::default()).await;
+    expect_nothing_lost(&from, marked.as_ref().ok()).await?;
+    let key = unfinished::key("");
+    Move::resume(volume, &from, &key, false, &Silent).await?;
+    let moving = Move::fill(volume, from, new, &key, &Silent).await?;
+    moving.finish().await
+}
+
+/// Whether a move into `bucket` is running or was interrupted.
+pub(crate) async fn has_unfinished_move(bucket: &Bucket) -> Result<bool> {
+    for shard in bucket.shards() {
+        if unfinished::read(&shard).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn open_marked(storage: &StorageConfig, prefix: &str) -> Result<Bucket, StoreError> {
+    // Opening fails for a directory that does not exist.
+    let bucket = Bucket::open(storage, prefix, &StoreOptions::default())?;
+    bucket.check_owner().await?;
+    Ok(bucket)
+}
+
+/// Opens a shard of the bucket that the `marker` of an interrupted move names.
+async fn open_former(volume: &Volume, marker: &[u8], index: usize, key: &AgeKey) -> Result<Bucket> {
+    let current = volume.storage.clone().unwrap_or_default();
+    let mut former = unfinished::source(marker, key)?;
+    // The marker may have been copied from another volume of the same admin.
+    former.uuid = current.uuid;
+    let open = |storage: StorageConfig| async move {
+        let options = StoreOptions::default();
+        let bucket = Bucket::open_shard(&storage, index, lookup::prefix(volume), &options)?;
+        let lineage = evidence::markers(&bucket).await?;
+        Ok::<_, StoreError>((bucket, lineage))
+    };
+    let mut opened = open(former.clone()).await;
+    // A rotation of the credentials may be what interrupted the move.
+    if matches!(opened, Err(StoreError::Denied { .. })) && former.secret_key != current.secret_key {
+        (former.access_key, former.secret_key) = (current.access_key, current.secret_key);
+        opened = open(former.clone()).await;
+    }
+    let address = unfinished::address(&former);
+    let (bucket, lineage) =
+        opened.map_err(|error| Error::new(format!("{address} cannot be read: {error}")))?;
+    match lineage.standing(Claim::at(volume.position.unwrap_or_default().into())) {
+        // That cluster would lose its bucket.
+        succeeded @ Standing::Succeeded { .. } => Err(Error::new(succeeded)),
+        Standing::Current | Standing::Behind(_) => Ok(bucket),
+    }
+}
+
+/// Fails if the switch would leave the objects of an unreadable shard behind. `marked` is the new
+/// bucket if it has the volume's marker.
+async fn expect_nothing_lost(from: &[Shard], marked: Option<&Bucket>) -> Result<()> {
+    let lost = from.iter().find_map(|shard| shard.as_ref().err());
+    // The old address still works then, so the new markers may be those of an interrupted move.
+    if let Some(error) = lost.filter(|_| from.iter().any(Result::is_ok)) {
+        return Err(Error::new(format!(
+            "cannot copy from one of the current shards: {error}"
+        ))
+        .hint(
+            "nothing was changed; if that shard is lost, `heliofs fsck --repair` creates it \
+                     again, or --abandon-bucket copies only the other shards",
+        ));
+    }
+    // With the marker in place, it is the same bucket at a new address, or a copy of it, unless an
+    // interrupted move has put the marker there.
+    let is_complete = match marked.filter(|_| lost.is_some()) {
+        Some(marked) => !has_unfinished_move(marked).await?,
+        None => false,
+    };
+    if let Some(error) = lost.filter(|_| !is_complete) {
+        return Err(
+            Error::new(format!("cannot copy from the current bucket: {error}")).hint(
+                "nothing was changed; if it is lost, --abandon-bucket switches without copying",
+            ),
+        );
+    }
+    Ok(())
+}
+
 async fn copy(old: &Bucket, new: &Bucket, progress: &dyn Progress) -> Result<()> {
     let there: HashMap<String, u64> = new.list("").await?.into_iter().collect();
     let mut missing = old.list("").await?;
-    let is_marker = |name: &str| is_about_the_bucket(name) || evidence::is_marker(name);
+    let is_marker = |name: &str| {
+        is_about_the_bucket(name) || evidence::is_marker(name) || name == unfinished::NAME
+    };
     missing.retain(|(name, bytes)| !is_marker(name) && there.get(name) != Some(bytes));
     let bar = progress.stage("copying", missing.len() as u64, Unit::Items);
     let copies = futures::stream::iter(missing).map(|(name, bytes)| {
