@@ -1,5 +1,6 @@
 //! Continuous backups: disaster recovery, time travel, damage and retention.
 
+mod buckets;
 mod damage;
 mod lineage;
 mod recovery;

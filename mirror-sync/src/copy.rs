@@ -464,6 +464,20 @@ async fn copy(buckets: Arc<Buckets>, task: v1::CopyTask, brought: Option<Brought
     }
 }
 
+/// Carries out one task without a cluster, for tests. The inner error says why the source bucket
+/// cannot provide the segment.
+#[doc(hidden)]
+pub async fn copy_one(
+    buckets: &Buckets,
+    task: &v1::CopyTask,
+) -> Result<Result<(), String>, StoreError> {
+    match copied(buckets, task, None, &mut 0).await? {
+        Ended::Stored(_) => Ok(Ok(())),
+        Ended::Bad(reason) => Ok(Err(reason)),
+        Ended::Later(error) => Err(error),
+    }
+}
+
 async fn copied(
     buckets: &Buckets,
     task: &v1::CopyTask,

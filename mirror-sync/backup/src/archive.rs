@@ -1,5 +1,9 @@
 //! [`Archive`]: the files of one backup in a bucket.
 
+pub(crate) mod floor;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +68,7 @@ impl Archive {
 
     /// Lists the files.
     pub async fn list(&self) -> Result<Index> {
-        Ok(list(&self.bucket).await?)
+        Ok(floor::list(&self.bucket).await?)
     }
 
     /// Reads a file of about `bytes` and verifies its checksum. Returns `None` if it does not exist.
@@ -89,22 +93,44 @@ impl Archive {
     }
 
     /// As [`Archive::read`], for a file that must exist.
-    pub(crate) async fn require<M: Message + Default>(&self, name: Name, bytes: u64) -> Result<M> {
+    #[doc(hidden)]
+    pub async fn require<M: Message + Default>(&self, name: Name, bytes: u64) -> Result<M> {
         self.read(name, bytes).await?.ok_or_else(|| missing(name))
     }
 
     /// Stores a file and returns its size. A name determines its content, so replacing a file is
     /// harmless, and it repairs a damaged one.
-    pub(crate) async fn write(&self, name: Name, body: &impl Message) -> Result<u64> {
+    #[doc(hidden)]
+    pub async fn write(&self, name: Name, body: &impl Message) -> Result<u64> {
         let file = encode_file(name, body);
         let bytes = file.len() as u64;
-        self.bucket.put(&key(name), file).await?;
+        match self.bucket.put(&key(name), file).await {
+            // An immutable bucket rejects the repetition of a put whose response was lost.
+            Err(StoreError::Denied { .. }) if self.has_sound(name, bytes).await => {}
+            stored => stored?,
+        }
         Ok(bytes)
+    }
+
+    /// Whether the file is known to exist, with this size and a valid checksum.
+    async fn has_sound(&self, name: Name, bytes: u64) -> bool {
+        let found = self.bucket.get_about(&key(name), bytes).await;
+        found.is_ok_and(|file| file.len() as u64 == bytes && decode_file::<()>(name, &file).is_ok())
+    }
+
+    /// Deletes all files of `index`, and the floor, which must not outlive them.
+    pub(crate) async fn clear(&self, index: &Index) -> Result {
+        if index.0.is_empty() {
+            return Ok(());
+        }
+        self.bucket.delete(floor::NAME).await?;
+        self.delete(&index.names().collect::<Vec<_>>()).await
     }
 
     /// Deletes files. Catalogs and manifests go first, so that an interruption never leaves one
     /// that refers to a deleted file.
-    pub(crate) async fn delete(&self, names: &[Name]) -> Result {
+    #[doc(hidden)]
+    pub async fn delete(&self, names: &[Name]) -> Result {
         let is_root = |name: &Name| matches!(name, Name::Catalog(..) | Name::Checkpoint(_));
         let (roots, rest): (Vec<_>, Vec<_>) = names.iter().copied().partition(is_root);
         for name in roots {
@@ -116,16 +142,6 @@ impl Archive {
             .boxed();
         Ok(deletions.try_collect().await?)
     }
-}
-
-/// Lists the files of the backup in `bucket`.
-pub(crate) async fn list(bucket: &Bucket) -> Result<Index, StoreError> {
-    let listed = bucket.list(DIRECTORY).await?.into_iter();
-    let files = listed.filter_map(|(key, bytes)| {
-        let file = key.strip_prefix(DIRECTORY)?.strip_prefix("/.")?;
-        Some((Name::parse(file)?, bytes))
-    });
-    Ok(Index(files.collect()))
 }
 
 /// Below a volume's prefix, only the names of data objects begin without a dot.

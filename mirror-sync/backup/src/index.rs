@@ -39,7 +39,8 @@ impl From<Point> for v1::Moment {
 
 /// One version of the catalog. A deposed leader's late write sorts before its successor's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Version {
+#[doc(hidden)]
+pub struct Version {
     pub(crate) epoch: Epoch,
     pub(crate) term: u64,
     pub(crate) serial: u64,
@@ -47,7 +48,8 @@ pub(crate) struct Version {
 
 /// A file of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Name {
+#[doc(hidden)]
+pub enum Name {
     /// One copy of a catalog.
     Catalog(Version, u8),
     /// The manifest, which completes a checkpoint.
@@ -83,7 +85,8 @@ impl fmt::Display for Name {
 
 impl Name {
     /// Returns `None` for any other object.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    #[doc(hidden)]
+    pub fn parse(text: &str) -> Option<Self> {
         let mut words = text.split('-');
         let kind = words.next()?;
         let numbers: Vec<u64> = words.map(|it| it.parse().ok()).collect::<Option<_>>()?;
@@ -164,7 +167,8 @@ impl Index {
         self.0.values().sum()
     }
 
-    pub(crate) fn names(&self) -> impl DoubleEndedIterator<Item = Name> {
+    #[doc(hidden)]
+    pub fn names(&self) -> impl DoubleEndedIterator<Item = Name> {
         self.0.keys().copied()
     }
 
@@ -181,6 +185,16 @@ impl Index {
             Name::Catalog(version, _) => Some(version),
             _ => None,
         })
+    }
+
+    /// The position at which the oldest file begins.
+    pub(crate) fn oldest(&self) -> Option<Position> {
+        let starts = self.names().filter_map(|name| match name {
+            Name::Catalog(..) => None,
+            Name::Checkpoint(at) => Some(at.position),
+            Name::Part(at, _) | Name::Log { after: at, .. } => Some(at),
+        });
+        starts.min()
     }
 
     /// The newest moment that any file leads to, whether it can be restored or not.
@@ -242,7 +256,8 @@ impl Index {
     }
 
     /// The files that no moment from `horizon` on needs. Manifests come before their parts.
-    pub(crate) fn expired(&self, horizon: Position) -> Vec<Name> {
+    #[doc(hidden)]
+    pub fn expired(&self, horizon: Position) -> Vec<Name> {
         let Some(base) = self.checkpoints().rfind(|it| it.position <= horizon) else {
             return Vec::new();
         };

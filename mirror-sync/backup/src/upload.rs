@@ -290,7 +290,7 @@ async fn remove(term: &Term, job: &Job) -> Result {
                 return Ok::<_, Error>(());
             }
             term.expect_current(job, &archive, &index).await?;
-            archive.delete(&index.names().collect::<Vec<_>>()).await?;
+            archive.clear(&index).await?;
         }
     };
     empty(job.storage()).await?;

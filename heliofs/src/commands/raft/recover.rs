@@ -95,6 +95,12 @@ pub(super) async fn run(options: Options, json: bool) -> Outcome {
             ))?;
         }
     }
+    if options.force || options.i_know_the_others_are_dead {
+        // That the other nodes are dead says nothing about the backup that they have written.
+        for doubt in &unread {
+            eprintln!("warning: {doubt}");
+        }
+    }
     if !options.force {
         let (answers, mut doubts) = match &token {
             Some(token) => who_answers(&others, token, &reached).await,

@@ -12,6 +12,7 @@ use mirror_sync::fence::{self, TakeError};
 use serde::{Deserialize, Serialize};
 
 use super::{Lineage, Owner, Place, Record};
+use crate::archive::floor;
 use crate::index::Index;
 
 /// Describes the epochs. It is separate from `.heliofs-epoch`, because earlier releases would drop
@@ -26,6 +27,9 @@ const BYTES: u64 = 1024;
 
 /// A failover must not wait long for the bucket of a dead region.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+/// This leaves time to repeat a stalled request.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(3500);
 
 type Result<T = (), E = StoreError> = std::result::Result<T, E>;
 
@@ -43,9 +47,9 @@ struct Location {
     place: Place,
 }
 
-/// Whether the object of this name is written by this module. Unlike data, it can change.
+/// Whether the object of this name describes the lineage or the backup. Unlike data, it can change.
 pub fn is_marker(name: &str) -> bool {
-    name == EPOCHS_NAME || name == LOCATION_NAME
+    name == EPOCHS_NAME || name == LOCATION_NAME || name == floor::NAME
 }
 
 /// Opens the bucket that has the markers: of a sharded volume, the first one. Sends no request.
@@ -61,6 +65,7 @@ pub fn open(storage: &StorageConfig, prefix: &str) -> Result<Bucket> {
     }
     let options = StoreOptions {
         deadline: DEADLINE,
+        attempt_timeout: ATTEMPT_TIMEOUT,
         memory_cache_bytes: 0,
         ..StoreOptions::default()
     };
@@ -139,7 +144,7 @@ pub fn of_backup(index: &Index, uuid: &str, address: &str) -> Lineage {
 
 /// Lists the backup in the bucket at `address`. The caller has checked its [`markers`].
 pub async fn backup(bucket: &Bucket, address: &str) -> Result<Lineage> {
-    let index = crate::archive::list(bucket).await?;
+    let index = floor::list(bucket).await?;
     Ok(of_backup(&index, bucket.uuid(), address))
 }
 
@@ -207,8 +212,11 @@ impl Survey {
             let bucket = open(storage, prefix)?;
             survey.lineage = markers(&bucket).await?;
             match backup(&bucket, &storage.bucket).await {
-                // Credentials that may not list cannot have written a backup either.
-                Err(StoreError::Denied { .. }) => {}
+                // Other credentials may have written a backup, or these before their policy changed.
+                Err(error @ StoreError::Denied { .. }) => survey.doubts.push(format!(
+                    "a bucket of {prefix} may have a newer backup, which only credentials with \
+                     ListBucket can find ({error})"
+                )),
                 listed => survey.lineage.merge(listed?),
             }
             Ok::<_, StoreError>(())

@@ -62,7 +62,10 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
             if tidied.is_none_or(|at| at.elapsed() >= pause) {
                 let tidy = async {
                     tidy(writer, retention).await?;
-                    retired = retired || delete_if_expired(writer.term, writer.job).await?;
+                    if !retired {
+                        let deleted = delete_if_expired(writer.term, writer.job).await;
+                        retired = writer.progress.unless_rejected(deleted)? == Some(true);
+                    }
                     Ok(())
                 };
                 has_failed = !note(writer, Activity::Upkeep, tidy.await);
@@ -90,22 +93,38 @@ async fn tidy(writer: &Writer<'_>, retention: Duration) -> Result {
         .expect_current(writer.job, &writer.archive, &index)
         .await?;
     advance(writer, &index).await?;
-    writer
-        .delete(&index.expired(writer.horizon().position))
-        .await?;
-    writer.delete(&index.orphans()).await?;
-    for run in writer
-        .index()
-        .merges(nanos(step(retention)), MERGED_BYTES, now())
-    {
-        match merge(writer, &run).await {
-            // Verification reports it. The other files must still be merged.
-            Err(Error::Damaged { .. }) => {}
-            merged => merged?,
+    let is_pruned = prune(writer, &index).await?;
+    writer.delete(&writer.index().orphans()).await?;
+    writer.record_floor().await?;
+    // While its inputs cannot be deleted, a merged file is only one more copy.
+    if is_pruned {
+        let span = nanos(step(retention));
+        for run in writer.index().merges(span, MERGED_BYTES, now()) {
+            match merge(writer, &run).await {
+                // Verification reports damage. The other files must still be merged.
+                Ok(true) | Err(Error::Damaged { .. }) => {}
+                Ok(false) => break,
+                Err(error) => return Err(error),
+            }
         }
     }
     let counted = writer.term.source.count_retained(writer.job.volume);
     counted.await.map_err(Error::local)
+}
+
+/// Deletes the expired files, and returns whether the bucket has let all of them go.
+///
+/// It proceeds from checkpoint to checkpoint. If a bucket locks files for longer than the retention
+/// period, some expired manifest is always locked, and that must not keep all earlier logs.
+async fn prune(writer: &Writer<'_>, index: &Index) -> Result<bool> {
+    let horizon = writer.horizon().position;
+    let bases: Vec<_> = index.checkpoints().map(|it| it.position).collect();
+    for base in bases {
+        if base <= horizon && !writer.delete(&writer.index().expired(base)).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Moments before this time have expired.
@@ -172,7 +191,7 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
     let releases = freed.is_some_and(|freed| freed <= to.position)
         || to.position.epoch > recorded.position.epoch
         || retention.marks.iter().any(|mark| mark.at() < to.position)
-        || !index.expired(to.position).is_empty();
+        || index.expired(to.position).len() > index.expired(recorded.position).len();
     if to.position > recorded.position && releases {
         // Readers of the bucket learn of it before any object is deleted.
         *writer.horizon.lock() = to;
@@ -183,10 +202,11 @@ async fn advance(writer: &Writer<'_>, index: &Index) -> Result {
 }
 
 /// Replaces a run of log files by one. Pieces are copied as they are, so this needs no key.
-async fn merge(writer: &Writer<'_>, run: &[Name]) -> Result {
+/// Returns `false` if the bucket keeps the replaced files.
+async fn merge(writer: &Writer<'_>, run: &[Name]) -> Result<bool> {
     let last = run.iter().copied().filter_map(Name::end).max();
     let (Some(&Name::Log { after, .. }), Some(last)) = (run.first(), last) else {
-        return Ok(());
+        return Ok(true);
     };
     let merged = Name::Log { after, last };
     // An earlier merge may have been interrupted before it had deleted its inputs.
@@ -219,7 +239,7 @@ async fn delete_if_expired(term: &Term, job: &Job) -> Result<bool> {
         return Ok(false);
     }
     term.expect_current(job, &archive, &index).await?;
-    archive.delete(&index.names().collect::<Vec<_>>()).await?;
+    archive.clear(&index).await?;
     Ok(true)
 }
 

@@ -39,9 +39,19 @@ fn may_open(job: &Job, storage: &StorageConfig) -> bool {
 /// Ends once the backup was compared, because its writer watches it from then on. The writer
 /// alone does not suffice: a disk may be older than the backup's creation.
 pub(super) async fn watch_backup(term: &Term, job: &Job, mut starting: Option<Arc<DropGuard>>) {
+    let mut has_warned = false;
     while may_open(job, job.storage()) {
         match compare_backup(term, job).await {
-            Ok(()) | Err(Error::Store(StoreError::Denied { .. })) => return,
+            Ok(()) => return,
+            Err(error @ Error::Store(StoreError::Denied { .. })) if !has_warned => {
+                has_warned = true;
+                tracing::warn!(
+                    volume = job.name,
+                    %error,
+                    "cannot tell whether the bucket has a newer backup than this cluster's state; \
+                     allow the nodes to list it (ListBucket) and to read it"
+                );
+            }
             Err(error) => tracing::debug!(volume = job.name, %error, "the backup is not confirmed"),
         }
         drop(starting.take());

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use blockstore::AgeKey;
+use blockstore::{AgeKey, StoreError};
 use heliofs_proto::ids::{Position, VolumeId};
 use heliofs_proto::v1::{self, retain::Change};
 use meta_core::query;
@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::steady::SteadyClock;
 use super::{Job, Term, catalog, drill, revocations, ship, upkeep};
-use crate::archive::Archive;
+use crate::archive::{Archive, floor};
 use crate::catalog::Contents;
 use crate::error::{Error, Result};
 use crate::index::{Index, Name, Point, Window};
@@ -37,6 +37,8 @@ pub(super) struct Progress {
     /// It is set when the backup is first listed.
     pub(super) clock: Mutex<Option<SteadyClock>>,
     pub(super) revoked: Mutex<revocations::Revoked>,
+    /// Whether the log already says that the bucket rejects deletions.
+    has_warned: AtomicBool,
 }
 
 impl Progress {
@@ -48,6 +50,7 @@ impl Progress {
             state: Mutex::default(),
             clock: Mutex::default(),
             revoked: Mutex::new(revocations::Revoked::new(term)),
+            has_warned: AtomicBool::new(false),
         };
         progress.update(|it| it.started = now());
         progress
@@ -72,6 +75,26 @@ impl Progress {
             tracing::warn!(volume, %error, "cannot keep the volume's backup up to date; retrying");
         }
         self.update(|_| {});
+    }
+
+    /// The outcome of a cleanup, or `None` if the bucket has rejected it. An immutable bucket does
+    /// that until a file's retention ends, which costs space but leaves the backup sound.
+    pub(super) fn unless_rejected<T>(&self, outcome: Result<T>) -> Result<Option<T>> {
+        match outcome {
+            Err(Error::Store(error @ StoreError::Denied { .. })) => {
+                if !self.has_warned.swap(true, Ordering::Relaxed) {
+                    tracing::warn!(
+                        volume = self.name,
+                        %error,
+                        "old files of the backup stay until the bucket lets them be deleted, \
+                         including catalogs that a revoked token or a former passphrase opens; \
+                         unless it is immutable, allow the nodes to delete objects"
+                    );
+                }
+                Ok(None)
+            }
+            other => other.map(Some),
+        }
     }
 
     pub(super) fn succeeded(&self, activity: Activity) {
@@ -274,13 +297,29 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    pub(super) async fn delete(&self, names: &[Name]) -> Result {
-        self.archive.delete(names).await?;
+    /// Returns whether all files are gone. It stops at the first rejection, so name the oldest
+    /// first: an immutable bucket releases them first. The next listing shows what is left.
+    pub(super) async fn delete(&self, names: &[Name]) -> Result<bool> {
+        let deleted = self.archive.delete(names).await;
+        if self.progress.unless_rejected(deleted)?.is_none() {
+            return Ok(false);
+        }
         let mut index = self.index.lock();
         for name in names {
             index.0.remove(name);
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Lets listings skip the files that were deleted.
+    pub(super) async fn record_floor(&self) -> Result {
+        // The log may lag behind every checkpoint. A file enters the index before this position
+        // passes it, so the order of these two reads misses none.
+        let next = self.shipped.lock().0;
+        let oldest = self.index.lock().oldest().map_or(next, |it| it.min(next));
+        let recorded = floor::record(self.archive.bucket(), oldest).await;
+        let recorded = recorded.map_err(Error::from);
+        self.progress.unless_rejected(recorded).map(drop)
     }
 
     /// Lists the bucket, so that files that somebody else has deleted are noticed.
