@@ -121,7 +121,7 @@ pub(crate) enum Command {
     Summary(commands::summary::Options),
     /// Benchmark a mount with large files, small files and stat calls.
     Bench(commands::bench::Options),
-    /// Copy new and changed objects between buckets or local directories.
+    /// Copy new and changed objects between buckets, volumes and local directories.
     Sync(commands::sync::Options),
     /// Benchmark an object store.
     Objbench(commands::objbench::Options),

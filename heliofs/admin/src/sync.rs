@@ -1,42 +1,46 @@
-//! Copies new and changed objects between buckets or local directories.
+//! Copies new and changed objects between buckets, volumes and local directories.
 //!
 //! [`Job::prepare`] checks both ends, and [`Job::run`] copies. Both listings are read side by side
 //! in key order, so memory use does not grow with the number of objects.
 //!
-//! [`PreservingJob`] copies between two mounted file systems with all attributes and links.
+//! [`PreservingJob`] copies between two directories with all attributes and links.
 
+mod access;
 mod checkpoint;
 mod copy;
+mod files;
 mod filter;
-mod local;
 mod overlap;
 mod place;
 mod plan;
 mod preserve;
 mod summary;
+mod tree;
 
 use std::cmp::Ordering;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blockstore::StoreOptions;
 use blockstore::object::{From, PlainObject, RateLimit};
 use futures::stream::{FuturesUnordered, StreamExt};
 use heliofs_sdk::{Error, Result};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
+pub use self::access::{Access, split_volume_url};
 use self::checkpoint::{Checkpoint, State};
 use self::copy::{Copier, Done};
+use self::files::OF_THE_VOLUME;
 use self::filter::Filters;
-use self::overlap::Ends;
-use self::place::{Ignored, Listing, Place, Role, Trouble};
+use self::overlap::{Ends, Unreadable};
+use self::place::{Ignored, Listing, PIECE, Place, Role, Trouble};
 pub use self::plan::Rules;
 use self::plan::{Pair, Progress, Step, first};
 pub use self::preserve::{Change, Preserve, PreservingJob};
 use self::summary::Tally;
 pub use self::summary::{FailedObject, Summary};
+use self::tree::Tree;
 use crate::progress;
 
 /// How often the checkpoint is written.
@@ -45,10 +49,15 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// So many failures without one success: it is not about single objects.
 const HOPELESS: u64 = 100;
 
+/// How many small files take the place of one large object on their way into a volume. Files that
+/// are flushed at the same time share an object and a commit.
+const PACKED_PER_THREAD: usize = 8;
+
 /// The source or the destination.
 #[derive(Clone, Default)]
 pub struct Endpoint {
     /// A path, `file:///PATH`, `s3://BUCKET[/PREFIX]` or `http[s]://HOST[:PORT]/BUCKET[/PREFIX]`.
+    /// With an [`Access`], it may also be `helio://HOST[:PORT]/VOLUME[/PATH]`.
     /// Without a trailing slash it names a single file or object, if one of that name exists.
     pub url: String,
     /// The bucket's access key and secret key. `None` uses the AWS SDK's default credentials.
@@ -211,15 +220,6 @@ async fn advance(
     Ok(())
 }
 
-fn store_options(options: &Options) -> StoreOptions {
-    StoreOptions {
-        memory_cache_bytes: 0,
-        uploads_max: options.concurrency,
-        downloads_max: options.concurrency,
-        ..StoreOptions::default()
-    }
-}
-
 /// A sync whose source and destination were checked.
 pub struct Job {
     options: Options,
@@ -233,43 +233,58 @@ pub struct Job {
 
 impl Job {
     /// Checks both ends and opens the checkpoint. Unless this is a dry run, it creates the
-    /// destination's bucket or directory.
+    /// destination's bucket or directory. A job that deletes lists both ends completely here.
     ///
     /// # Errors
     ///
     /// An option, URL or pattern is invalid, the ends overlap or cannot be reached, the checkpoint
     /// belongs to another job, or the source is empty where that suggests a mistake.
     pub async fn prepare(from: &Endpoint, to: &Endpoint, options: Options) -> Result<Self> {
+        Self::prepare_with(from, to, options, &Access::default()).await
+    }
+
+    /// Like [`Job::prepare`], with volumes or with settings for a destination bucket.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Job::prepare`]. It also fails if `access` lacks a volume that an end names, or if the
+    /// job would change a volume that is read-only.
+    pub async fn prepare_with(
+        from: &Endpoint,
+        to: &Endpoint,
+        options: Options,
+        access: &Access,
+    ) -> Result<Self> {
         options.validate()?;
-        let store_options = store_options(&options);
         let filters = Filters::parse(&options.patterns)?;
-        let source = Place::parse(Role::Source, from, &store_options)?;
-        let mut destination = Place::parse(Role::Destination, to, &store_options)?;
+        let source = Place::parse(Role::Source, from, &options, access)?;
+        let mut destination = Place::parse(Role::Destination, to, &options, access)?;
         let checkpoint = match &options.checkpoint {
             Some(path) => Some(Checkpoint::open(path, state(from, to, &options))?),
             None => None,
         };
         let single = source.is_single().await?;
         if single {
-            destination = destination.for_single(&source)?;
+            destination = destination.for_single(&source).await?;
         }
         let ends = Ends {
             source: &source,
             destination: &destination,
         };
-        ends.check_addresses()?;
+        ends.check_addresses(&options, &filters).await?;
         if !single {
             check_source(&source, &destination, &options).await?;
         }
         // A local directory above a single file is made when the file is.
         if !options.dry_run && (destination.is_bucket() || !single) {
-            destination.create(to, &store_options).await?;
+            destination.create(to, &options).await?;
         }
         let single = if single {
             ends.check_objects(&options).await?;
             Some(single_plan(&source, &destination).await?)
         } else {
-            ends.check_trees(&options, &filters).await?;
+            ends.check_trees(&options, &filters, Unreadable::Fail)
+                .await?;
             None
         };
         Ok(Self {
@@ -445,6 +460,7 @@ struct Work {
 /// One object that is worked on ended.
 struct Ended {
     number: u64,
+    weight: usize,
     key: String,
     outcome: Result<Done, Trouble>,
 }
@@ -473,6 +489,13 @@ impl Work {
         let copier = &*copier;
         let mut running = FuturesUnordered::new();
         let mut limited = false;
+        let (mut load, load_max) = (0, threads.saturating_mul(PACKED_PER_THREAD));
+        let packs = copier.destination.volume().is_some();
+        let is_mount_root = copier.destination.tree().is_some_and(Tree::is_mount_root);
+        let is_reserved = |key: &str| {
+            let top = key.split_once('/').filter(|_| is_mount_root);
+            top.is_some_and(|(top, _)| OF_THE_VOLUME.contains(&top))
+        };
         let ended = loop {
             if !planning && running.is_empty() {
                 break Ok(End::Finished);
@@ -487,14 +510,15 @@ impl Work {
                     }
                 }
                 Some(ended) = running.next(), if !running.is_empty() => {
-                    let Ended { number, key, outcome } = ended;
+                    let Ended { number, weight, key, outcome } = ended;
+                    load -= weight;
                     progress.end(number, outcome.is_ok());
                     summary.ended(copier.source.name(&key), outcome);
                     if summary.failed_only(HOPELESS) {
                         break Err(Error::new(format!("{HOPELESS} objects failed, and none succeeded")));
                     }
                 }
-                next = plan.next(), if planning && running.len() < *threads => {
+                next = plan.next(), if planning && load < load_max => {
                     let pair = match next {
                         Err(failure) => break Err(failure),
                         Ok(None) => {
@@ -516,7 +540,7 @@ impl Work {
                     if at_source {
                         summary.one_found();
                     }
-                    if step == Step::Skip {
+                    if step == Step::Skip || (!at_source && is_reserved(&object.key)) {
                         progress.pass(&object.key);
                         if at_source {
                             summary.skipped();
@@ -532,19 +556,25 @@ impl Work {
                             summary.one_more();
                         }
                         let number = progress.begin(&object.key);
+                        let is_small = object.bytes <= PIECE / PACKED_PER_THREAD as u64;
+                        let weight = if packs && is_small { 1 } else { PACKED_PER_THREAD };
+                        load += weight;
                         running.push(async move {
                             let outcome = if is_new {
                                 copier.add(&object).await
                             } else {
                                 copier.run(step, &object).await
                             };
-                            Ended { number, key: object.key, outcome }
+                            Ended { number, weight, key: object.key, outcome }
                         });
                     }
                 }
             }
         };
         drop(running);
+        if let Some(tree) = copier.destination.tree() {
+            tree.files().idle().await;
+        }
         let done = self.progress.done().map(str::to_owned);
         match self.checkpoint {
             None => {}
@@ -576,7 +606,9 @@ mod tests {
         });
         fs::create_dir_all(&from.url).unwrap();
         fs::write(root.join("from/file"), "content").unwrap();
-        Job::prepare(&from, &to, options).await
+        // A program must be able to spawn it.
+        let prepared = tokio::spawn(async move { Job::prepare(&from, &to, options).await });
+        prepared.await.unwrap()
     }
 
     #[tokio::test]

@@ -86,6 +86,8 @@ pub struct Config {
     /// The size in bytes of the objects that this client writes, from 64 KiB to 64 MiB and at most
     /// `buffer_size`. The default is the volume's block size.
     pub segment_size: Option<u64>,
+    /// Whether written data enters the caches at all. The default is `true`.
+    pub cache_writes: bool,
     /// Caches all data that is written. By default, sequential writes beyond the first 32 MiB of a
     /// file bypass the caches.
     pub cache_large_writes: bool,
@@ -143,6 +145,7 @@ impl Default for Config {
             max_uploads: 64,
             max_downloads: 128,
             segment_size: None,
+            cache_writes: true,
             cache_large_writes: false,
             io_timeout: Duration::from_secs(30),
             flush_age: Duration::from_secs(1),

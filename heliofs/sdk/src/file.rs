@@ -134,9 +134,9 @@ impl OpenOptions {
 
 /// The file system's handle of an open file.
 pub(crate) struct Handle {
-    number: u64,
+    pub(crate) number: u64,
     /// The inode of the directory in which the file was found.
-    directory: u64,
+    pub(crate) directory: u64,
 }
 
 /// An open regular file. It has no cursor, and several tasks may use it at once.

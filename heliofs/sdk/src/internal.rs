@@ -3,6 +3,7 @@
 // The fields of these plain structs are not API either.
 #![allow(missing_docs)]
 
+pub mod blocking;
 pub(crate) mod buckets;
 mod client;
 pub mod copying;
@@ -25,3 +26,4 @@ pub use self::target::{
 };
 pub use crate::config::{CONNECTIONS, FLUSH_AGE_MAX, IO_TIMEOUT_MIN, SEGMENT_BYTES};
 pub use crate::error::While;
+pub use crate::volume::open_volume;

@@ -32,7 +32,7 @@ use crate::resolve::{Follow, bytes_of, retry_stale};
 /// [`ErrorKind::UnknownOutcome`]. The methods name their other errors.
 #[derive(Clone)]
 pub struct Volume {
-    driver: Arc<Driver>,
+    pub(crate) driver: Arc<Driver>,
 }
 
 impl Volume {
@@ -313,8 +313,19 @@ fn open(url: String, config: Config) -> BoxFuture<'static, Result<Volume>> {
     Box::pin(async move {
         config.validate()?;
         let regions = locate(&url, &config).await?;
-        let setup = Setup::new(config.clone());
-        let attached = internal::attach(setup, regions, Role::Library, "(library)".to_owned());
+        open_volume(Setup::new(config), regions, "(library)").await
+    })
+}
+
+/// Opens a volume whose clusters are known. `place` is shown by `heliofs status`.
+pub fn open_volume(
+    setup: Setup,
+    regions: RegionSet,
+    place: &'static str,
+) -> BoxFuture<'static, Result<Volume>> {
+    Box::pin(async move {
+        let config = setup.config.clone();
+        let attached = internal::attach(setup, regions, Role::Library, place.to_owned());
         let client = attached.await?.start().await?;
         Ok(Volume {
             driver: Arc::new(Driver::new(client, &config)),

@@ -1,4 +1,6 @@
-//! `heliofs sync`: copies new and changed objects between buckets or local directories.
+//! `heliofs sync`: copies new and changed objects between buckets, volumes and local directories.
+
+mod volumes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,24 +10,26 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, ValueEnum}
 use futures::FutureExt;
 use heliofs_admin::progress::{Progress, Stage, Unit};
 use heliofs_admin::sync::{
-    self, Action, Change, End, Endpoint, Job, Preserve, PreservingJob, Rules, Summary,
+    self, Access, Action, Change, End, Endpoint, Job, Preserve, PreservingJob, Rules, Summary,
 };
 use heliofs_admin::volume::storage::StorageKind;
 use indicatif::ProgressBar;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
+use self::volumes::VolumeFlags;
 use crate::service::signals::Stop;
 use crate::show::failure::{Failure, Outcome};
 use crate::show::units::{self, show_size};
 use crate::show::{output, progress};
 use crate::target::buckets::find_keys;
-use crate::target::storage::region_of;
+use crate::target::storage::{Encrypting, region_of};
 
 /// The source, the destination and what to copy.
 #[derive(Args)]
 pub(crate) struct Options {
-    /// A path, file:///PATH, s3://BUCKET[/PREFIX], gs://BUCKET[/PREFIX],
+    /// A path, file:///PATH, helio://HOST[:PORT]/VOLUME[/PATH], s3://BUCKET[/PREFIX],
+    /// gs://BUCKET[/PREFIX],
     /// az://CONTAINER@ACCOUNT[/PREFIX] or http[s]://HOST[:PORT]/BUCKET[/PREFIX]. Everything
     /// under it is copied. Without a trailing slash it names a single file or object, if one exists.
     #[arg(value_name = "SRC")]
@@ -59,7 +63,7 @@ pub(crate) struct Options {
     region2: String,
     #[command(flatten)]
     patterns: Patterns,
-    /// Between two directories, also preserve owners, modes, times, symbolic and hard links, special
+    /// Between directories or volumes, also preserve owners, modes, times, symbolic and hard links, special
     /// files, holes and extended attributes, including ACLs. A file is then copied if its size or
     /// modification time differs.
     #[arg(short = 'a', long, alias = "archive")]
@@ -99,7 +103,8 @@ pub(crate) struct Options {
     /// Read each copied object back and verify it.
     #[arg(long)]
     check_new: bool,
-    /// How many objects to copy concurrently. Each uses up to 24 MiB of memory.
+    /// How many objects to copy concurrently. Each uses up to 24 MiB of memory. Into a volume,
+    /// eight times as many small files are copied at once.
     #[arg(short = 'p', long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: u16,
     /// The most bytes per second to read from SRC. 0 means no limit.
@@ -118,6 +123,10 @@ pub(crate) struct Options {
     /// complete run removes the file.
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
+    #[command(flatten)]
+    encrypting: Encrypting,
+    #[command(flatten)]
+    volumes: VolumeFlags,
 }
 
 /// What `--no-preserve` can leave out.
@@ -146,7 +155,18 @@ enum Prepared {
 }
 
 pub(crate) async fn run(options: Options, json: bool) -> Outcome {
-    let (source_keys, destination_keys) = keys(&options)?;
+    let keys = keys(&options)?;
+    let mut access = Access::default();
+    access.sse = options.encrypting.kind()?;
+    let copied = match volumes::open(&options, &keys, &mut access).await {
+        Ok(()) => Box::pin(copy(options, keys, &access, json)).await,
+        Err(failure) => Err(failure),
+    };
+    copied.and(volumes::close(access).await)
+}
+
+async fn copy(options: Options, keys: (Keys, Keys), access: &Access, json: bool) -> Outcome {
+    let (source_keys, destination_keys) = keys;
     let region = |url: &str, given: &str| region_of(StorageKind::of_url(url), url, given);
     let source = Endpoint {
         region: region(&options.source, &options.region),
@@ -184,11 +204,11 @@ pub(crate) async fn run(options: Options, json: bool) -> Outcome {
     };
     let job = if options.preserve {
         let preserve = preserve(&options.no_preserve);
-        let job = PreservingJob::prepare(&source, &destination, settings, preserve);
+        let job = PreservingJob::prepare_with(&source, &destination, settings, preserve, access);
         Prepared::Tree(Box::new(job.await?))
     } else {
         Prepared::Objects(Box::new(
-            Job::prepare(&source, &destination, settings).await?,
+            Job::prepare_with(&source, &destination, settings, access).await?,
         ))
     };
 
@@ -252,14 +272,22 @@ type Keys = Option<(String, String)>;
 fn keys(options: &Options) -> Outcome<(Keys, Keys)> {
     let first = find_keys(&options.access_key, &options.secret_key, "")?;
     let second = find_keys(&options.access_key2, &options.secret_key2, "2")?;
-    let shared = match (server(&options.source), server(&options.destination)) {
-        (Some(source), Some(destination)) => source == destination,
-        _ => true,
+    Ok(assign(&options.source, &options.destination, first, second))
+}
+
+fn assign(source: &str, destination: &str, first: Keys, second: Keys) -> (Keys, Keys) {
+    let is_volume = |url| sync::split_volume_url(url).is_some();
+    let shared = match (server(source), server(destination)) {
+        (None, _) | (_, None) => true,
+        // A volume has stored credentials, which those of another bucket must not replace.
+        _ if is_volume(destination) => false,
+        _ if is_volume(source) && second.is_none() => return (None, first),
+        (source, destination) => source == destination,
     };
-    Ok(match shared {
+    match shared {
         true => (first.clone().or(second.clone()), second.or(first)),
         false => (first, second),
-    })
+    }
 }
 
 /// Equal for buckets that accept the same credentials, and `None` for a local path.
@@ -400,7 +428,16 @@ impl Args for Patterns {
 
 #[cfg(test)]
 mod tests {
-    use super::server;
+    use super::{assign, server};
+
+    #[test]
+    fn one_pair_of_credentials_belongs_to_the_bucket_and_not_to_the_volume() {
+        let keys = || Some(("access".to_owned(), "secret".to_owned()));
+        let (volume, bucket) = ("helio://host/volume", "http://host/bucket");
+        assert_eq!(assign(volume, bucket, keys(), None), (None, keys()));
+        assert_eq!(assign(bucket, volume, keys(), None), (keys(), None));
+        assert_eq!(assign("/path", volume, keys(), None).1, keys());
+    }
 
     #[test]
     fn credentials_are_shared_only_within_one_service_or_account() {

@@ -1,5 +1,7 @@
 //! `heliofs sync` between local trees and an S3 server that we did not write.
 
+mod volumes;
+
 use crate::support;
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! `heliofs sync --preserve` into a mounted volume and out of it.
+//! `heliofs sync --preserve` into a volume and out of it.
 
 use std::path::Path;
 use std::process::Command;
@@ -95,6 +95,42 @@ fn a_tree_migrates_into_a_volume_durably_and_back_out_unchanged() {
     sync(old.path(), &mount.path, &["--delete-dst"]).failure(1, "--exclude /.trash");
     assert!(script(&mount.path, "bash", "find .trash").contains("sparse"));
     mount.unmount();
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_tree_migrates_through_two_volumes_without_a_mount() {
+    let cluster = Cluster::with_dirs(1, |_, _| None, &[]);
+    cluster.format_file("one", &["--trash-days", "1"]);
+    cluster.format_file("two", &[]);
+    let (old, back) = (scratch(), scratch());
+    let (one, two) = (
+        cluster.volume_url("one"),
+        cluster.volume_url("two") + "/in/here",
+    );
+    let places = [
+        old.path().to_str().unwrap(),
+        &one,
+        &two,
+        back.path().to_str().unwrap(),
+    ];
+    for changes in [TREE, CHANGES] {
+        script(old.path(), "bash", changes);
+        for ends in places.windows(2) {
+            let flags = ["sync", "-a", "--delete-dst", "--check-new", "--json"];
+            let sync = || cluster.run(&[&flags[..], ends].concat()).success().json();
+            sync();
+            let idle = sync();
+            assert!(
+                idle["skipped"] == idle["found"] && idle["deleted"] == 0,
+                "{idle}"
+            );
+        }
+        let (expected, mount) = (script(old.path(), "python3", LISTING), cluster.mount("one"));
+        assert_eq!(script(&mount.path, "python3", LISTING), expected);
+        assert_eq!(script(back.path(), "python3", LISTING), expected);
+        mount.unmount();
+    }
 }
 
 #[test]

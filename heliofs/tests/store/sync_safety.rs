@@ -73,3 +73,36 @@ fn an_unordered_listing_causes_no_deletion_and_no_overwrite() {
     .failure(1, "order");
     assert_eq!(unordered.get("b/a").unwrap(), b"");
 }
+
+#[test]
+fn nothing_is_deleted_before_both_listings_are_complete() {
+    let (unordered, ordered) = (
+        store(&[Habit::Unordered], &["b/m", "b/z"]),
+        store(&[], &["b/a"]),
+    );
+    sync(&unordered.url("b/"), &ordered.url("b/"), "--delete-dst").failure(1, "order");
+    sync(&ordered.url("b/"), &unordered.url("b/"), "--delete-src").failure(1, "order");
+    assert_eq!(ordered.keys(""), ["b/a"]);
+    assert_eq!(unordered.keys(""), ["b/m", "b/z"]);
+}
+
+#[test]
+fn the_objects_of_a_volume_are_deleted_only_for_another_bucket_of_a_volume() {
+    let keys = ["from/a", "to/v/.heliofs-volume", "to/v/segment"];
+    let s3 = store(&[], &keys);
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").failure(2, "--exclude /v/");
+    assert_eq!(s3.keys(""), keys);
+    s3.put("from/v/.heliofs-volume", b"content");
+    sync(&s3.url("from/"), &s3.url("to/"), "--delete-dst").success();
+    assert_eq!(s3.keys("to/"), ["to/a", "to/v/.heliofs-volume"]);
+}
+
+#[test]
+fn copies_get_the_requested_server_side_encryption() {
+    let s3 = store(&[], &["from/a"]);
+    sync(&s3.url("from/"), &s3.url("to/"), "--sse=aes256").success();
+    let heads = s3.take_heads();
+    let mut heads = heads.iter().map(|head| head.to_lowercase());
+    let put = heads.find(|head| head.starts_with("put /to/a")).unwrap();
+    assert!(put.contains("aes256"), "{put}");
+}

@@ -1,14 +1,14 @@
 //! [`Copier`]: copies and compares single objects, in bounded memory.
 
+use blockstore::StoreError;
 use blockstore::object::plain::{Part, Upload};
 use blockstore::object::{PlainBucket, PlainObject, RateLimit};
-use blockstore::{Kind, StoreError};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt};
 
-use super::local::Tree;
 use super::place::{PIECE, Place, Reader, Trouble};
 use super::plan::{Pair, Rules, Step};
+use super::tree::Tree;
 
 /// S3 takes 10,000 parts; room for a source that grew.
 const PARTS_MAX: u64 = 9_000;
@@ -110,6 +110,9 @@ impl Copier {
             {
                 let why = "DST leads to this same file, so it is the only copy";
                 return Err(Trouble::Failed(why.to_owned()));
+            }
+            if let Some(tree) = self.destination.tree().filter(|_| done.copied.is_none()) {
+                tree.flush(&object.key).await?;
             }
             done.deleted = u64::from(self.source.delete_copied(object).await?);
         }
@@ -230,7 +233,7 @@ async fn put(
     let upload = bucket.begin(&object.key).await.map_err(at_destination)?;
     let stored = put_parts(bucket, &upload, source, limit, &mut sum).await;
     let finished = match stored {
-        Ok(parts) => finish(bucket, object, source, &upload, parts).await,
+        Ok(parts) => bucket.finish(&upload, parts).await.map_err(at_destination),
         Err(trouble) => Err(trouble),
     };
     if let Err(trouble) = finished {
@@ -260,26 +263,6 @@ async fn put_parts(
     }
     source.settle().await?;
     Ok(parts)
-}
-
-async fn finish(
-    bucket: &PlainBucket,
-    object: &PlainObject,
-    source: &Reader,
-    upload: &Upload,
-    parts: Vec<Part>,
-) -> Result<(), Trouble> {
-    match bucket.finish(upload, parts).await {
-        // An attempt before this one may have finished it, and its answer was lost.
-        Err(error) if error.kind() == Kind::NotFound => {
-            let found = bucket.head(&object.key).await.map_err(at_destination)?;
-            match found.is_some_and(|found| found.bytes == source.bytes()) {
-                true => Ok(()),
-                false => Err(at_destination(error)),
-            }
-        }
-        other => other.map_err(at_destination),
-    }
 }
 
 async fn write(

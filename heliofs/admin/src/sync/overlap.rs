@@ -1,16 +1,20 @@
 //! Rejects a source and a destination of which one contains the other.
 //!
 //! Addresses cannot prove that two places differ: a bucket has several host names, and a volume has
-//! several mounts and gateways. Before a sync deletes, it therefore takes an object of one end and
-//! looks for it wherever the other end would show it. If it is there, that may be an earlier copy,
-//! and a probe that is written to the destination decides.
+//! several mounts and gateways. Before a sync deletes, it therefore takes a few objects of each end
+//! and searches the complete listing of the other end for them. If a directory has them, they may
+//! be an earlier copy, and a probe that is written to the destination decides.
 
-use std::sync::Arc;
+mod survey;
+mod volumes;
 
 use blockstore::object::PlainObject;
+use heliofs_sdk::internal::While;
 use heliofs_sdk::internal::units::random_hex;
 use heliofs_sdk::{Error, Result};
 
+pub(super) use self::survey::Unreadable;
+use self::survey::{Survey, Surveyor};
 use super::Options;
 use super::filter::Filters;
 use super::place::Place;
@@ -21,32 +25,132 @@ pub(super) struct Ends<'a> {
 }
 
 impl Ends<'_> {
-    /// Fails if the addresses alone show an overlap.
-    pub(super) fn check_addresses(&self) -> Result<()> {
-        let (a, b) = (self.source.base(), self.destination.base());
-        if self.source.server() == self.destination.server()
-            && (a.starts_with(&b) || b.starts_with(&a))
-        {
+    /// Fails if an overlap shows without a listing or a probe.
+    pub(super) async fn check_addresses(&self, options: &Options, filters: &Filters) -> Result<()> {
+        let Self {
+            source,
+            destination,
+        } = *self;
+        let rules = &options.rules;
+        let overlaps = match (source.volume(), destination.volume()) {
+            (None, None) => {
+                let (a, b) = (source.base(), destination.base());
+                source.server() == destination.server() && (a.starts_with(&b) || b.starts_with(&a))
+            }
+            (Some(_), Some(_)) => {
+                volumes::are_nested(source, destination, rules.delete_src || rules.delete_dst)
+                    .await?
+            }
+            (Some(volume), None) => {
+                // New objects beside those of the volume do no harm.
+                let below = rules.delete_dst.then_some(filters);
+                return volumes::check_bucket(volume, destination, below).await;
+            }
+            // The copy would create ever more objects to copy.
+            (None, Some(volume)) => {
+                return volumes::check_bucket(volume, source, Some(filters)).await;
+            }
+        };
+        if overlaps {
             return Err(self.overlap());
         }
         Ok(())
     }
 
-    /// Fails if the sync would delete, and the trees overlap under different addresses.
-    pub(super) async fn check_trees(&self, options: &Options, filters: &Filters) -> Result<()> {
+    /// Fails if the sync would delete without proof: a listing is incomplete or out of order, the
+    /// trees overlap under different addresses, or the objects belong to a volume.
+    pub(super) async fn check_trees(
+        &self,
+        options: &Options,
+        filters: &Filters,
+        unreadable: Unreadable,
+    ) -> Result<()> {
+        let Self {
+            source,
+            destination,
+        } = *self;
         let rules = &options.rules;
         if options.dry_run || !(rules.delete_src || rules.delete_dst) {
             return Ok(());
         }
-        let mut paths = paths_to(self.source, self.destination);
-        // `--delete-dst` finds nothing to delete if both ends are the same.
-        paths.extend(rules.delete_src.then(String::new));
-        for path in suspects(self.source, self.destination, paths, filters).await? {
+        let surveyor = Surveyor {
+            filters,
+            unreadable,
+        };
+        let of_source = surveyor.samples(source).await?;
+        let of_destination = surveyor.samples(destination).await?;
+        // A move into an empty part of the source loses nothing, but may move files twice. That is
+        // not worth a probe that a bucket's credentials may be unable to remove.
+        let plants = rules.delete_src
+            && of_destination.is_empty()
+            && (!destination.is_bucket() || source.volume().is_some());
+        let search_source = async {
+            if !plants {
+                return surveyor.search(source, &of_destination).await;
+            }
+            let probe = [probe_name()];
+            let found = self
+                .with_probe(&probe[0], surveyor.search(source, &probe))
+                .await?;
+            if found.has_sample() {
+                return Err(self.same_storage());
+            }
+            Ok(found)
+        };
+        // Neither is dropped halfway, which would leave the probe behind.
+        let (in_source, in_destination) =
+            futures::join!(search_source, surveyor.search(destination, &of_source));
+        let (in_source, in_destination): (Survey, Survey) = (in_source?, in_destination?);
+        let deleted = if rules.delete_src {
+            &in_source
+        } else {
+            &in_destination
+        };
+        for marker in &deleted.markers {
+            volumes::check_marker(self, marker, rules, filters).await?;
+        }
+        if of_source.is_empty() || in_destination.has_sample_at_top() {
+            self.compare_inodes("", "", &of_source).await?;
+            // `--delete-dst` finds nothing to delete if both ends are the same.
+            if rules.delete_src {
+                self.probe("", "").await?;
+            }
+        }
+        for path in in_destination.suspects(source, &of_source).await? {
+            self.compare_inodes("", &path, &of_source).await?;
             self.probe("", &path).await?;
         }
-        let paths = paths_to(self.destination, self.source);
-        for path in suspects(self.destination, self.source, paths, filters).await? {
+        for path in in_source.suspects(destination, &of_destination).await? {
+            self.compare_inodes(&path, "", &of_destination).await?;
             self.probe(&path, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if the source is a mirror of the mounted destination. It would show a probe too late.
+    async fn compare_inodes(
+        &self,
+        in_source: &str,
+        in_destination: &str,
+        keys: &[String],
+    ) -> Result<()> {
+        let is_mirror = self.source.volume().is_some_and(|it| it.welcome().mirror);
+        let (true, Some(source), Some(destination)) =
+            (is_mirror, self.source.tree(), self.destination.tree())
+        else {
+            return Ok(());
+        };
+        for key in keys {
+            let (ours, theirs) = (
+                format!("{in_source}{key}"),
+                format!("{in_destination}{key}"),
+            );
+            let names = source.shared_file(&ours, destination, &theirs).await;
+            if names.while_(format_args!("compare {ours}"))? == Some(1) {
+                return Err(self
+                    .overlap()
+                    .hint("SRC is a mirror of DST, and may lack its newest files"));
+            }
         }
         Ok(())
     }
@@ -71,24 +175,36 @@ impl Ends<'_> {
 
     /// Fails if a directory of the source and one of the destination are the same.
     async fn probe(&self, in_source: &str, in_destination: &str) -> Result<()> {
-        let name = format!(".heliofs-probe.{}", random_hex());
+        let name = probe_name();
+        let (sought, key) = (
+            format!("{in_source}{name}"),
+            format!("{in_destination}{name}"),
+        );
+        match self.with_probe(&key, self.source.find(&sought)).await? {
+            Some(_) => Err(self.same_storage()),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs `look` while the destination has an empty object at `key`.
+    async fn with_probe<T>(&self, key: &str, look: impl Future<Output = Result<T>>) -> Result<T> {
         let probe = PlainObject {
-            key: format!("{in_destination}{name}"),
+            key: key.to_owned(),
             bytes: 0,
             modified: 0,
         };
-        self.destination.touch(&probe.key).await?;
-        let seen = self.source.find(&format!("{in_source}{name}")).await;
+        self.destination.touch(key).await?;
+        let seen = look.await;
         // Credentials that may only add objects are enough for a move.
         if let Err(error) = self.destination.delete(&probe).await {
             tracing::warn!(key = probe.key, %error, "cannot remove an empty probe from DST");
         }
-        match seen? {
-            Some(_) => Err(self
-                .overlap()
-                .hint("both addresses lead to the same storage")),
-            None => Ok(()),
-        }
+        seen
+    }
+
+    fn same_storage(&self) -> Error {
+        self.overlap()
+            .hint("both addresses lead to the same storage")
     }
 
     fn overlap(&self) -> Error {
@@ -99,45 +215,6 @@ impl Ends<'_> {
     }
 }
 
-/// Where `outer` could have `inner`: for `a/b`, at `b/` or `a/b/`.
-fn paths_to(inner: &Place, outer: &Place) -> Vec<String> {
-    let base = inner.base();
-    let names = base
-        .iter()
-        .rev()
-        .map_while(|name| name.to_str().filter(|it| *it != "/"));
-    // A gateway shows a directory as a bucket.
-    let names = names.chain(inner.server().map(|(_, bucket)| bucket));
-    let paths = names.scan(String::new(), |path, name| {
-        *path = format!("{name}/{path}");
-        Some(path.clone())
-    });
-    let may_exist = |path: &String| outer.tree().is_none_or(|it| it.root().join(path).is_dir());
-    paths.filter(may_exist).collect()
-}
-
-/// Those of `paths` at which `outer` has the first object of `inner`.
-async fn suspects(
-    inner: &Place,
-    outer: &Place,
-    paths: Vec<String>,
-    filters: &Filters,
-) -> Result<Vec<String>> {
-    if paths.is_empty() {
-        return Ok(paths);
-    }
-    let mut listing = inner.list(None, filters, false, Arc::new(|_, _| {}));
-    while let Some(PlainObject { key, .. }) = listing.recv().await.transpose()? {
-        let mut found = Vec::new();
-        for path in &paths {
-            if outer.find(&format!("{path}{key}")).await?.is_some() {
-                found.push(path.clone());
-            }
-        }
-        // A directory marker, or an object that has just been deleted, is missing at both ends.
-        if inner.find(&key).await?.is_some() {
-            return Ok(found);
-        }
-    }
-    Ok(Vec::new())
+fn probe_name() -> String {
+    format!(".heliofs-probe.{}", random_hex())
 }

@@ -11,13 +11,15 @@ use bytes::Bytes;
 use futures::StreamExt;
 use heliofs_proto::v1::StorageConfig;
 use heliofs_sdk::internal::While;
-use heliofs_sdk::{Error, Result};
+use heliofs_sdk::internal::blocking::Inode;
+use heliofs_sdk::{Error, ErrorKind, Result};
 use tokio::sync::mpsc;
 
-use super::Endpoint;
+use super::files::Files;
 use super::filter::Filters;
-use super::local::{self, Seen, Tree};
-use crate::volume::storage::StorageKind;
+use super::tree::{self, Seen, Tree};
+use super::{Access, Endpoint, Options, PACKED_PER_THREAD, split_volume_url};
+use crate::volume::storage::{StorageKind, WriteSettings};
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;
@@ -52,7 +54,7 @@ impl Role {
 
 #[derive(Clone, Debug)]
 enum Kinds {
-    Local(Tree),
+    Tree(Tree),
     Bucket(PlainBucket),
 }
 
@@ -117,6 +119,11 @@ pub(crate) type Ignored = Arc<dyn Fn(&str, &str) + Send + Sync>;
 /// A listing, in order; an error is its last item.
 pub(crate) type Listing = mpsc::Receiver<Result<PlainObject>>;
 
+pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Error {
+    Error::new(format!("cannot read {}: {error}", path.display()))
+        .hint("the sync stops at a directory that it cannot list; use --exclude to skip it")
+}
+
 fn storage(endpoint: &Endpoint) -> StorageConfig {
     let (access_key, secret_key) = endpoint.credentials.clone().unwrap_or_default();
     StorageConfig {
@@ -129,9 +136,25 @@ fn storage(endpoint: &Endpoint) -> StorageConfig {
     }
 }
 
+fn store_options(options: &Options) -> StoreOptions {
+    // The job itself limits how many objects are in flight.
+    let requests = options.concurrency.saturating_mul(PACKED_PER_THREAD);
+    StoreOptions {
+        memory_cache_bytes: 0,
+        uploads_max: options.concurrency,
+        downloads_max: requests,
+        ..StoreOptions::default()
+    }
+}
+
 impl Place {
     /// Errors: usage.
-    pub(crate) fn parse(role: Role, endpoint: &Endpoint, options: &StoreOptions) -> Result<Self> {
+    pub(crate) fn parse(
+        role: Role,
+        endpoint: &Endpoint,
+        options: &Options,
+        access: &Access,
+    ) -> Result<Self> {
         let text = endpoint.url.as_str();
         let kind = match text.split_once("://") {
             None | Some(("file", _)) => {
@@ -140,13 +163,28 @@ impl Place {
                     return Err(Error::usage(format!("{} is empty", role.name())));
                 }
                 let path = std::path::absolute(path).while_(format_args!("use {path}"))?;
-                Kinds::Local(Tree::new(path))
+                Kinds::Tree(Tree::new(Files::Local, path))
+            }
+            Some(("helio", _)) => {
+                let (_, path) = split_volume_url(text).unwrap_or_default();
+                Kinds::Tree(Tree::new(
+                    access.files(role, options)?,
+                    Path::new("/").join(path),
+                ))
             }
             Some((scheme, _))
                 if matches!(scheme, "s3" | "http" | "https")
                     || service_named_by(text).is_some() =>
             {
-                let bucket = PlainBucket::open(&storage(endpoint), options)
+                let mut storage = storage(endpoint);
+                if role == Role::Destination {
+                    let settings = WriteSettings {
+                        sse: access.sse.clone(),
+                        storage_class: None,
+                    };
+                    settings.apply(&mut storage)?;
+                }
+                let bucket = PlainBucket::open(&storage, &store_options(options))
                     .map_err(|error| Error::usage(format!("{}: {error}", role.name())))?;
                 Kinds::Bucket(bucket)
             }
@@ -156,10 +194,14 @@ impl Place {
                     role.name()
                 ))
                 .hint(
-                    "use a path, file:///PATH, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER@ACCOUNT/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
+                    "use a path, file:///PATH, helio://HOST/VOLUME/PATH, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER@ACCOUNT/PREFIX or http://HOST:PORT/BUCKET/PREFIX",
                 ));
             }
         };
+        if role == Role::Destination && matches!(kind, Kinds::Tree(_)) && access.sse.is_some() {
+            let why = "--sse and --sse-kms-key need a bucket as DST";
+            return Err(Error::usage(why).hint("`heliofs config` sets them for a volume"));
+        }
         Ok(Self {
             role,
             shown: text.to_owned(),
@@ -176,10 +218,15 @@ impl Place {
         matches!(self.kind, Kinds::Bucket(_))
     }
 
-    /// The server and the bucket; `None` for a local path.
+    /// The volume's root, if the place has a `helio://` address.
+    pub(crate) fn volume(&self) -> Option<&Inode> {
+        self.tree()?.files().volume()
+    }
+
+    /// The server and the bucket; `None` for a tree.
     pub(crate) fn server(&self) -> Option<(Option<&str>, &str)> {
         match &self.kind {
-            Kinds::Local(_) => None,
+            Kinds::Tree(_) => None,
             Kinds::Bucket(bucket) => {
                 let place = bucket.place();
                 Some((place.endpoint.as_deref(), &place.bucket))
@@ -187,10 +234,11 @@ impl Place {
         }
     }
 
-    /// The local path, or the prefix in the bucket.
+    /// The path, or the prefix in the bucket.
     pub(super) fn base(&self) -> PathBuf {
         match &self.kind {
-            Kinds::Local(tree) => {
+            Kinds::Tree(tree) if self.volume().is_some() => tree.root().to_owned(),
+            Kinds::Tree(tree) => {
                 // As much of it as there is, without symbolic links.
                 let root = tree.root();
                 let there = root.ancestors().find_map(|above| {
@@ -207,9 +255,14 @@ impl Place {
     pub(super) fn parent(&self) -> Self {
         let mut above = self.base();
         above.pop();
+        self.at(above)
+    }
+
+    /// Another path of the same file system, or another prefix of the same bucket.
+    pub(super) fn at(&self, base: PathBuf) -> Self {
         let kind = match &self.kind {
-            Kinds::Local(_) => Kinds::Local(Tree::new(above)),
-            Kinds::Bucket(bucket) => Kinds::Bucket(bucket.at(&above.to_string_lossy())),
+            Kinds::Tree(tree) => Kinds::Tree(tree.at(base)),
+            Kinds::Bucket(bucket) => Kinds::Bucket(bucket.at(&base.to_string_lossy())),
         };
         Self {
             kind,
@@ -220,7 +273,7 @@ impl Place {
     /// Asks for one key. Unlike its absence from a listing, `None` proves that it is missing.
     pub(super) async fn find(&self, key: &str) -> Result<Option<PlainObject>> {
         match &self.kind {
-            Kinds::Local(tree) => {
+            Kinds::Tree(tree) => {
                 let found = tree.find(key).await;
                 found.while_(format_args!("look for {key} in {}", self.shown))
             }
@@ -234,7 +287,7 @@ impl Place {
     /// Stores an empty object.
     pub(super) async fn touch(&self, key: &str) -> Result<()> {
         match &self.kind {
-            Kinds::Local(tree) => {
+            Kinds::Tree(tree) => {
                 let created = async { tree.create(key).await?.commit(0).await };
                 created
                     .await
@@ -258,8 +311,8 @@ impl Place {
     /// Errors: a local path that does not exist; a bucket that does not answer.
     pub(crate) async fn is_single(&self) -> Result<bool> {
         match &self.kind {
-            Kinds::Local(tree) => {
-                let metadata = std::fs::metadata(tree.root()).while_(format_args!(
+            Kinds::Tree(tree) => {
+                let metadata = tree.stat("").await.while_(format_args!(
                     "read {} {}",
                     self.role.name(),
                     self.shown
@@ -280,13 +333,15 @@ impl Place {
     }
 
     /// For a single object: the place of this name, when the place is a directory or the whole bucket.
-    pub(crate) fn for_single(mut self, source: &Self) -> Result<Self> {
+    pub(crate) async fn for_single(mut self, source: &Self) -> Result<Self> {
         let name = source.base();
         let name = name.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| Error::usage(format!("{} has no name", source.shown)))?;
         match &mut self.kind {
-            Kinds::Local(tree) if self.shown.ends_with('/') || tree.root().is_dir() => {
-                *tree = Tree::new(tree.root().join(name));
+            Kinds::Tree(tree) => {
+                if self.shown.ends_with('/') || tree.stat("").await.is_ok_and(|it| it.is_dir()) {
+                    *tree = tree.at(tree.root().join(name));
+                }
             }
             Kinds::Bucket(bucket)
                 if self.shown.ends_with('/') || bucket.place().prefix.is_empty() =>
@@ -294,7 +349,7 @@ impl Place {
                 let prefix = bucket.key(name);
                 *bucket = bucket.at(&prefix);
             }
-            Kinds::Local(_) | Kinds::Bucket(_) => {}
+            Kinds::Bucket(_) => {}
         }
         Ok(self)
     }
@@ -302,7 +357,7 @@ impl Place {
     /// What lies under the place's own name; for single objects.
     pub(crate) async fn single(&self) -> Result<Option<PlainObject>> {
         match &self.kind {
-            Kinds::Local(tree) => match tree.open("").await {
+            Kinds::Tree(tree) => match tree.open("").await {
                 Ok(reader) => Ok(Some(PlainObject {
                     key: String::new(),
                     bytes: reader.bytes,
@@ -329,7 +384,7 @@ impl Place {
         let (send, receive) = mpsc::channel(AHEAD);
         let (place, filters) = (self.clone(), filters.clone());
         match &self.kind {
-            Kinds::Local(tree) => {
+            Kinds::Tree(tree) => {
                 let tree = tree.clone();
                 tokio::task::spawn_blocking(move || {
                     let walked = tree.walk(
@@ -350,14 +405,7 @@ impl Place {
                         },
                     );
                     if let Err((path, error)) = walked {
-                        let failed = Error::new(format!(
-                            "cannot read {}: {error}",
-                            path.display()
-                        ))
-                        .hint(
-                            "the sync stops at a directory that it cannot list; use --exclude to skip it",
-                        );
-                        let _ = send.blocking_send(Err(failed));
+                        let _ = send.blocking_send(Err(unreadable(&path, &error)));
                     }
                 });
             }
@@ -390,7 +438,7 @@ impl Place {
         let (name, suffix) = (self.role.name(), self.role.suffix());
         let failure = Error::new(format!("cannot {doing} {name} {}: {error}", self.shown));
         match error.kind() {
-            Kind::Denied => failure.hint(format!(
+            Kind::Denied => failure.with_kind(ErrorKind::PermissionDenied).hint(format!(
                 "check that the bucket exists; the credentials of {name} come from --access-key{suffix} and --secret-key{suffix}, or \
                  HELIOFS_ACCESS_KEY{suffix} and HELIOFS_SECRET_KEY{suffix}"
             )),
@@ -407,11 +455,15 @@ impl Place {
     /// Makes the bucket or the directory, unless it exists.
     ///
     /// Errors: as they are for the user.
-    pub(crate) async fn create(&self, endpoint: &Endpoint, options: &StoreOptions) -> Result<()> {
+    pub(crate) async fn create(&self, endpoint: &Endpoint, options: &Options) -> Result<()> {
         match &self.kind {
-            Kinds::Local(tree) => std::fs::create_dir_all(tree.root())
-                .while_(format_args!("create {}", tree.root().display())),
+            Kinds::Tree(tree) => {
+                let root = tree.root().to_owned();
+                let created = tree.files().run(move |files| files.create_directory(&root));
+                created.await.while_(format_args!("create {}", self.shown))
+            }
             Kinds::Bucket(_) => {
+                let options = &store_options(options);
                 let made = blockstore::object::create_bucket(&storage(endpoint), options).await;
                 made.map_err(|error| self.failure("use", &error))
             }
@@ -426,7 +478,7 @@ impl Place {
         limit: Option<&RateLimit>,
     ) -> Result<Reader, Trouble> {
         match &self.kind {
-            Kinds::Local(tree) => Ok(Reader::Local(tree.open(key).await?)),
+            Kinds::Tree(tree) => Ok(Reader::File(tree.open(key).await?)),
             Kinds::Bucket(bucket) => {
                 if let Some(limit) = limit {
                     limit.admit(listed_bytes.min(PIECE)).await;
@@ -448,7 +500,7 @@ impl Place {
     /// The tree, if it is one.
     pub(crate) fn tree(&self) -> Option<&Tree> {
         match &self.kind {
-            Kinds::Local(tree) => Some(tree),
+            Kinds::Tree(tree) => Some(tree),
             Kinds::Bucket(_) => None,
         }
     }
@@ -456,7 +508,7 @@ impl Place {
     /// The bucket, if it is one.
     pub(crate) fn bucket(&self) -> Option<&PlainBucket> {
         match &self.kind {
-            Kinds::Local(_) => None,
+            Kinds::Tree(_) => None,
             Kinds::Bucket(bucket) => Some(bucket),
         }
     }
@@ -464,7 +516,7 @@ impl Place {
     /// Deletes an object of the listing; `false` when there was none.
     pub(crate) async fn delete(&self, object: &PlainObject) -> Result<bool, Trouble> {
         match &self.kind {
-            Kinds::Local(tree) => tree.delete(&object.key).await?,
+            Kinds::Tree(tree) => tree.delete(&object.key).await?,
             Kinds::Bucket(bucket) => {
                 // An empty object that stands for a directory has lost the slash of its key in the listing.
                 if object.bytes == 0 && bucket.head(&object.key).await?.is_none() {
@@ -481,7 +533,7 @@ impl Place {
         // The time of a single object has whole seconds, that in a listing may have more.
         const SECOND: i64 = 1_000_000_000;
         let (now, unit) = match &self.kind {
-            Kinds::Local(tree) => match tree.open(&object.key).await {
+            Kinds::Tree(tree) => match tree.open(&object.key).await {
                 Ok(reader) => (Some((reader.bytes, reader.modified())), 1),
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => (None, 1),
                 Err(error) => return Err(error.into()),
@@ -518,7 +570,7 @@ impl Place {
 /// An object that is read, piece by piece.
 #[derive(Debug)]
 pub(crate) enum Reader {
-    Local(local::Reader),
+    File(tree::Reader),
     Object(Box<Object>),
 }
 
@@ -536,7 +588,7 @@ impl Reader {
     /// The whole length.
     pub(crate) fn bytes(&self) -> u64 {
         match self {
-            Self::Local(reader) => reader.bytes,
+            Self::File(reader) => reader.bytes,
             Self::Object(object) => object.bytes,
         }
     }
@@ -558,7 +610,7 @@ impl Reader {
             limit.admit(length).await;
         }
         match self {
-            Self::Local(reader) => {
+            Self::File(reader) => {
                 let length = usize::try_from(length).expect("a piece fits into memory");
                 Ok(reader.read(offset, length).await?)
             }
@@ -576,7 +628,7 @@ impl Reader {
     /// Fails when it was written to since it was opened; objects are compared at each piece.
     pub(crate) async fn settle(&self) -> Result<(), Trouble> {
         match self {
-            Self::Local(reader) => match reader.unchanged().await? {
+            Self::File(reader) => match reader.unchanged().await? {
                 true => Ok(()),
                 false => Err(Trouble::Changed),
             },

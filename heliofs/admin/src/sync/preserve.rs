@@ -1,4 +1,4 @@
-//! Copies a directory tree to another mounted file system with its attributes and links.
+//! Copies a directory tree to another file system or a volume with its attributes and links.
 //!
 //! A bucket has no directories, links or owners, so this does not share the key listings of
 //! [`super::Job`]. One thread walks both trees (`walk`) and a pool of threads synchronises
@@ -15,9 +15,7 @@ mod tests;
 mod walk;
 
 use std::ffi::OsString;
-use std::fs::Permissions;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -31,14 +29,18 @@ use tokio_util::sync::CancellationToken;
 use self::links::Links;
 use self::node::Node;
 use super::filter::Filters;
-use super::overlap::Ends;
+use super::overlap::{Ends, Unreadable};
 use super::place::{Place, Role};
 use super::summary::Tally;
-use super::{End, Endpoint, Options, Report, store_options};
+use super::tree::Tree;
+use super::{Access, End, Endpoint, Options, PACKED_PER_THREAD, Report};
 use crate::progress::Progress;
 
 /// The walk recurses once for each level of the tree, and only the limit on open files bounds that.
 const WALK_STACK_BYTES: usize = 256 << 20;
+
+/// More threads than this gain nothing from sharing objects.
+const PACKING_THREADS_MAX: usize = 256;
 
 /// The attributes that a [`PreservingJob`] can leave out. The default preserves all of them. Modes,
 /// times and links are always preserved.
@@ -108,23 +110,38 @@ impl PreservingJob {
         options: Options,
         preserve: Preserve,
     ) -> Result<Self> {
+        Self::prepare_with(from, to, options, preserve, &Access::default()).await
+    }
+
+    /// Like [`PreservingJob::prepare`], but either directory may be in a volume of `access`.
+    ///
+    /// # Errors
+    ///
+    /// As for [`PreservingJob::prepare`] and [`super::Job::prepare_with`].
+    pub async fn prepare_with(
+        from: &Endpoint,
+        to: &Endpoint,
+        mut options: Options,
+        preserve: Preserve,
+        access: &Access,
+    ) -> Result<Self> {
         validate(&options)?;
         let filters = Filters::parse(&options.patterns)?;
-        let (from_path, to_path) = (local_path(from)?, local_path(to)?);
-        let settings = store_options(&options);
-        let source_place = Place::parse(Role::Source, from, &settings)?;
-        let destination_place = Place::parse(Role::Destination, to, &settings)?;
+        let (source_place, from_tree) = directory(Role::Source, from, &options, access)?;
+        let (destination_place, to_tree) = directory(Role::Destination, to, &options, access)?;
         let ends = Ends {
             source: &source_place,
             destination: &destination_place,
         };
-        ends.check_addresses()?;
+        ends.check_addresses(&options, &filters).await?;
         if !Path::new(node::DESCRIPTORS).is_dir() {
             return Err(Error::new("--preserve needs /proc").hint("mount -t proc proc /proc"));
         }
-        let source =
-            Node::root(from_path).while_(format_args!("open the directory {}", from.url))?;
-        let entries = source.list().while_(format_args!("read {}", from.url))?;
+        let source = open_root(&from_tree, false).await;
+        let source = source.while_(format_args!("open the directory {}", from.url))?;
+        let listed = source.clone();
+        let entries = from_tree.files().prepare(move |_| listed.list()).await;
+        let entries = entries.while_(format_args!("read {}", from.url))?;
         let is_content = |(name, is_directory): (&OsString, &bool)| {
             let name = name.to_string_lossy();
             !IN_A_NEW_FILE_SYSTEM.contains(&&*name) && filters.keeps_level(&name, *is_directory)
@@ -136,17 +153,16 @@ impl PreservingJob {
             ))
             .hint("check that SRC is correct and mounted"));
         }
-        if !options.dry_run && !to_path.exists() {
-            destination_place.create(to, &settings).await?;
-            // Like every new directory, it is private until it gets the source's mode.
-            std::fs::set_permissions(to_path, Permissions::from_mode(0o700))
-                .while_(format_args!("create {}", to.url))?;
-        }
-        let destination = match Node::root(to_path) {
+        let destination = match open_root(&to_tree, !options.dry_run).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound && options.dry_run => None,
             opened => Some(opened.while_(format_args!("open the directory {}", to.url))?),
         };
-        ends.check_trees(&options, &filters).await?;
+        ends.check_trees(&options, &filters, Unreadable::Skip)
+            .await?;
+        if destination_place.volume().is_some() {
+            let packing = options.concurrency.saturating_mul(PACKED_PER_THREAD);
+            options.concurrency = options.concurrency.max(packing.min(PACKING_THREADS_MAX));
+        }
         Ok(Self {
             options,
             preserve,
@@ -234,16 +250,41 @@ fn validate(options: &Options) -> Result<()> {
     Err(Error::usage(format!("--preserve cannot be combined with {flag}")).hint(hint))
 }
 
-fn local_path(endpoint: &Endpoint) -> Result<&Path> {
-    match endpoint.url.split_once("://") {
-        None => Ok(Path::new(&endpoint.url)),
-        Some(("file", path)) => Ok(Path::new(path)),
-        Some(_) => Err(Error::usage(format!(
+fn directory(
+    role: Role,
+    endpoint: &Endpoint,
+    options: &Options,
+    access: &Access,
+) -> Result<(Place, Tree)> {
+    if !matches!(
+        endpoint.url.split_once("://"),
+        None | Some(("file" | "helio", _))
+    ) {
+        return Err(Error::usage(format!(
             "--preserve needs two directories, but {} is not a path",
             endpoint.url
         ))
-        .hint("a bucket cannot store owners, modes or links, so mount both file systems")),
+        .hint("a bucket cannot store owners, modes or links, so name a path or a volume"));
     }
+    let place = Place::parse(role, endpoint, options, access)?;
+    let tree = place.tree().expect("these schemes name trees").clone();
+    Ok((place, tree))
+}
+
+async fn open_root(tree: &Tree, creates: bool) -> io::Result<Node> {
+    let path = tree.root().to_owned();
+    let opened = tree
+        .files()
+        .prepare(move |files| match Node::root(files, &path) {
+            Err(error) if creates && error.kind() == io::ErrorKind::NotFound => {
+                files.create_directory(&path)?;
+                let root = Node::root(files, &path)?;
+                // Like every new directory, it is private until it gets the source's mode.
+                root.set_mode(0o700).map(|()| root)
+            }
+            opened => opened,
+        });
+    opened.await
 }
 
 /// What happened to one entry of the source.
@@ -337,7 +378,7 @@ impl Run {
     /// Whether the rules forbid replacing `existing` by a copy of `source`.
     fn protects(&self, existing: &Node, source: &Node) -> bool {
         let rules = &self.options.rules;
-        let is_newer = node::modified(&existing.stat) > node::modified(&source.stat);
+        let is_newer = existing.stat.modified > source.stat.modified;
         rules.ignore_existing || (rules.update && !rules.force_update && is_newer)
     }
 

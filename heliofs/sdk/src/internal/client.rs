@@ -336,6 +336,7 @@ impl Config {
                 }
                 .and(others.iter().map(own).collect())
             }),
+            cache_uploads: self.cache_writes,
             upload_bytes_per_second: self.upload_limit,
             // One for reads and copies, and for both buckets.
             download_budget: RateLimit::new(self.download_limit).map(Arc::new),

@@ -5,13 +5,10 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
 
-use rustix::fs::AtFlags;
-use rustix::io::Errno;
-
 use super::attributes::Attributes;
 use super::node::Node;
 use super::{Change, Outcome, Run, doing};
-use crate::sync::local::TEMPORARY;
+use crate::sync::tree::TEMPORARY;
 
 /// Each entry in progress holds a reference. The directory gets its attributes when the last one is
 /// released, because a new entry would change its time and a read-only mode would prevent one.
@@ -57,14 +54,13 @@ impl Directory {
         let copy = self.for_change();
         let temporary = OsString::from(format!("{TEMPORARY}{:032x}", rand::random::<u128>()));
         let replaced = create(copy, &temporary).and_then(|created| {
-            let renamed = rustix::fs::renameat(copy, &temporary, copy, name);
+            let renamed = copy.rename(&temporary, name);
             renamed.map_err(doing("rename its copy")).map(|()| created)
         });
-        if replaced.is_err() {
-            match rustix::fs::unlinkat(copy, &temporary, AtFlags::empty()) {
-                Ok(()) | Err(Errno::NOENT) => {}
-                Err(error) => tracing::warn!(%error, "the next run removes a temporary file"),
-            }
+        if replaced.is_err()
+            && let Err(error) = copy.discard(&temporary)
+        {
+            tracing::warn!(%error, "the next run removes a temporary file");
         }
         replaced
     }
@@ -95,7 +91,7 @@ impl Directory {
             return Ok(());
         }
         // The final mode may no longer allow this.
-        let open = copy.open().map_err(doing("open its copy"))?;
+        let open = copy.open_to_flush().map_err(doing("open its copy"))?;
         if differs {
             let problems = attributes.apply(copy)?;
             if problems.is_empty() {
@@ -103,6 +99,7 @@ impl Directory {
             }
             self.outcome.problems.extend(problems);
         }
-        open.sync_all().map_err(doing("flush its copy"))
+        open.map_or(Ok(()), |open| open.sync_all())
+            .map_err(doing("flush its copy"))
     }
 }

@@ -2,15 +2,15 @@
 
 use std::ffi::OsStr;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode};
+use rustix::fs::FileType;
 
 use super::attributes::Attributes;
 use super::directory::Directory;
 use super::links::FirstName;
-use super::node::{Identity, Node, same_version};
+use super::node::{Node, same_version};
 use super::{Change, Outcome, Run, content, doing, show};
+use crate::sync::files::{File, Identity};
 
 /// How often a file is copied before it counts as failed because it keeps changing.
 const ATTEMPTS: u32 = 3;
@@ -108,9 +108,7 @@ impl Entry<'_> {
         let target = target.filter(|target| Some(target.identity()) == first.copy);
         let target = target.ok_or_else(|| doing(&what)(io::Error::other("that was replaced")))?;
         self.directory.replace(self.name, |directory, name| {
-            // The flag follows only the link in /proc.
-            rustix::fs::linkat(CWD, target.path(), directory, name, AtFlags::SYMLINK_FOLLOW)
-                .map_err(doing(&what))
+            directory.link(name, &target).map_err(doing(&what))
         })?;
         Ok(Outcome::of(Change::Link))
     }
@@ -141,19 +139,25 @@ impl Entry<'_> {
         }
         outcome.change = Some(Change::Copy);
         if source.stat.is_file() {
-            outcome.bytes = source.stat.len();
+            outcome.bytes = source.stat.len;
         }
         if self.run.options.dry_run {
             return Ok((outcome, None));
         }
-        let copy = self.directory.replace(self.name, |directory, name| {
-            let copy = self.create(source, directory, name)?;
+        // The file stays open, and therefore locked, until it has its name.
+        let (copy, _file) = self.directory.replace(self.name, |directory, name| {
+            let (copy, file) = if source.stat.is_file() {
+                let (copy, file) = self.create_file(source, directory, name)?;
+                (copy, Some(file))
+            } else {
+                (Self::create_special(source, directory, name)?, None)
+            };
             outcome.problems = attributes.apply(&copy)?;
             // After a crash, a file with the right size and time must also have its content.
-            if source.stat.is_file() {
-                copy.file().sync_all().map_err(doing("flush its copy"))?;
+            if let Some(file) = &file {
+                file.sync_all().map_err(doing("flush its copy"))?;
             }
-            Ok(copy)
+            Ok((copy, file))
         })?;
         Ok((outcome, Some(copy.identity())))
     }
@@ -162,7 +166,7 @@ impl Entry<'_> {
     fn may_update(&self, source: &Node, attributes: &Attributes, copy: &Node) -> io::Result<bool> {
         // Another name may be outside the tree, such as in a backup. And whoever has the old copy
         // open for writing must not end up with a privileged program.
-        if copy.stat.nlink() > 1 || attributes.are_privileged() {
+        if copy.stat.nlink > 1 || attributes.are_privileged() {
             return Ok(false);
         }
         // Any user can imitate a size and a time, so they must not decide who owns which content.
@@ -173,7 +177,7 @@ impl Entry<'_> {
         let ours = source.open().map_err(doing("read it"))?;
         let theirs = copy.open().map_err(doing("read its copy"))?;
         let admit = |bytes| self.run.admit(bytes);
-        content::equal(&ours, &theirs, source.stat.len(), &admit)
+        content::equal(&ours, &theirs, source.stat.len, &admit)
     }
 
     /// Whether `copy` differs from `source` at most in its attributes.
@@ -189,45 +193,42 @@ impl Entry<'_> {
                 outcome.checked = true;
                 self.compare(source, copy)
             }
-            _ => Ok(source.stat.rdev() == copy.stat.rdev()),
+            _ => Ok(source.stat.rdev == copy.stat.rdev),
         }
     }
 
     /// Creates a private copy of `source` as the entry `name` of `directory`.
-    fn create(&self, source: &Node, directory: &Node, name: &OsStr) -> io::Result<Node> {
-        let private = Mode::RUSR | Mode::WUSR;
-        let created = match source.kind() {
-            FileType::RegularFile => return self.create_file(source, directory, name),
-            FileType::Symlink => rustix::fs::symlinkat(source.target()?, directory, name),
-            kind => rustix::fs::mknodat(directory, name, kind, private, source.stat.rdev()),
-        };
+    fn create_special(source: &Node, directory: &Node, name: &OsStr) -> io::Result<Node> {
+        let created = directory.create_like(name, source);
         created.map_err(doing("create its copy"))?;
         // Somebody who can write the directory could have put their own choice under the name.
-        let is_ours = |copy: &Node| copy.kind() == source.kind() && copy.stat.nlink() == 1;
+        let is_ours = |copy: &Node| copy.kind() == source.kind() && copy.stat.nlink == 1;
         let copy = directory.child(name)?.filter(is_ours);
         copy.ok_or_else(|| io::Error::other("another program replaced its copy"))
     }
 
-    fn create_file(&self, source: &Node, directory: &Node, name: &OsStr) -> io::Result<Node> {
+    fn create_file(
+        &self,
+        source: &Node,
+        directory: &Node,
+        name: &OsStr,
+    ) -> io::Result<(Node, File)> {
         let reader = source.open().map_err(doing("read it"))?;
-        let copy = directory.create(name).map_err(doing("create its copy"))?;
-        // The lock only keeps a concurrent run from removing the file as a leftover.
-        if let Err(error) = copy.file().try_lock() {
-            tracing::debug!(%error, "cannot lock a temporary file");
-        }
+        let (copy, file) = directory.create(name).map_err(doing("create its copy"))?;
+        file.claim();
         let admit = |bytes| self.run.admit(bytes);
-        content::copy(&reader, &source.stat, copy.file(), &admit)?;
+        content::copy(&reader, &source.stat, &file, &admit)?;
         let verified = !self.run.options.check_new || {
-            copy.file().sync_data().map_err(doing("flush its copy"))?;
+            file.sync_all().map_err(doing("flush its copy"))?;
             // Without this, the kernel would serve the comparison from its cache.
-            rustix::fs::fadvise(copy.file(), 0, None, rustix::fs::Advice::DontNeed)?;
-            content::equal(&reader, copy.file(), source.stat.len(), &admit)?
+            file.drop_pages()?;
+            content::equal(&reader, &file, source.stat.len, &admit)?
         };
-        if !same_version(&reader.metadata()?, &source.stat) {
+        if !same_version(&reader.stat()?, &source.stat) {
             return Err(changed());
         }
         match verified {
-            true => Ok(copy),
+            true => Ok((copy, file)),
             false => Err(io::Error::other(
                 "its copy has other content when read back",
             )),

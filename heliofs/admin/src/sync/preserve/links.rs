@@ -1,19 +1,18 @@
 //! Remembers the files with several names, so that each is copied once and then linked.
 
 use std::collections::HashMap;
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::node::{Identity, Node};
+use super::node::Node;
+use crate::sync::files::{Identity, Stat};
 
 /// The first name of a source file that has a copy.
 pub(super) struct FirstName {
     pub(super) path: PathBuf,
-    pub(super) source: Metadata,
+    pub(super) source: Stat,
     /// `None` if a dry run would have created the copy.
     pub(super) copy: Option<Identity>,
 }
@@ -31,7 +30,7 @@ pub(super) struct Links {
 impl Links {
     /// The group of `source`, or `None` if it has one name.
     pub(super) fn group(&self, source: &Node) -> Option<Group> {
-        if source.stat.nlink() < 2 {
+        if source.stat.nlink < 2 {
             return None;
         }
         let mut groups = self.groups.lock();
@@ -41,7 +40,7 @@ impl Links {
     /// Whether `copy` may remain the copy of `source`. It may not if it also serves as the copy of
     /// another file, which happens when a hard link was broken at the source.
     pub(super) fn claim(&self, copy: &Node, source: &Node) -> bool {
-        if copy.stat.nlink() < 2 {
+        if copy.stat.nlink < 2 {
             return true;
         }
         let mut claims = self.claims.lock();

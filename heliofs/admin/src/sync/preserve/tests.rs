@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, lchown, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::PathBuf;
 
 use nix::unistd::{geteuid, setfsgid, setfsuid};
@@ -167,7 +167,12 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
         let text = format!(
             "{:o} {:?} {:?} {:?} {:?} {:?}",
             stat.mode(),
-            (stat.uid(), stat.gid(), stat.rdev(), node::modified(&stat)),
+            (
+                stat.uid(),
+                stat.gid(),
+                stat.rdev(),
+                (stat.mtime(), stat.mtime_nsec())
+            ),
             stat.is_file()
                 .then(|| crc32fast::hash(&fs::read(&path).unwrap())),
             fs::read_link(&path).ok(),

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
-use std::fs::TryLockError;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Once};
@@ -12,20 +10,17 @@ use std::sync::{Arc, Once};
 use heliofs_sdk::Result;
 use heliofs_sdk::internal::While;
 use parking_lot::Mutex;
-use rustix::fs::{AtFlags, Mode};
-use rustix::io::Errno;
+use rustix::fs::AtFlags;
 
 use super::directory::Directory;
 use super::entry::Entry;
 use super::node::Node;
 use super::{Change, Outcome, Run, doing, show};
-use crate::sync::local::TEMPORARY;
+use crate::sync::files::{OF_THE_VOLUME, reserved};
+use crate::sync::tree::TEMPORARY;
 
 /// An entry to synchronise or, without a name, only a directory to release.
 type Task = (Arc<Directory>, Option<OsString>);
-
-/// A volume keeps these in its root directory. A sync neither deletes nor changes them.
-const OF_THE_VOLUME: [&str; 2] = [".trash", ".snapshots"];
 
 impl Run {
     /// Synchronises the trees, and makes the destination durable.
@@ -34,7 +29,9 @@ impl Run {
         let queue = Mutex::new(queue);
         let root = self.destination.as_ref().filter(|_| !self.options.dry_run);
         root.inspect(|root| root.allow_owner(0o500));
-        let root = root.map(Node::open).transpose().while_("open DST")?;
+        let root = root
+            .map_or(Ok(None), Node::open_to_flush)
+            .while_("open DST")?;
         let started = std::thread::scope(|scope| {
             let tasks = tasks;
             for _ in 0..self.options.concurrency {
@@ -155,10 +152,12 @@ impl Run {
             let above = parent.for_change();
             // NFS would only rename a file that is still in use.
             if in_the_way.map(drop).is_some() {
-                let removed = rustix::fs::unlinkat(above, name, AtFlags::empty());
+                let removed = above.remove(name, AtFlags::empty());
                 removed.map_err(doing("remove the file that has its name"))?;
             }
-            rustix::fs::mkdirat(above, name, Mode::RWXU).map_err(doing("create its copy"))?;
+            above
+                .create_like(name, &source)
+                .map_err(doing("create its copy"))?;
             let created = parent.existing(name)?.filter(|copy| copy.stat.is_dir());
             let replaced = || io::Error::other("another program replaced its copy");
             copy = Some(created.ok_or_else(replaced)?);
@@ -243,7 +242,7 @@ impl Run {
         }
         let mut flags = AtFlags::empty();
         if node.stat.is_dir() {
-            if node.stat.dev() != parent.stat.dev() {
+            if node.stat.dev != parent.stat.dev {
                 return Err(io::Error::other("it is a mount point"));
             }
             let mut is_empty = true;
@@ -251,8 +250,8 @@ impl Run {
                 is_empty &= self.delete(&node, &path.join(below), &|| node.allow_owner(0o700));
             }
             if !is_empty {
-                if node.now()?.mode() != node.stat.mode() {
-                    node.set_mode(node.stat.mode())?;
+                if node.now()?.mode != node.stat.mode {
+                    node.set_mode(node.stat.mode)?;
                 }
                 return Ok(false);
             }
@@ -262,7 +261,7 @@ impl Run {
         drop(node);
         if !self.options.dry_run {
             prepare();
-            rustix::fs::unlinkat(parent, name, flags)?;
+            parent.remove(name, flags)?;
         }
         Ok(true)
     }
@@ -274,31 +273,20 @@ fn is_temporary(name: &OsStr) -> bool {
 
 fn reject_reserved(directory: &Directory, name: &OsStr) -> io::Result<()> {
     match &directory.copy {
-        Some(copy) if is_of_the_volume(copy, name)? => Err(io::Error::other(format!(
-            "the volume reserves this name; add --exclude /{}, and copy it elsewhere if you need it",
-            name.display()
-        ))),
+        Some(copy) if is_of_the_volume(copy, name)? => Err(reserved(name)),
         _ => Ok(()),
     }
 }
 
 fn is_of_the_volume(directory: &Node, name: &OsStr) -> io::Result<bool> {
-    Ok(OF_THE_VOLUME.iter().any(|it| name == *it)
-        && directory.stat.ino() == 1
-        && rustix::fs::fstatfs(directory)?.f_type == libc::FUSE_SUPER_MAGIC)
+    Ok(OF_THE_VOLUME.iter().any(|it| name == *it) && directory.is_volume_root()?)
 }
 
 /// Removes a temporary file unless a concurrent run is still writing it.
 fn remove_leftover(directory: &Directory, name: &OsStr) -> io::Result<()> {
-    let is_locked = |node: Node| {
-        let locked = || node.open().map(|file| file.try_lock_shared());
-        node.stat.is_file() && matches!(locked(), Ok(Err(TryLockError::WouldBlock)))
-    };
+    let is_locked = |node: Node| node.stat.is_file() && node.open().is_ok_and(|it| it.is_claimed());
     if directory.existing(name)?.is_none_or(is_locked) {
         return Ok(());
     }
-    match rustix::fs::unlinkat(directory.for_change(), name, AtFlags::empty()) {
-        Err(Errno::NOENT) => Ok(()),
-        removed => Ok(removed?),
-    }
+    directory.for_change().remove(name, AtFlags::empty())
 }

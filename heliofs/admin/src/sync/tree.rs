@@ -1,14 +1,15 @@
-//! [`Tree`]: a local directory as a place of objects; keys are paths below it.
+//! [`Tree`]: a directory of this machine or of a volume as a place of objects. Keys are paths.
 
-use std::fs::{self, File, Metadata};
-use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
+use std::{fs, io};
 
 use blockstore::object::{From, PlainObject};
 use bytes::Bytes;
+use rustix::fs::FileType;
+
+use super::files::{File, Files, Identity, OF_THE_VOLUME, Stat, nanos, reserved};
 
 /// Names of files that are being written begin so. They are locked; what a killed process left is not, and is removed.
 pub(super) const TEMPORARY: &str = ".heliofs-sync.";
@@ -16,7 +17,10 @@ pub(super) const TEMPORARY: &str = ".heliofs-sync.";
 /// A directory, or one file, whose key is empty.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree {
+    files: Files,
     root: PathBuf,
+    /// The directory that the first walk found at `root`.
+    walked: Arc<OnceLock<Identity>>,
 }
 
 /// What a walk hands out.
@@ -32,7 +36,8 @@ pub(crate) enum Seen {
 /// A file that is read.
 #[derive(Debug)]
 pub(crate) struct Reader {
-    file: Arc<File>,
+    files: Files,
+    file: File,
     pub(crate) bytes: u64,
     modified: i64,
 }
@@ -40,48 +45,71 @@ pub(crate) struct Reader {
 /// A file that is written; it appears with [`Writer::commit`], or never.
 #[derive(Debug)]
 pub(crate) struct Writer {
-    file: Arc<File>,
+    files: Files,
+    file: File,
     temporary: Option<PathBuf>,
     path: PathBuf,
     offset: u64,
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let ran = tokio::task::spawn_blocking(work).await;
-    ran.map_err(io::Error::other).flatten()
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-/// Creates a directory, and those above it, so that their names outlive a power failure.
-fn create_directory(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
+fn object(key: String, stat: &Stat) -> PlainObject {
+    PlainObject {
+        key,
+        bytes: stat.len,
+        modified: nanos(stat.modified),
     }
-    let above = path.parent().unwrap_or(Path::new("/"));
-    create_directory(above)?;
-    match fs::create_dir(path) {
-        // Another copy needs it, too.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        created => created?,
-    }
-    sync_directory(above)
 }
 
-fn modified(metadata: &Metadata) -> i64 {
-    metadata
-        .mtime()
-        .saturating_mul(1_000_000_000)
-        .saturating_add(metadata.mtime_nsec())
+/// Whether `error` proves that a path leads nowhere.
+pub(super) fn is_absent(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound};
+    matches!(error.kind(), NotFound | NotADirectory | InvalidFilename)
 }
 
 impl Tree {
-    pub(crate) fn new(root: PathBuf) -> Self {
-        Self { root }
+    pub(crate) fn new(files: Files, root: PathBuf) -> Self {
+        Self {
+            files,
+            root,
+            walked: Arc::default(),
+        }
+    }
+
+    /// Another path of the same file system.
+    pub(crate) fn at(&self, root: PathBuf) -> Self {
+        Self::new(self.files.clone(), root)
+    }
+
+    pub(crate) fn files(&self) -> &Files {
+        &self.files
+    }
+
+    /// Whether this may be in a mounted volume.
+    pub(crate) fn is_on_fuse(&self) -> bool {
+        self.files.volume().is_none()
+            && rustix::fs::statfs(&self.root).is_ok_and(|it| it.f_type == libc::FUSE_SUPER_MAGIC)
+    }
+
+    pub(crate) fn is_mount_root(&self) -> bool {
+        self.is_on_fuse() && fs::metadata(&self.root).is_ok_and(|it| it.ino() == 1)
+    }
+
+    /// The attributes of what a key leads to.
+    pub(crate) async fn stat(&self, key: &str) -> io::Result<Stat> {
+        let path = self.path(key);
+        self.files.run(move |files| files.stat(&path)).await
+    }
+
+    /// Fails if the tree is gone. An unmounted file system leaves an empty directory behind, which
+    /// says nothing about its files.
+    fn check_root(&self) -> io::Result<()> {
+        let now = self.files.stat(&self.root)?.identity();
+        if self.walked.get().is_some_and(|walked| *walked != now) {
+            return Err(io::Error::other(
+                "it was unmounted or replaced during the sync",
+            ));
+        }
+        Ok(())
     }
 
     pub(crate) fn root(&self) -> &Path {
@@ -115,6 +143,9 @@ impl Tree {
         };
         // Each level's names, the next one last.
         let mut levels = vec![self.names("", clean, see)?];
+        if let Ok(root) = self.files.stat(&self.root) {
+            self.walked.get_or_init(|| root.identity());
+        }
         while let Some(level) = levels.last_mut() {
             let Some(key) = level.pop() else {
                 levels.pop();
@@ -130,20 +161,19 @@ impl Tree {
                 continue;
             }
             let path = self.path(&key);
-            match fs::metadata(&path) {
-                Ok(metadata) => {
-                    let file = PlainObject {
-                        bytes: metadata.len(),
-                        modified: modified(&metadata),
-                        key,
-                    };
-                    if !see(Seen::File(file)) {
+            match self.files.stat(&path) {
+                Ok(stat) => {
+                    if !see(Seen::File(object(key, &stat))) {
                         return Ok(());
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err((path, error)),
             }
+        }
+        if self.walked.get().is_some() {
+            self.check_root()
+                .map_err(|error| (self.root.clone(), error))?;
         }
         Ok(())
     }
@@ -157,15 +187,13 @@ impl Tree {
     ) -> Result<Vec<String>, (PathBuf, io::Error)> {
         let path = self.path(directory);
         let fail = |error| (path.clone(), error);
-        let entries = match fs::read_dir(&path) {
+        let entries = match self.files.list(&path) {
             Ok(entries) => entries,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(fail(error)),
         };
         let mut keys = Vec::new();
-        for entry in entries {
-            let entry = entry.map_err(fail)?;
-            let name = entry.file_name();
+        for (name, kind) in entries {
             let mut ignore = |why| {
                 let key = format!("{directory}{}", name.to_string_lossy());
                 see(Seen::Ignored { key, why });
@@ -175,22 +203,24 @@ impl Tree {
                 continue;
             };
             if text.starts_with(TEMPORARY) {
-                if clean {
-                    remove_left(&entry.path());
+                if clean && kind == FileType::RegularFile {
+                    remove_left(&self.files, &path.join(&name));
                 }
                 continue;
             }
-            let kind = entry.file_type().map_err(fail)?;
-            if kind.is_dir() {
+            if kind == FileType::Directory {
                 keys.push(format!("{directory}{text}/"));
-            } else if kind.is_file() {
+            } else if kind == FileType::RegularFile {
                 keys.push(format!("{directory}{text}"));
-            } else if kind.is_symlink() {
-                match fs::metadata(entry.path()) {
+            } else if kind == FileType::Symlink {
+                match self.files.stat(&path.join(&name)) {
                     Ok(target) if target.is_file() => keys.push(format!("{directory}{text}")),
                     // A tree of links may have no end.
                     Ok(target) if target.is_dir() => ignore("a symbolic link to a directory"),
                     Ok(_) => ignore("a symbolic link to a special file"),
+                    Err(error) if error.raw_os_error() == Some(libc::EIO) => {
+                        return Err(fail(error));
+                    }
                     Err(_) => ignore("a dangling symbolic link"),
                 }
             } else {
@@ -198,30 +228,43 @@ impl Tree {
             }
         }
         keys.sort_unstable_by(|a, b| b.cmp(a));
+        // A name that is replaced during the listing can appear twice.
+        keys.dedup();
         Ok(keys)
     }
 
     /// The file with this key. A tree that has itself disappeared is an error.
     pub(crate) async fn find(&self, key: &str) -> io::Result<Option<PlainObject>> {
-        use io::ErrorKind::{InvalidFilename, NotADirectory, NotFound};
-        let (root, path, key) = (self.root.clone(), self.path(key), key.to_owned());
-        blocking(move || match fs::metadata(path) {
-            Ok(metadata) => Ok(metadata.is_file().then(|| PlainObject {
-                key,
-                bytes: metadata.len(),
-                modified: modified(&metadata),
-            })),
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory | InvalidFilename) => {
-                fs::metadata(root).map(|_| None)
-            }
+        let (tree, key) = (self.clone(), key.to_owned());
+        let find = move |files: &Files| match files.stat(&tree.path(&key)) {
+            Ok(stat) => Ok(stat.is_file().then(|| object(key, &stat))),
+            Err(error) if is_absent(&error) => tree.check_root().map(|()| None),
             Err(error) => Err(error),
-        })
-        .await
+        };
+        self.files.run(find).await
+    }
+
+    /// The number of names of the file, if both keys lead to the same one. The device does not count,
+    /// because each client and mirror of a volume has its own. No copy can be given a ctime.
+    pub(crate) async fn shared_file(
+        &self,
+        key: &str,
+        other: &Self,
+        other_key: &str,
+    ) -> io::Result<Option<u64>> {
+        match futures::try_join!(self.stat(key), other.stat(other_key)) {
+            Ok((a, b)) => Ok(((a.ino, a.changed) == (b.ino, b.changed)).then_some(a.nlink)),
+            Err(error) if is_absent(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Whether symbolic links or a bind mount make this tree's file the very directory entry that
-    /// `other` has under the key. A hard link is an entry of its own.
+    /// `other` has under the key. Between local paths, a hard link is an entry of its own.
     pub(crate) async fn leads_to(&self, other: &Self, key: &str) -> io::Result<bool> {
+        if self.files.volume().is_some() || other.files.volume().is_some() {
+            return Ok(self.shared_file(key, other, key).await?.is_some());
+        }
         let (ours, theirs) = (self.path(key), other.path(key));
         let entry = |path: &Path| {
             let directory = fs::metadata(path.parent().unwrap_or(path))?;
@@ -231,65 +274,94 @@ impl Tree {
                 path.file_name().map(ToOwned::to_owned),
             ))
         };
-        blocking(move || Ok(entry(&fs::canonicalize(ours)?)? == entry(&theirs)?)).await
+        self.files
+            .run(move |_| Ok(entry(&fs::canonicalize(ours)?)? == entry(&theirs)?))
+            .await
     }
 
     /// Opens a file.
     pub(crate) async fn open(&self, key: &str) -> io::Result<Reader> {
-        let path = self.path(key);
-        blocking(move || {
-            let file = File::open(path)?;
-            let metadata = file.metadata()?;
-            if !metadata.is_file() {
+        let (tree, path) = (self.clone(), self.path(key));
+        let open = move |files: &Files| {
+            let file = files.open(&path);
+            if file.is_err() && tree.walked.get().is_some() {
+                tree.check_root().map_err(io::Error::other)?;
+            }
+            let file = file?;
+            let stat = file.stat()?;
+            if !stat.is_file() {
                 return Err(io::Error::other("it is no longer a file"));
             }
             Ok(Reader {
-                bytes: metadata.len(),
-                modified: modified(&metadata),
-                file: Arc::new(file),
+                files: files.clone(),
+                file,
+                bytes: stat.len,
+                modified: nanos(stat.modified),
             })
-        })
-        .await
+        };
+        self.files.run(open).await
     }
 
     /// Begins a file, in the directory where it will be; directories above it are created.
     pub(crate) async fn create(&self, key: &str) -> io::Result<Writer> {
         let path = self.path(key);
-        blocking(move || {
+        if self.files.volume().is_some_and(|it| it.is_volume_root())
+            && let Some(top) = path.iter().nth(1)
+            && OF_THE_VOLUME.iter().any(|it| top == *it)
+        {
+            return Err(reserved(top));
+        }
+        let create = move |files: &Files| {
             let directory = path.parent().unwrap_or(Path::new("/"));
-            create_directory(directory)?;
+            files.create_directory(directory)?;
             let temporary = directory.join(format!("{TEMPORARY}{:032x}", rand::random::<u128>()));
-            let file = File::create_new(&temporary)?;
-            let writer = Writer {
-                file: Arc::new(file),
+            let file = files.create_new(&temporary)?;
+            file.claim();
+            Ok(Writer {
+                files: files.clone(),
+                file,
                 temporary: Some(temporary),
                 path,
                 offset: 0,
-            };
-            writer.file.lock()?;
-            Ok(writer)
-        })
-        .await
+            })
+        };
+        self.files.run(create).await
+    }
+
+    /// Makes a file durable that another program may have written. Reading it from a volume has
+    /// already recalled its unflushed data.
+    pub(crate) async fn flush(&self, key: &str) -> io::Result<()> {
+        if self.files.volume().is_some() {
+            return Ok(());
+        }
+        let path = self.path(key);
+        let flush = move |files: &Files| {
+            files.open(&path)?.sync_all()?;
+            files.flush_name(&path)
+        };
+        self.files.run(flush).await
     }
 
     /// Deletes a file; one that does not exist is deleted already.
     pub(crate) async fn delete(&self, key: &str) -> io::Result<()> {
         let path = self.path(key);
-        blocking(move || match fs::remove_file(path) {
+        match self.files.run(move |files| files.remove(&path)).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
-        })
-        .await
+        }
     }
 }
 
 /// Removes a temporary file unless its writer lives.
-fn remove_left(path: &Path) {
-    let removed = File::open(path).map(|file| match file.try_lock() {
-        Ok(()) => fs::remove_file(path),
-        Err(_) => Ok(()),
+fn remove_left(files: &Files, path: &Path) {
+    let removed = files.open(path).and_then(|file| {
+        if file.is_claimed() {
+            Ok(())
+        } else {
+            files.remove(path)
+        }
     });
-    match removed.flatten() {
+    match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(path = %path.display(), %error, "cannot remove a temporary file of an interrupted sync");
         }
@@ -300,13 +372,8 @@ fn remove_left(path: &Path) {
 impl Reader {
     /// `length` bytes from `offset`; all of them, or an error.
     pub(crate) async fn read(&self, offset: u64, length: usize) -> io::Result<Bytes> {
-        let file = Arc::clone(&self.file);
-        blocking(move || {
-            let mut bytes = vec![0; length];
-            file.read_exact_at(&mut bytes, offset)?;
-            Ok(bytes.into())
-        })
-        .await
+        let file = self.file.clone();
+        self.files.run(move |_| file.read(offset, length)).await
     }
 
     /// Nanoseconds since 1970.
@@ -316,57 +383,42 @@ impl Reader {
 
     /// Whether it was not written to since it was opened.
     pub(crate) async fn unchanged(&self) -> io::Result<bool> {
-        let file = Arc::clone(&self.file);
-        let before = (self.bytes, self.modified);
-        blocking(move || {
-            let now = file.metadata()?;
-            Ok((now.len(), modified(&now)) == before)
-        })
-        .await
+        let file = self.file.clone();
+        let now = self.files.run(move |_| file.stat()).await?;
+        Ok((now.len, nanos(now.modified)) == (self.bytes, self.modified))
     }
 }
 
 impl Writer {
     /// Appends.
     pub(crate) async fn write(&mut self, bytes: Bytes) -> io::Result<()> {
-        let (file, offset) = (Arc::clone(&self.file), self.offset);
+        let (file, offset) = (self.file.clone(), self.offset);
         self.offset += bytes.len() as u64;
-        blocking(move || file.write_all_at(&bytes, offset)).await
+        self.files.run(move |_| file.write(offset, bytes)).await
     }
 
-    /// The file appears, on disk, with the time of its source.
-    pub(crate) async fn commit(mut self, modified: i64) -> io::Result<()> {
-        let Some(temporary) = self.temporary.take() else {
-            return Ok(());
-        };
-        let (file, path) = (Arc::clone(&self.file), self.path.clone());
-        blocking(move || {
-            let since = Duration::from_nanos(modified.unsigned_abs());
-            let time = match modified >= 0 {
-                true => UNIX_EPOCH + since,
-                false => UNIX_EPOCH - since,
-            };
-            let done = file
-                .set_modified(time)
-                .and_then(|()| file.sync_all())
-                .and_then(|()| fs::rename(&temporary, &path));
-            if done.is_err() {
-                // What went wrong is more telling than why this did not work either.
-                let _ = fs::remove_file(&temporary);
-            }
-            done?;
-            // The source may be deleted next.
-            sync_directory(path.parent().unwrap_or(Path::new("/")))
-        })
-        .await
+    /// The file appears durably, with the time of its source.
+    pub(crate) async fn commit(self, modified: i64) -> io::Result<()> {
+        let files = self.files.clone();
+        files.run(move |_| self.publish(modified)).await
+    }
+
+    fn publish(mut self, modified: i64) -> io::Result<()> {
+        self.file.set_modified(modified)?;
+        self.file.sync_all()?;
+        if let Some(temporary) = &self.temporary {
+            self.files.rename(temporary, &self.path)?;
+        }
+        self.temporary = None;
+        // The source may be deleted next.
+        self.files.flush_name(&self.path)
     }
 }
 
 impl Drop for Writer {
     fn drop(&mut self) {
         if let Some(temporary) = &self.temporary {
-            // The next run removes it otherwise.
-            let _ = fs::remove_file(temporary);
+            self.files.discard(temporary);
         }
     }
 }
@@ -391,7 +443,7 @@ mod tests {
     #[test]
     fn files_come_in_the_order_of_bytes_from_any_key_on() {
         let scratch = tempfile::tempdir().unwrap();
-        let tree = Tree::new(scratch.path().to_owned());
+        let tree = Tree::new(Files::Local, scratch.path().to_owned());
         let mut keys = ["d/a", "d/b/c", "d-x", "d.txt", "d0", "e", "é/ü"].map(str::to_owned);
         for key in &keys {
             let path = scratch.path().join(key);
@@ -411,14 +463,27 @@ mod tests {
                 assert_eq!(found, all[at + usize::from(!inclusive)..]);
             }
         }
-        let nowhere = Tree::new(scratch.path().join("nowhere"));
+        let nowhere = Tree::new(Files::Local, scratch.path().join("nowhere"));
         assert_eq!(walk(&nowhere, None).0, Vec::<String>::new());
+    }
+
+    #[tokio::test]
+    async fn an_empty_directory_in_the_place_of_the_tree_proves_nothing() {
+        let scratch = tempfile::tempdir().unwrap();
+        let tree = Tree::new(Files::Local, scratch.path().join("tree"));
+        tree.create("file").await.unwrap().commit(0).await.unwrap();
+        assert_eq!(walk(&tree, None).0, ["file"]);
+        fs::rename(tree.root(), scratch.path().join("away")).unwrap();
+        fs::create_dir(tree.root()).unwrap();
+        assert!(tree.find("file").await.is_err());
+        assert!(!is_absent(&tree.open("file").await.unwrap_err()));
+        assert!(tree.walk(None, false, &|_| true, &mut |_| true).is_err());
     }
 
     #[tokio::test]
     async fn a_file_appears_whole_or_not_at_all() {
         let scratch = tempfile::tempdir().unwrap();
-        let tree = Tree::new(scratch.path().to_owned());
+        let tree = Tree::new(Files::Local, scratch.path().to_owned());
         let mut writer = tree.create("new/file").await.unwrap();
         writer.write(Bytes::from_static(b"one ")).await.unwrap();
         // A writer that lives keeps its file.

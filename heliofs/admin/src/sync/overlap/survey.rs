@@ -1,0 +1,180 @@
+//! Searches the complete listing of one end for sample objects of the other, and for volumes.
+
+use std::collections::BTreeMap;
+
+use blockstore::object::marker::MARKER_NAME;
+use futures::stream::{self, BoxStream, StreamExt};
+use heliofs_sdk::Result;
+use rustix::fs::FileType;
+use tokio::sync::mpsc;
+
+use crate::sync::files::OF_THE_VOLUME;
+use crate::sync::filter::Filters;
+use crate::sync::place::{Place, unreadable};
+use crate::sync::tree::{Tree, is_absent};
+
+/// A set of samples, by their positions. With a single sample, every directory that has a file of
+/// such a common name as `index.html` would need a probe.
+type Samples = u8;
+
+/// The keys that a walk is ahead of the search.
+const AHEAD: usize = 1000;
+
+/// What a directory that cannot be listed means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    Fail,
+    /// The job compares one directory at a time, so it deletes nothing there and reports it.
+    Skip,
+}
+
+/// What the listing of one end has shown.
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The directories that have samples of the other end, or may have them in an excluded part.
+    found: BTreeMap<String, Samples>,
+    /// The keys of volume markers in directories that are not excluded.
+    pub(super) markers: Vec<String>,
+}
+
+impl Survey {
+    pub(super) fn has_sample(&self) -> bool {
+        !self.found.is_empty()
+    }
+
+    pub(super) fn has_sample_at_top(&self) -> bool {
+        self.found.contains_key("")
+    }
+
+    /// The subdirectories that have all those `samples` that `other` still has.
+    pub(super) async fn suspects(
+        mut self,
+        other: &Place,
+        samples: &[String],
+    ) -> Result<Vec<String>> {
+        self.found.remove("");
+        for (index, key) in samples.iter().enumerate() {
+            if self.has_sample() && other.find(key).await?.is_some() {
+                self.found.retain(|_, found| *found & (1 << index) != 0);
+            }
+        }
+        Ok(self.found.into_keys().collect())
+    }
+
+    fn see(&mut self, key: &str, samples: &[String], filters: &Filters) {
+        let mut start = 0;
+        for name in key.split_inclusive('/') {
+            let (directory, rest) = key.split_at(start);
+            start += name.len();
+            if rest == MARKER_NAME && (directory.is_empty() || filters.keeps(directory)) {
+                self.markers.push(key.to_owned());
+            }
+            for (index, sample) in samples.iter().enumerate() {
+                if sample == rest || (rest.ends_with('/') && sample.starts_with(rest)) {
+                    *self.found.entry(directory.to_owned()).or_default() |= 1 << index;
+                }
+            }
+        }
+    }
+}
+
+pub(super) struct Surveyor<'a> {
+    pub(super) filters: &'a Filters,
+    pub(super) unreadable: Unreadable,
+}
+
+/// A key of a listing. That of an excluded directory, which is not entered, ends with a slash.
+struct Listed {
+    key: String,
+    may_be_directory: bool,
+}
+
+impl Surveyor<'_> {
+    /// The first objects of `place` that a mount, a gateway and a client would all show.
+    pub(super) async fn samples(&self, place: &Place) -> Result<Vec<String>> {
+        let is_hidden = |name: &str| {
+            name.is_empty()
+                || name.starts_with(".heliofs-")
+                || name.contains(char::is_control)
+                || OF_THE_VOLUME.contains(&name)
+        };
+        let (mut listing, mut samples) = (self.list(place), Vec::new());
+        while samples.len() < Samples::BITS as usize
+            && let Some(Listed {
+                key,
+                may_be_directory,
+            }) = listing.next().await.transpose()?
+        {
+            let is_usable = !key.split('/').any(is_hidden) && self.filters.keeps(&key);
+            if is_usable && (!may_be_directory || place.find(&key).await?.is_some()) {
+                samples.push(key);
+            }
+        }
+        Ok(samples)
+    }
+
+    /// Errors: the listing is incomplete or out of order.
+    pub(super) async fn search(&self, place: &Place, samples: &[String]) -> Result<Survey> {
+        let (mut listing, mut survey) = (self.list(place), Survey::default());
+        while let Some(listed) = listing.next().await {
+            survey.see(&listed?.key, samples, self.filters);
+        }
+        Ok(survey)
+    }
+
+    fn list(&self, place: &Place) -> BoxStream<'static, Result<Listed>> {
+        if let Some(bucket) = place.bucket() {
+            let place = place.clone();
+            let listing = bucket.list(None, |_| {}).map(move |object| {
+                let object = object.map_err(|error| place.failure("list", &error))?;
+                Ok(Listed {
+                    key: object.key,
+                    // A directory marker has lost the slash of its key.
+                    may_be_directory: object.bytes == 0,
+                })
+            });
+            return listing.boxed();
+        }
+        let tree = place.tree().expect("it is not a bucket").clone();
+        let (filters, unreadable) = (self.filters.clone(), self.unreadable);
+        let (send, mut receive) = mpsc::channel(AHEAD);
+        tokio::task::spawn_blocking(move || walk(&tree, &filters, unreadable, &send));
+        stream::poll_fn(move |context| receive.poll_recv(context)).boxed()
+    }
+}
+
+/// Reads only names, which is much faster than the job's own walk on a network file system. Returns
+/// `None` as soon as nobody listens.
+fn walk(
+    tree: &Tree,
+    filters: &Filters,
+    on_error: Unreadable,
+    send: &mpsc::Sender<Result<Listed>>,
+) -> Option<()> {
+    let mut pending = vec![String::new()];
+    while let Some(directory) = pending.pop() {
+        let path = tree.root().join(&directory);
+        let entries = match tree.files().list(&path) {
+            Ok(entries) => entries,
+            Err(error) if is_absent(&error) || on_error == Unreadable::Skip => continue,
+            Err(error) => return send.blocking_send(Err(unreadable(&path, &error))).ok(),
+        };
+        for (name, kind) in entries {
+            let (key, may_be_directory) = match (name.to_str(), kind) {
+                (Some(name), FileType::RegularFile) => (format!("{directory}{name}"), false),
+                (Some(name), FileType::Directory) => (format!("{directory}{name}/"), true),
+                _ => continue,
+            };
+            if may_be_directory && filters.keeps(&key) {
+                pending.push(key);
+            } else {
+                send.blocking_send(Ok(Listed {
+                    key,
+                    may_be_directory,
+                }))
+                .ok()?;
+            }
+        }
+    }
+    Some(())
+}

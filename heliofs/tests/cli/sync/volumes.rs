@@ -1,0 +1,230 @@
+//! `heliofs sync` with `helio://` addresses.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use super::{counts, files, keys, text, write};
+use crate::gateway::served::Gateway;
+use crate::support::mirror::{catch_up, mirror_of};
+use crate::support::odd_s3::OddS3;
+use crate::support::secured::Secured;
+use crate::support::token::token;
+use crate::support::{Cluster, Ran, noise, scratch};
+
+/// A cluster with the volume `vol`, and its URL. Each file holds its own key.
+fn volume(flags: &[&str], keys: &[&str]) -> (Cluster, String) {
+    let (cluster, tree) = (Cluster::with_dirs(1, |_, _| None, &[]), scratch());
+    cluster.format_file("vol", flags);
+    let url = cluster.volume_url("vol");
+    for key in keys {
+        write(tree.path(), key, key.as_bytes());
+    }
+    sync(&cluster, &[text(tree.path()), &url]).success();
+    (cluster, url)
+}
+
+fn sync(cluster: &Cluster, arguments: &[&str]) -> Ran {
+    cluster.run_with(&[&["sync"][..], arguments].concat(), keys)
+}
+
+/// The found, copied, skipped and deleted files of a run that must succeed.
+fn synced(cluster: &Cluster, arguments: &[&str]) -> [u64; 4] {
+    counts(
+        &sync(cluster, &[arguments, &["--json"]].concat())
+            .success()
+            .json(),
+    )
+}
+
+fn export(cluster: &Cluster, url: &str, flags: &[&str]) -> BTreeMap<String, Vec<u8>> {
+    let copy = scratch();
+    synced(cluster, &[&[url, text(copy.path())][..], flags].concat());
+    files(copy.path())
+}
+
+fn names(cluster: &Cluster, url: &str) -> Vec<String> {
+    export(cluster, url, &[]).into_keys().collect()
+}
+
+#[test]
+fn files_go_into_a_volume_in_shared_objects_and_come_back_with_their_times() {
+    let (cluster, url) = volume(&["--compress", "lz4", "--trash-days", "1"], &[]);
+    let (tree, back) = (scratch(), scratch());
+    let (tree, back) = (tree.path(), back.path());
+    for n in 1..=100 {
+        write(tree, &format!("d/{n}"), &noise(5000, n));
+    }
+    write(tree, "d-large", &noise(9 << 20, 101));
+    write(tree, "empty", b"");
+    symlink("d/1", tree.join("link")).unwrap();
+    for flag in ["--dry-run", "--check-new"] {
+        assert_eq!(
+            synced(&cluster, &[text(tree), &url, flag]),
+            [103, 103, 0, 0]
+        );
+    }
+    let objects = files(&cluster.directory.join("bucket")).len();
+    assert!(objects < 100, "{objects}");
+
+    fs::remove_file(tree.join("d/2")).unwrap();
+    write(tree, "d/3", &noise(5000, 333));
+    let again = [text(tree), &url, "--check-all", "--delete-dst"];
+    assert_eq!(synced(&cluster, &again), [102, 1, 101, 1]);
+    assert_eq!(
+        synced(&cluster, &[&url, text(back), "--delete-src"]),
+        [102, 102, 0, 102]
+    );
+    assert!(files(back) == files(tree));
+    for key in ["d/3", "d-large", "empty"] {
+        let time = |root: &Path| root.join(key).metadata().unwrap().modified().unwrap();
+        assert_eq!(time(back), time(tree), "{key}");
+    }
+    // The trash does not count as content.
+    sync(&cluster, &[&url, text(back), "--delete-dst"]).failure(1, "is empty");
+}
+
+#[test]
+fn single_files_ranges_and_checkpoints_work_between_a_volume_and_a_bucket() {
+    let (cluster, url) = volume(&[], &["d-x", "d/a", "d/b.tmp", "e"]);
+    let (s3, checkpoint) = (OddS3::start(&[]), cluster.directory.join("checkpoint"));
+    let bucket = s3.url("b/");
+    let out = [
+        &url,
+        &bucket,
+        "--exclude=*.tmp",
+        "--limit=2",
+        "--checkpoint",
+        text(&checkpoint),
+    ];
+    assert_eq!(synced(&cluster, &out), [2, 2, 0, 0]);
+    assert_eq!(s3.keys(""), ["b/d-x", "b/d/a"]);
+    assert_eq!(synced(&cluster, &out), [1, 1, 0, 0]);
+    let new = format!("{url}/new/deep");
+    synced(&cluster, &[&bucket, &new, "--start=d/", "--end=d0"]);
+    synced(&cluster, &[&format!("{url}/e"), &new, "--delete-src"]);
+    assert_eq!(
+        names(&cluster, &url),
+        ["d-x", "d/a", "d/b.tmp", "new/deep/d/a", "new/deep/e"]
+    );
+    sync(&cluster, &[&format!("{url}/missing"), &bucket]).failure(1, "No such file");
+    sync(&cluster, &[&cluster.url(), &bucket]).failure(2, "names no volume");
+    sync(&cluster, &[&bucket, &url, "--sse=aes256"]).failure(2, "need a bucket");
+}
+
+#[test]
+fn a_mirror_is_copied_into_an_encrypted_volume_of_a_cluster_with_tls() {
+    let (source, url) = volume(&[], &["a", "d/b"]);
+    let mirror = mirror_of(&source, &source.url(), 1, &[]);
+    catch_up(&source, &mirror, "vol");
+    let secrets = scratch();
+    let safe = Secured::new(secrets.path(), "safe");
+    let (from, to) = (mirror.volume_url("vol"), safe.cluster.volume_url("safe"));
+    let mut flags = vec![&from, &to, "--token-file2", text(&safe.cluster.token_file)];
+    flags.extend(["--tls-ca2", text(safe.cluster.tls_ca.as_ref().unwrap())]);
+    sync(&mirror, &flags).failure(2, "no passphrase");
+    flags.extend(["--passphrase-file2", text(&safe.passphrase)]);
+    assert_eq!(synced(&mirror, &flags), [2, 2, 0, 0]);
+    assert_eq!(
+        export(&safe.cluster, &to, &safe.flags(&[])),
+        export(&source, &url, &[])
+    );
+    flags.push("--delete-src");
+    sync(&mirror, &flags).failure(1, "SRC is read-only");
+    let back = [
+        &from,
+        &url,
+        "--delete-dst",
+        "--token-file2",
+        text(&source.token_file),
+    ];
+    sync(&mirror, &back).failure(2, "overlap");
+}
+
+#[test]
+fn a_file_that_exceeds_the_quota_stays_at_the_source_and_does_not_appear() {
+    let (cluster, url) = volume(&[], &["d/old"]);
+    cluster
+        .run(&["quota", "set", &url, "--path", "/d", "--capacity", "1M"])
+        .success();
+    let tree = scratch();
+    write(tree.path(), "old", &noise(3 << 20, 1));
+    sync(
+        &cluster,
+        &[text(tree.path()), &format!("{url}/d"), "--delete-src"],
+    )
+    .failure(1, "old: failed");
+    assert!(tree.path().join("old").exists());
+    assert_eq!(export(&cluster, &url, &[])["d/old"], b"d/old");
+}
+
+#[test]
+fn a_volume_overlaps_itself_under_any_token_and_its_own_bucket() {
+    let all = ["home/ann/a", "home/b"];
+    let (cluster, url) = volume(&[], &all);
+    let (home, bucket) = (format!("{url}/home"), cluster.directory.join("bucket"));
+    let ann = token(&cluster, "ann", &["vol", "--directory", "/home/ann"]);
+    let reader = token(&cluster, "reader", &["vol", "--read-only"]);
+    sync(&cluster, &[&home, &format!("{home}/new")]).failure(2, "overlap");
+    sync(&cluster, &[&home, &url]).failure(2, "overlap");
+    sync(&cluster, &[&home, &url, "--token-file2", text(&reader)]).failure(1, "DST is read-only");
+    sync(
+        &cluster,
+        &[&home, &url, "--token-file2", text(&ann), "--delete-dst"],
+    )
+    .failure(2, "overlap");
+    let (objects, inside) = (files(&bucket), bucket.join("vol/x"));
+    for arguments in [
+        [&url, text(&bucket), "--delete-dst"],
+        [&url, text(&inside), "--update"],
+        [text(&bucket), &url, "--delete-src"],
+    ] {
+        sync(&cluster, &arguments).failure(2, "holds the objects");
+    }
+    assert_eq!(files(&bucket), objects);
+    assert_eq!(
+        synced(
+            &cluster,
+            &[&url, text(&bucket), "--delete-dst", "--exclude=/vol/"]
+        ),
+        [2, 2, 0, 0]
+    );
+    assert_eq!(names(&cluster, &url), all);
+}
+
+#[test]
+#[ignore = "needs root and FUSE"]
+fn a_volume_overlaps_its_mount_and_its_gateway() {
+    let all = ["bucket/a", "bucket/d/b"];
+    let (cluster, url) = volume(&["--trash-days", "1"], &all);
+    let (mount, gateway) = (cluster.mount("vol"), Gateway::of(&cluster, "vol", &[]));
+    let (mounted, served) = (text(&mount.path), format!("{}/bucket/", gateway.url));
+    let (bucket, new) = (format!("{url}/bucket"), format!("{url}/new"));
+    for [from, to, flag] in [
+        [&url, mounted, "--delete-src"],
+        [&bucket, mounted, "--delete-dst"],
+        [mounted, &bucket, "--delete-dst"],
+        [mounted, &new, "--delete-src"],
+        [&served, &bucket, "--delete-src"],
+        [&served, &url, "--delete-dst"],
+        [&url, &served, "--delete-dst"],
+    ] {
+        let ran = cluster.run_with(&["sync", from, to, flag], |command| {
+            command.env("HELIOFS_ACCESS_KEY", "heliofs");
+            command.env("HELIOFS_SECRET_KEY", &gateway.secret);
+        });
+        ran.failure(2, "overlap");
+    }
+    assert_eq!(names(&cluster, &url), all);
+    // The second run must not empty the trash that the first one has filled.
+    let other = scratch();
+    write(other.path(), "other", b"1");
+    for expected in [[1, 1, 0, 2], [1, 0, 1, 0]] {
+        assert_eq!(
+            synced(&cluster, &[text(other.path()), mounted, "--delete-dst"]),
+            expected
+        );
+    }
+    mount.unmount();
+}
