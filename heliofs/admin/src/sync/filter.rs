@@ -1,6 +1,6 @@
 //! [`Filters`]: which keys `--include` and `--exclude` leave, in the manner of rsync. Pure.
 
-use blockstore::object::marker::is_about_the_bucket;
+use blockstore::object::marker::{MARKER_NAME, is_about_the_bucket};
 use glob::{MatchOptions, Pattern};
 use heliofs_sdk::{Error, Result};
 
@@ -10,6 +10,11 @@ const OPTIONS: MatchOptions = MatchOptions {
     require_literal_separator: true,
     require_literal_leading_dot: false,
 };
+
+/// The record of an unfinished bucket move has a name that begins like the marker's.
+fn is_marker(name: &str) -> bool {
+    is_about_the_bucket(name) || name.starts_with(MARKER_NAME)
+}
 
 /// One `--include` or `--exclude`.
 #[derive(Clone, Debug)]
@@ -52,7 +57,7 @@ impl Filters {
     pub(crate) fn keeps(&self, key: &str) -> bool {
         let inner = key.trim_end_matches('/');
         // It says which bucket this is, and is another one in every region's: only who asks for it gets it.
-        if inner.rsplit('/').next().is_some_and(is_about_the_bucket)
+        if inner.rsplit('/').next().is_some_and(is_marker)
             && !self
                 .rules
                 .iter()

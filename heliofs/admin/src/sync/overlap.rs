@@ -18,6 +18,10 @@ use self::survey::{Survey, Surveyor};
 use super::Options;
 use super::filter::Filters;
 use super::place::Place;
+use super::tree::Tree;
+
+/// How often both ends are searched if other programs keep deleting the samples.
+const SEARCHES_MAX: usize = 3;
 
 pub(super) struct Ends<'a> {
     pub(super) source: &'a Place,
@@ -65,10 +69,6 @@ impl Ends<'_> {
         filters: &Filters,
         unreadable: Unreadable,
     ) -> Result<()> {
-        let Self {
-            source,
-            destination,
-        } = *self;
         let rules = &options.rules;
         if options.dry_run || !(rules.delete_src || rules.delete_dst) {
             return Ok(());
@@ -77,6 +77,19 @@ impl Ends<'_> {
             filters,
             unreadable,
         };
+        for _ in 0..SEARCHES_MAX {
+            if Box::pin(self.search(options, &surveyor)).await? {
+                return Ok(());
+            }
+        }
+        let why = "files disappear too quickly to prove that SRC and DST are different places";
+        Err(Error::new(why).hint("pause the program that deletes them, or exclude its files"))
+    }
+
+    /// Returns `false` if the search has proved nothing, because the samples of an end are gone.
+    async fn search(&self, options: &Options, surveyor: &Surveyor<'_>) -> Result<bool> {
+        let (source, destination) = (self.source, self.destination);
+        let (rules, filters) = (&options.rules, surveyor.filters);
         let of_source = surveyor.samples(source).await?;
         let of_destination = surveyor.samples(destination).await?;
         // A move into an empty part of the source loses nothing, but may move files twice. That is
@@ -124,7 +137,7 @@ impl Ends<'_> {
             self.compare_inodes(&path, "", &of_destination).await?;
             self.probe(&path, "").await?;
         }
-        Ok(())
+        Ok(has_any(source, &of_source).await? && has_any(destination, &of_destination).await?)
     }
 
     /// Fails if the source is a mirror of the mounted destination. It would show a probe too late.
@@ -135,6 +148,9 @@ impl Ends<'_> {
         keys: &[String],
     ) -> Result<()> {
         let is_mirror = self.source.volume().is_some_and(|it| it.welcome().mirror);
+        // A mount may show a mirror. At the same path it may also be a `mount --at` that is restored.
+        let is_mirror = is_mirror
+            || (in_source != in_destination && self.source.tree().is_some_and(Tree::is_on_fuse));
         let (true, Some(source), Some(destination)) =
             (is_mirror, self.source.tree(), self.destination.tree())
         else {
@@ -149,7 +165,7 @@ impl Ends<'_> {
             if names.while_(format_args!("compare {ours}"))? == Some(1) {
                 return Err(self
                     .overlap()
-                    .hint("SRC is a mirror of DST, and may lack its newest files"));
+                    .hint("SRC shows the volume of DST, or a mirror of it"));
             }
         }
         Ok(())
@@ -217,4 +233,14 @@ impl Ends<'_> {
 
 fn probe_name() -> String {
     format!(".heliofs-probe.{}", random_hex())
+}
+
+/// Whether `place` still has one of its samples, or never had any.
+async fn has_any(place: &Place, samples: &[String]) -> Result<bool> {
+    for key in samples {
+        if place.find(key).await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(samples.is_empty())
 }

@@ -201,6 +201,9 @@ fn a_volume_overlaps_its_mount_and_its_gateway() {
     let (mount, gateway) = (cluster.mount("vol"), Gateway::of(&cluster, "vol", &[]));
     let (mounted, served) = (text(&mount.path), format!("{}/bucket/", gateway.url));
     let (bucket, new) = (format!("{url}/bucket"), format!("{url}/new"));
+    // The gateway lists it as an object.
+    let link = mount.path.join("bucket/link");
+    symlink("a", &link).unwrap();
     for [from, to, flag] in [
         [&url, mounted, "--delete-src"],
         [&bucket, mounted, "--delete-dst"],
@@ -216,6 +219,7 @@ fn a_volume_overlaps_its_mount_and_its_gateway() {
         });
         ran.failure(2, "overlap");
     }
+    fs::remove_file(link).unwrap();
     assert_eq!(names(&cluster, &url), all);
     // The second run must not empty the trash that the first one has filled.
     let other = scratch();

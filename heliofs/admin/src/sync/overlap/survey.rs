@@ -87,6 +87,7 @@ pub(super) struct Surveyor<'a> {
 struct Listed {
     key: String,
     may_be_directory: bool,
+    is_link: bool,
 }
 
 impl Surveyor<'_> {
@@ -99,16 +100,26 @@ impl Surveyor<'_> {
                 || OF_THE_VOLUME.contains(&name)
         };
         let (mut listing, mut samples) = (self.list(place), Vec::new());
+        let mut link = None;
         while samples.len() < Samples::BITS as usize
-            && let Some(Listed {
-                key,
-                may_be_directory,
-            }) = listing.next().await.transpose()?
+            && let Some(listed) = listing.next().await.transpose()?
         {
-            let is_usable = !key.split('/').any(is_hidden) && self.filters.keeps(&key);
-            if is_usable && (!may_be_directory || place.find(&key).await?.is_some()) {
+            let key = listed.key;
+            if key.split('/').any(is_hidden) || !self.filters.keeps(&key) {
+                continue;
+            }
+            if listed.is_link {
+                // The job ignores a link that it cannot follow.
+                if link.is_none() && matches!(place.find(&key).await, Ok(Some(_))) {
+                    link = Some(key);
+                }
+            } else if !listed.may_be_directory || place.find(&key).await?.is_some() {
                 samples.push(key);
             }
+        }
+        // A gateway shows only some links, so they are the last resort.
+        if samples.is_empty() {
+            samples.extend(link);
         }
         Ok(samples)
     }
@@ -131,6 +142,7 @@ impl Surveyor<'_> {
                     key: object.key,
                     // A directory marker has lost the slash of its key.
                     may_be_directory: object.bytes == 0,
+                    is_link: false,
                 })
             });
             return listing.boxed();
@@ -161,7 +173,9 @@ fn walk(
         };
         for (name, kind) in entries {
             let (key, may_be_directory) = match (name.to_str(), kind) {
-                (Some(name), FileType::RegularFile) => (format!("{directory}{name}"), false),
+                (Some(name), FileType::RegularFile | FileType::Symlink) => {
+                    (format!("{directory}{name}"), false)
+                }
                 (Some(name), FileType::Directory) => (format!("{directory}{name}/"), true),
                 _ => continue,
             };
@@ -169,6 +183,7 @@ fn walk(
                 pending.push(key);
             } else {
                 send.blocking_send(Ok(Listed {
+                    is_link: kind == FileType::Symlink,
                     key,
                     may_be_directory,
                 }))
