@@ -13,7 +13,7 @@ const OPTIONS: MatchOptions = MatchOptions {
 
 /// The record of an unfinished bucket move has a name that begins like the marker's.
 fn is_marker(name: &str) -> bool {
-    is_about_the_bucket(name) || name.starts_with(MARKER_NAME)
+    is_about_the_bucket(name) || name.strip_prefix(MARKER_NAME) == Some("-move")
 }
 
 /// One `--include` or `--exclude`.
@@ -158,6 +158,7 @@ mod tests {
         assert!(!filters(&["+*.rs"]).keeps("vol/.heliofs-volume"));
         assert!(filters(&["+.heliofs-volume"]).keeps("vol/.heliofs-volume"));
         assert!(filters(&[]).keeps("vol/.heliofs-volume.txt"));
+        assert!(!filters(&[]).keeps("vol/.heliofs-volume-move"));
     }
 
     #[test]
