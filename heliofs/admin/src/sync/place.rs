@@ -19,7 +19,7 @@ use super::files::Files;
 use super::filter::Filters;
 use super::tree::{self, Seen, Tree};
 use super::{Access, Endpoint, Options, PACKED_PER_THREAD, split_volume_url};
-use crate::volume::storage::{StorageKind, WriteSettings};
+use crate::volume::storage::{StorageKind, WriteSettings, reject_mistyped_url};
 
 /// What one request moves at most, unless an object needs larger parts. More than the 5 MiB that S3 asks for.
 pub(crate) const PIECE: u64 = 8 << 20;
@@ -162,6 +162,7 @@ impl Place {
                 if path.is_empty() {
                     return Err(Error::usage(format!("{} is empty", role.name())));
                 }
+                reject_mistyped_url(text)?;
                 let path = std::path::absolute(path).while_(format_args!("use {path}"))?;
                 Kinds::Tree(Tree::new(Files::Local, path))
             }

@@ -134,6 +134,26 @@ pub fn store_options() -> StoreOptions {
     }
 }
 
+/// Fails for a URL that has lost a slash or its scheme. As a relative path, it would put the data on
+/// the local disk.
+pub(crate) fn reject_mistyped_url(path: &str) -> Result<()> {
+    let Some((first, _)) = path.split_once('/').filter(|_| !path.contains("://")) else {
+        return Ok(());
+    };
+    let is_url = match first.rsplit_once(':') {
+        Some(("helio" | "http" | "https" | "s3" | "gs" | "az" | "file", "")) => true,
+        // A lower number may be the end of a time of day.
+        Some((_, port)) => port.parse::<u16>().is_ok_and(|port| port >= 80),
+        None => false,
+    };
+    if is_url {
+        let why = format!("the address that begins with `{first}/` is an incomplete URL");
+        return Err(Error::usage(why)
+            .hint("begin a URL with its scheme and `://`, or a directory of that name with `./`"));
+    }
+    Ok(())
+}
+
 /// A bucket as it is stored: a directory without regard to where the command runs.
 pub fn place(storage: &str, bucket: &str) -> Result<String> {
     let service = Layout::of(storage).service;
@@ -157,6 +177,7 @@ pub fn place(storage: &str, bucket: &str) -> Result<String> {
         ))
         .hint(format!("object stores need --storage {kind}")));
     }
+    reject_mistyped_url(bucket)?;
     let path = std::path::absolute(bucket.strip_prefix("file://").unwrap_or(bucket))
         .while_(format_args!("use {bucket} as a bucket"))?;
     Ok(path.to_string_lossy().into_owned())
@@ -181,4 +202,19 @@ pub async fn block_store(cluster: &Cluster, code: &str) -> Result<(AdminObject, 
         _ => return Err(missing()),
     };
     Ok((object, storage))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_incomplete_url_is_not_a_directory() {
+        for address in ["http:/host/data", "s3:/data", "host:9000/data"] {
+            assert!(place("file", address).is_err(), "{address}");
+        }
+        for address in ["data", "./host:9000/data", "12:30/data", "file:///data"] {
+            assert!(place("file", address).is_ok(), "{address}");
+        }
+    }
 }
