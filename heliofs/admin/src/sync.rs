@@ -53,6 +53,11 @@ const HOPELESS: u64 = 100;
 /// are flushed at the same time share an object and a commit.
 const PACKED_PER_THREAD: usize = 8;
 
+/// Whether this is the name of a probe or of an unfinished copy.
+pub(crate) fn is_scratch_file(name: &[u8]) -> bool {
+    name.starts_with(tree::TEMPORARY.as_bytes()) || name.starts_with(overlap::PROBE.as_bytes())
+}
+
 /// The source or the destination.
 #[derive(Clone, Default)]
 pub struct Endpoint {

@@ -20,6 +20,9 @@ use super::filter::Filters;
 use super::place::Place;
 use super::tree::Tree;
 
+/// The prefix of a probe's name.
+pub(super) const PROBE: &str = ".heliofs-probe.";
+
 /// How often both ends are searched if other programs keep deleting the samples.
 const SEARCHES_MAX: usize = 3;
 
@@ -232,7 +235,7 @@ impl Ends<'_> {
 }
 
 fn probe_name() -> String {
-    format!(".heliofs-probe.{}", random_hex())
+    format!("{PROBE}{}", random_hex())
 }
 
 /// Whether `place` still has one of its samples, or never had any.

@@ -86,6 +86,20 @@ fn files_go_into_a_volume_in_shared_objects_and_come_back_with_their_times() {
 }
 
 #[test]
+fn a_restore_after_a_sync_leaves_its_probes_in_the_trash() {
+    let all = ["d/.heliofs-probe.0", "d/a", "d/b"];
+    let (cluster, url) = volume(&["--trash-days", "1"], &all);
+    let tree = scratch();
+    write(tree.path(), "a", b"d/a");
+    let directory = format!("{url}/d");
+    synced(&cluster, &[text(tree.path()), &directory, "--delete-dst"]);
+    assert_eq!(names(&cluster, &url), ["d/a"]);
+    let restore = ["restore", &url, "/d", "--put-back"];
+    cluster.run_with(&restore, keys).success();
+    assert_eq!(names(&cluster, &url), ["d/a", "d/b"]);
+}
+
+#[test]
 fn single_files_ranges_and_checkpoints_work_between_a_volume_and_a_bucket() {
     let (cluster, url) = volume(&[], &["d-x", "d/a", "d/b.tmp", "e"]);
     let (s3, checkpoint) = (OddS3::start(&[]), cluster.directory.join("checkpoint"));

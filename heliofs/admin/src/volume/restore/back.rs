@@ -12,6 +12,7 @@ use meta_client::{ClientError, Session};
 use super::choice::{Choice, belongs_to};
 use super::trash::{Removal, text};
 use crate::progress::{Silent, Stage};
+use crate::sync::is_scratch_file;
 use crate::volume::clone::cloner::{Cloner, Kind};
 
 /// Questions at once.
@@ -199,6 +200,11 @@ impl Planner<'_> {
         for at in self.chosen.iter().rev() {
             let removal = &self.removals[*at];
             if removal.is_directory() {
+                continue;
+            }
+            if is_scratch_file(&removal.name) && !is_named(*at) {
+                let why = "it was a temporary file of `heliofs sync`".to_owned();
+                self.plan.stays.push((*at, Stays::Rightly(why)));
                 continue;
             }
             match self.home(removal.parent).await? {
