@@ -297,7 +297,10 @@ fn not_claimed(error: TakeError) -> Error {
         TakeError::Store(StoreError::Denied { .. }) => Error::new(format!(
             "{error}; a fence store needs GetObject, PutObject and ListBucket"
         ))
-        .hint("without ListBucket, S3 denies access to a marker that does not exist yet"),
+        .hint(
+            "without ListBucket, S3 denies access to a marker that does not exist yet; a bucket \
+             that requires encryption also needs --fence-sse or --fence-sse-kms-key",
+        ),
         TakeError::Store(_) => {
             Error::new(error).hint("check the fence store's address, and repeat the command")
         }
