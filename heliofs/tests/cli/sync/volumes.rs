@@ -176,10 +176,13 @@ fn a_file_that_exceeds_the_quota_stays_at_the_source_and_does_not_appear() {
 #[test]
 fn a_volume_overlaps_itself_under_any_token_and_its_own_bucket() {
     let all = ["home/ann/a", "home/b"];
-    let (cluster, url) = volume(&[], &all);
+    let (cluster, url) = volume(&[], &all[1..]);
     let (home, bucket) = (format!("{url}/home"), cluster.directory.join("bucket"));
     let ann = token(&cluster, "ann", &["vol", "--directory", "/home/ann"]);
     let reader = token(&cluster, "reader", &["vol", "--read-only"]);
+    let tree = scratch();
+    write(tree.path(), all[0], all[0].as_bytes());
+    sync(&cluster, &[text(tree.path()), &url]).success();
     sync(&cluster, &[&home, &format!("{home}/new")]).failure(2, "overlap");
     sync(&cluster, &[&home, &url]).failure(2, "overlap");
     sync(&cluster, &[&home, &url, "--token-file2", text(&reader)]).failure(1, "DST is read-only");
