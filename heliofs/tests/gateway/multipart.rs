@@ -110,7 +110,7 @@ fn an_object_tells_its_parts_and_the_type_of_its_checksum() {
         gateway.ask(
             "GET",
             "bucket/a?attributes=",
-            &["x-amz-object-attributes: ObjectParts,Checksum"],
+            &["x-amz-object-attributes: ObjectParts,Checksum,ETag"],
         ),
         200,
         &[
@@ -118,6 +118,15 @@ fn an_object_tells_its_parts_and_the_type_of_its_checksum() {
             "<PartsCount>1<",
             "<Size>5<",
             "<ChecksumCRC32>NhCmhg==<",
+            "-1</ETag>",
         ],
     );
+    let enabled = "x-amz-checksum-mode: ENABLED";
+    expect(
+        gateway.ask("GET", "bucket/a?partNumber=1", &[enabled]),
+        206,
+        &["x-amz-checksum-crc32: NhCmhg=="],
+    );
+    let (_, range) = gateway.ask("GET", "bucket/a", &[enabled, "range: bytes=0-1"]);
+    assert!(!range.contains("x-amz-checksum-crc32"), "{range}");
 }

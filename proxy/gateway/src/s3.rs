@@ -98,6 +98,8 @@ pub(crate) async fn answer(service: &S3Service, mut request: Request, id: &str) 
     if payload.is_some_and(|it| it.as_bytes().starts_with(b"STREAMING-")) {
         request = request.map(chunks::bound);
     }
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    let asks_for_attributes = query.any(|it| matches!(it, "attributes" | "attributes="));
     let document = Document::default();
     request.extensions_mut().insert(document.clone());
     let request = request.map(|body| s3s::Body::http_body_unsync(document.watch(body)));
@@ -116,6 +118,11 @@ pub(crate) async fn answer(service: &S3Service, mut request: Request, id: &str) 
     // The library says 200 to a HEAD of a part.
     if response.headers().contains_key("content-range") && response.status() == 200 {
         *response.status_mut() = http_status(206);
+    }
+    // The library quotes every ETag, but S3 does not quote that of GetObjectAttributes.
+    if asks_for_attributes && let Some(xml) = response.body().bytes() {
+        let xml = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>");
+        *response.body_mut() = xml.replace("\"</ETag>", "</ETag>").into();
     }
     errors::finish(response, id)
 }

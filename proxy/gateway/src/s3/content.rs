@@ -48,13 +48,10 @@ pub(super) fn check_version(version: Option<&str>) -> S3Result<()> {
 
 /// What both GET and HEAD answer.
 macro_rules! described {
-    ($output:ident, $object:expr, $range:expr, $with_sums:expr) => {{
+    ($output:ident, $object:expr, $range:expr, $sums:expr) => {{
         let (object, range): (&Object, &Option<std::ops::Range<u64>>) = ($object, $range);
         let (shown, size) = (Shown(object), object.attr.size);
-        let sums = match $with_sums && range.is_none() {
-            true => sums::from_line(&object.sums),
-            false => Checksum::default(),
-        };
+        let sums: Checksum = $sums;
         let length = range.as_ref().map_or(size, |range| range.end - range.start);
         with_sums!(
             $output {
@@ -82,8 +79,23 @@ macro_rules! described {
     }};
 }
 
-fn wants_sums(mode: Option<ChecksumMode>) -> bool {
-    mode.is_some_and(|mode| mode.as_str() == ChecksumMode::ENABLED)
+/// The checksum of what a response carries, if the request asks for it. A byte range has none.
+fn wanted_sums(
+    object: &Object,
+    mode: Option<ChecksumMode>,
+    part: Option<i32>,
+    is_partial: bool,
+) -> S3Result<Checksum> {
+    if mode.is_none_or(|mode| mode.as_str() != ChecksumMode::ENABLED) {
+        return Ok(Checksum::default());
+    }
+    Ok(match (part, object.parts().len()) {
+        (None, _) if is_partial => Checksum::default(),
+        (None, _) | (_, 0) => sums::from_line(&object.sums),
+        (Some(part), count) => {
+            object_parts::checksum(object, number(part)? as usize - 1, count).unwrap_or_default()
+        }
+    })
 }
 
 /// The bytes that a request wants, if not all, and of how many parts the object was made, if it asks for one.
@@ -160,7 +172,7 @@ impl Answers {
             GetObjectOutput,
             &object,
             &range,
-            wants_sums(ask.checksum_mode)
+            wanted_sums(&object, ask.checksum_mode, ask.part_number, range.is_some())?
         );
         output.parts_count = parts;
         output.tag_count = i32::try_from(headers::tags(&object).len())
@@ -206,7 +218,7 @@ impl Answers {
             HeadObjectOutput,
             &object,
             &range,
-            wants_sums(ask.checksum_mode)
+            wanted_sums(&object, ask.checksum_mode, ask.part_number, range.is_some())?
         );
         output.parts_count = parts;
         let mut response = S3Response::new(output);

@@ -1,8 +1,8 @@
-//! What GetObjectAttributes tells of the parts that an object was made of.
+//! The sizes and checksums of the parts that an object was made of.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use s3s::dto::{GetObjectAttributesParts, ObjectPart};
+use s3s::dto::{Checksum, GetObjectAttributesParts, ObjectPart};
 
 use super::sums::{from_line, unbase64, with_sums};
 use crate::objects::Object;
@@ -25,6 +25,19 @@ pub(super) fn checksums(sums: &str, parts: &[Part]) -> Option<Bytes> {
     (all.len() <= BYTES_MAX).then(|| all.into())
 }
 
+/// The checksum of the part at `index` of `count`, with the type of the object's checksum.
+pub(super) fn checksum(object: &Object, index: usize, count: usize) -> Option<Checksum> {
+    let mut sums = object.sums.split(' ');
+    let (whole, kind) = sums.find_map(|it| Some((it, from_line(it).checksum_type?)))?;
+    let (name, _) = whole.split_once(':')?;
+    let all = object.meta.get(CHECKSUMS)?;
+    let sum = all.chunks((all.len() / count).max(1)).nth(index)?;
+    Some(Checksum {
+        checksum_type: Some(kind),
+        ..from_line(&format!("{name}:{}", BASE64_STANDARD.encode(sum)))
+    })
+}
+
 /// The parts after `marker`. `None`: the object was not uploaded in parts.
 pub(super) fn describe(
     object: &Object,
@@ -38,22 +51,9 @@ pub(super) fn describe(
         max.unwrap_or(COUNT_MAX).clamp(0, COUNT_MAX),
     );
     let ranges = object.parts();
-    let algorithm = object
-        .sums
-        .split(' ')
-        .find(|it| from_line(it).checksum_type.is_some());
-    let checksum = |index: usize| {
-        let (name, _) = algorithm?.split_once(':')?;
-        let all = object.meta.get(CHECKSUMS)?;
-        let sum = all.chunks((all.len() / ranges.len()).max(1)).nth(index)?;
-        Some(from_line(&format!(
-            "{name}:{}",
-            BASE64_STANDARD.encode(sum)
-        )))
-    };
     let shown = ranges.iter().enumerate().skip(marker as usize);
     let parts = shown.take(max as usize).map(|(index, range)| {
-        let sums = checksum(index).unwrap_or_default();
+        let sums = checksum(object, index, ranges.len()).unwrap_or_default();
         with_sums!(
             ObjectPart {
                 part_number: i32::try_from(index + 1).ok(),
