@@ -25,7 +25,7 @@ use self::reach::{Shard, clients};
 use self::uploads::Uploads;
 use super::backend::layout;
 use super::marker::{ShardPosition, is_about_the_bucket};
-use super::requests::{Client, Cursor, Pending, Requests, Target};
+use super::requests::{Client, Cursor, Requests, Target, boxed};
 use crate::metrics::Metrics;
 use crate::{StoreError, StoreOptions};
 
@@ -166,63 +166,63 @@ impl Bucket {
     /// the same length and CRC32 mean that an earlier attempt succeeded whose acknowledgement was lost.
     ///
     /// Errors: `AlreadyExists` (other bytes), `Denied`, `Unavailable` (may or may not be stored).
-    pub fn put_new<'a>(
-        &'a self,
-        name: &'a str,
+    pub async fn put_new(
+        &self,
+        name: &str,
         payload: PutPayload,
         checksum: u32,
-    ) -> Pending<'a, ()> {
+    ) -> Result<(), StoreError> {
         let (object, downloads) = (self.reach.named(name), &self.downloads);
-        Box::pin(self.uploads.put_new(object, payload, checksum, downloads))
+        boxed(self.uploads.put_new(object, payload, checksum, downloads)).await
     }
 
     /// Stores an object, replacing what lies there. Durable once it returns `Ok`.
-    pub fn put<'a>(&'a self, name: &'a str, bytes: Bytes) -> Pending<'a, ()> {
-        Box::pin(self.uploads.put(self.reach.named(name), bytes))
+    pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+        boxed(self.uploads.put(self.reach.named(name), bytes)).await
     }
 
     /// Bytes `range` of an object; fewer when it ends before, none when it ends before the range begins.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`.
-    pub fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Pending<'a, Bytes> {
+    pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes, StoreError> {
         let length = range.end - range.start;
         let range = Some(GetRange::Bounded(range));
-        Box::pin(self.downloads.get(self.reach.named(name), range, length))
+        boxed(self.downloads.get(self.reach.named(name), range, length)).await
     }
 
     /// The last `length` bytes of an object; all of it when it is shorter.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`.
-    pub fn get_tail<'a>(&'a self, name: &'a str, length: u64) -> Pending<'a, Bytes> {
+    pub async fn get_tail(&self, name: &str, length: u64) -> Result<Bytes, StoreError> {
         let range = Some(GetRange::Suffix(length));
-        Box::pin(self.downloads.get(self.reach.named(name), range, length))
+        boxed(self.downloads.get(self.reach.named(name), range, length)).await
     }
 
     /// A whole object.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`.
-    pub fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Bytes> {
-        self.get_about(name, 64 << 20)
+    pub async fn get(&self, name: &str) -> Result<Bytes, StoreError> {
+        self.get_about(name, 64 << 20).await
     }
 
     /// A whole object of about `length` bytes, which say how long it may take.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`.
-    pub fn get_about<'a>(&'a self, name: &'a str, length: u64) -> Pending<'a, Bytes> {
-        Box::pin(self.downloads.get(self.reach.named(name), None, length))
+    pub async fn get_about(&self, name: &str, length: u64) -> Result<Bytes, StoreError> {
+        boxed(self.downloads.get(self.reach.named(name), None, length)).await
     }
 
     /// Hands over bytes `range` of an object while they arrive, each piece with the object's length; none when it ends before the
     /// range begins. What breaks off is continued, so no piece comes twice.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`.
-    pub fn pass_on<'a>(
-        &'a self,
-        name: &'a str,
+    pub async fn pass_on(
+        &self,
+        name: &str,
         range: Range<u64>,
-        take: &'a (dyn Fn(u64, Bytes) + Send + Sync),
-    ) -> Pending<'a, ()> {
-        Box::pin(self.downloads.stream(self.reach.named(name), range, take))
+        take: &(dyn Fn(u64, Bytes) + Send + Sync),
+    ) -> Result<(), StoreError> {
+        boxed(self.downloads.stream(self.reach.named(name), range, take)).await
     }
 
     /// Bytes that are under way when the link to the bucket is used to the full, as far as reads have shown.
@@ -231,17 +231,18 @@ impl Bucket {
     }
 
     /// Deletes an object; one that does not exist is deleted already.
-    pub fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
-        Box::pin(self.uploads.delete(self.reach.named(name)))
+    pub async fn delete(&self, name: &str) -> Result<(), StoreError> {
+        boxed(self.uploads.delete(self.reach.named(name))).await
     }
 
     /// Names and lengths of all objects below the volume's prefix that lie below `directory` (`""`: all). For `destroy` and
     /// fsck; never the truth about what is alive.
-    pub fn list<'a>(&'a self, directory: &'a str) -> Pending<'a, Vec<(String, u64)>> {
-        Box::pin(async move {
+    pub async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, StoreError> {
+        boxed(async move {
             let prefix = Cursor::below(Path::from(directory).as_ref()).prefix;
             self.list_prefix(&prefix, "").await
         })
+        .await
     }
 
     /// Names and lengths of the objects whose names begin with `prefix` and sort after the name
@@ -249,23 +250,24 @@ impl Bucket {
     /// objects of one directory.
     ///
     /// Errors: `Denied`, `Unavailable`, `Invalid`.
-    pub fn list_prefix<'a>(
-        &'a self,
-        prefix: &'a str,
-        after: &'a str,
-    ) -> Pending<'a, Vec<(String, u64)>> {
-        Box::pin(async move { Names::of(self).all(prefix, after).await })
+    pub async fn list_prefix(
+        &self,
+        prefix: &str,
+        after: &str,
+    ) -> Result<Vec<(String, u64)>, StoreError> {
+        boxed(async move { Names::of(self).all(prefix, after).await }).await
     }
 
     /// Deletes every object below the volume's prefix, the marker last; returns how many there were. For `destroy`.
-    pub fn delete_all(&self) -> Pending<'_, u64> {
-        Box::pin(async move {
+    pub async fn delete_all(&self) -> Result<u64, StoreError> {
+        boxed(async move {
             if self.reach.is_sharded() {
                 empty(&self.shards()).await
             } else {
                 empty(std::slice::from_ref(self)).await
             }
         })
+        .await
     }
 
     /// Waits as long as those before it get anywhere.

@@ -9,7 +9,7 @@ use heliofs_proto::planted::Bug;
 use serde::{Deserialize, Serialize};
 
 use super::bucket::{Bucket, Names};
-use super::requests::Pending;
+use super::requests::boxed;
 use crate::StoreError;
 
 /// The marker's name below the volume's prefix.
@@ -62,8 +62,8 @@ impl Bucket {
     /// The epoch that the bucket was told of; 0: of none.
     ///
     /// Errors: the store's; `Invalid` for an object that is not what it should be.
-    pub fn epoch(&self) -> Pending<'_, u32> {
-        Box::pin(async move {
+    pub async fn epoch(&self) -> Result<u32, StoreError> {
+        boxed(async move {
             let Some(found) = self.get_optional(EPOCH_NAME, MARKER_BYTES).await? else {
                 return Ok(0);
             };
@@ -74,14 +74,15 @@ impl Bucket {
                     StoreError::Invalid(format!("`{key}` does not contain a valid epoch: {error}"))
                 })
         })
+        .await
     }
 
     /// Reads an object of about `length` bytes beside the marker, or `None` if it does not exist.
     ///
     /// S3 denies a missing object to credentials that may not list. A denial counts as "absent"
     /// only if the marker is readable and no listing shows the object.
-    pub fn get_optional<'a>(&'a self, name: &'a str, length: u64) -> Pending<'a, Option<Bytes>> {
-        Box::pin(async move {
+    pub async fn get_optional(&self, name: &str, length: u64) -> Result<Option<Bytes>, StoreError> {
+        boxed(async move {
             let denied = match self.get_about(name, length).await {
                 Err(StoreError::NotFound { .. }) => return Ok(None),
                 Err(denied @ StoreError::Denied { .. }) => denied,
@@ -99,31 +100,34 @@ impl Bucket {
                 Err(error) => Err(error),
             }
         })
+        .await
     }
 
     /// Verifies that the prefix still belongs to the volume that this bucket was opened for. A
     /// bucket that was opened without a uuid has no owner to compare.
     ///
     /// Errors: as for [`Bucket::check_marker`].
-    pub fn check_owner(&self) -> Pending<'_, ()> {
-        Box::pin(async move {
+    pub async fn check_owner(&self) -> Result<(), StoreError> {
+        boxed(async move {
             match self.uuid() {
                 "" => Ok(()),
                 uuid => self.check_marker(uuid).await,
             }
         })
+        .await
     }
 
     /// Tells whoever still believes in an earlier epoch that what it holds for dead may live in this one: see
     /// [`Bucket::check_epoch`]. A later one that is there stays.
-    pub fn raise_epoch(&self, epoch: u32) -> Pending<'_, ()> {
-        Box::pin(async move {
+    pub async fn raise_epoch(&self, epoch: u32) -> Result<(), StoreError> {
+        boxed(async move {
             check_epoch_owner(self).await?;
             match self.epoch().await? {
                 earlier if earlier < epoch => write_epoch(self, epoch).await,
                 _ => Ok(()),
             }
         })
+        .await
     }
 
     /// What a volume in `epoch` asks when it begins to work here, and before it deletes anything. Who works in a later epoch than the
@@ -131,8 +135,8 @@ impl Bucket {
     ///
     /// Errors: `Invalid` when a later epoch is written in another region, which may refer to what is dead here; those of
     /// [`Bucket::check_owner`].
-    pub fn check_epoch(&self, epoch: u32) -> Pending<'_, ()> {
-        Box::pin(async move {
+    pub async fn check_epoch(&self, epoch: u32) -> Result<(), StoreError> {
+        boxed(async move {
             check_epoch_owner(self).await?;
             match self.epoch().await? {
                 later if later > epoch && !Bug::IgnoredEpoch.is_planted() => {
@@ -150,28 +154,30 @@ impl Bucket {
                 true => self.check_owner().await,
                 false => Ok(()),
             }
-        })
+        }).await
     }
 
     /// The number of buckets of the volume that this one belongs to, according to its marker.
     ///
     /// Errors: the store's.
-    pub fn marked_shards(&self) -> Pending<'_, Option<u32>> {
-        Box::pin(async move {
+    pub async fn marked_shards(&self) -> Result<Option<u32>, StoreError> {
+        boxed(async move {
             let found = self.get_optional(MARKER_NAME, MARKER_BYTES).await?;
             let marker = found.and_then(|found| checksum::decode::<Marker>(&found).ok());
             Ok(marker.and_then(|marker| marker.shard?.count.try_into().ok()))
         })
+        .await
     }
 
     /// Where the volume's objects are, if that is not here any more.
-    pub fn moved_to(&self) -> Pending<'_, Option<String>> {
-        Box::pin(async move {
+    pub async fn moved_to(&self) -> Result<Option<String>, StoreError> {
+        boxed(async move {
             let found = self.get_about(MARKER_NAME, MARKER_BYTES).await?;
             Ok(checksum::decode::<Marker>(&found)
                 .ok()
                 .and_then(|marker| marker.moved_to))
         })
+        .await
     }
 }
 

@@ -15,7 +15,7 @@ use self::ordered::Pages;
 use super::backend::layout;
 use super::fault::Fault;
 use super::listing::From;
-use super::requests::{Client, Object, Pending, Put, Requests};
+use super::requests::{Client, Object, Put, Requests, boxed};
 pub use super::requests::{Part, Upload};
 use super::s3::S3Place;
 use crate::metrics::Metrics;
@@ -157,21 +157,22 @@ impl PlainBucket {
     /// What lies under the key; `None` when nothing does.
     ///
     /// Errors: `Denied`, `Unavailable`, `Invalid`.
-    pub fn head<'a>(&'a self, key: &'a str) -> Pending<'a, Option<PlainObject>> {
-        Box::pin(async move {
+    pub async fn head(&self, key: &str) -> Result<Option<PlainObject>, StoreError> {
+        boxed(async move {
             let found = self.requests.head(&self.object(key)?).await?;
             Ok(found.map(|meta| PlainObject {
                 key: key.to_owned(),
                 ..described(&meta)
             }))
         })
+        .await
     }
 
     /// An object, or bytes `range` of it.
     ///
     /// Errors: `NotFound`, `Denied`, `Unavailable`, `Invalid` (no such range).
-    pub fn get<'a>(&'a self, key: &'a str, range: Option<Range<u64>>) -> Pending<'a, Piece> {
-        Box::pin(async move {
+    pub async fn get(&self, key: &str, range: Option<Range<u64>>) -> Result<Piece, StoreError> {
+        boxed(async move {
             let length = range.as_ref().map_or(0, |range| range.end - range.start);
             let (object, range) = (self.object(key)?, range.map(GetRange::Bounded));
             let found = self.requests.get(&object, range, length).await?;
@@ -182,13 +183,14 @@ impl PlainBucket {
                 etag: found.meta.e_tag,
             })
         })
+        .await
     }
 
     /// Stores an object in one request, replacing what lies there.
     ///
     /// Errors: `Denied`, `Unavailable` (may or may not be stored), `Invalid`.
-    pub fn put<'a>(&'a self, key: &'a str, bytes: Bytes) -> Pending<'a, ()> {
-        Box::pin(async move {
+    pub async fn put(&self, key: &str, bytes: Bytes) -> Result<(), StoreError> {
+        boxed(async move {
             let (object, length) = (self.object(key)?, bytes.len() as u64);
             let how = Put::Exactly(PutMode::Overwrite);
             self.requests.put(&object, bytes.into(), &how).await?;
@@ -196,47 +198,48 @@ impl PlainBucket {
             self.requests.metrics.put_bytes.inc_by(length);
             Ok(())
         })
+        .await
     }
 
     /// Begins an object that is stored in parts.
     ///
     /// Errors: as of [`PlainBucket::put`].
-    pub fn begin<'a>(&'a self, key: &'a str) -> Pending<'a, Upload> {
-        Box::pin(async move { self.requests.begin(self.object(key)?).await })
+    pub async fn begin(&self, key: &str) -> Result<Upload, StoreError> {
+        boxed(async move { self.requests.begin(self.object(key)?).await }).await
     }
 
     /// Stores part `index` (from 0; at most 10,000 parts, all but the last of one length of at least 5 MiB).
     ///
     /// Errors: as of [`PlainBucket::put`].
-    pub fn put_part<'a>(
-        &'a self,
-        upload: &'a Upload,
+    pub async fn put_part(
+        &self,
+        upload: &Upload,
         index: usize,
         bytes: Bytes,
-    ) -> Pending<'a, Part> {
-        self.requests.put_part(upload, index, bytes)
+    ) -> Result<Part, StoreError> {
+        self.requests.put_part(upload, index, bytes).await
     }
 
     /// The object appears, whole, with the parts in their order.
     ///
     /// Errors: as of [`PlainBucket::put`]; `NotFound` when the upload is gone and the object does
     /// not consist of these parts.
-    pub fn finish<'a>(&'a self, upload: &'a Upload, parts: Vec<Part>) -> Pending<'a, ()> {
-        self.requests.finish(upload, parts)
+    pub async fn finish(&self, upload: &Upload, parts: Vec<Part>) -> Result<(), StoreError> {
+        self.requests.finish(upload, parts).await
     }
 
     /// Drops what was stored of an object that will not be finished.
     ///
     /// Errors: `Denied`, `Unavailable`; the server keeps the parts then.
-    pub fn abort<'a>(&'a self, upload: &'a Upload) -> Pending<'a, ()> {
-        self.requests.abort(upload)
+    pub async fn abort(&self, upload: &Upload) -> Result<(), StoreError> {
+        self.requests.abort(upload).await
     }
 
     /// Deletes an object; one that does not exist is deleted already.
     ///
     /// Errors: `Denied`, `Unavailable`, `Invalid`.
-    pub fn delete<'a>(&'a self, key: &'a str) -> Pending<'a, ()> {
-        Box::pin(async move { self.requests.delete(&self.object(key)?).await })
+    pub async fn delete(&self, key: &str) -> Result<(), StoreError> {
+        boxed(async move { self.requests.delete(&self.object(key)?).await }).await
     }
 }
 

@@ -93,11 +93,12 @@ impl Register {
     /// What it holds; `None`: nobody has put it.
     ///
     /// Errors: any but `NotFound` and `AlreadyExists`; `Retry` may succeed next time.
-    pub fn read(&self) -> Pending<'_, Option<(Bytes, Version)>> {
+    pub async fn read(&self) -> Result<Option<(Bytes, Version)>, StoreError> {
         self.within(self.options.deadline, "get", async move {
             let found = self.requests.find(&self.object).await?;
             Ok(found.map(|it| (it.bytes, self.version(it.meta.e_tag, it.meta.version))))
         })
+        .await
     }
 
     /// Puts it if it is at `over`; `None`: if it does not exist. The bytes must differ from those of
@@ -105,7 +106,7 @@ impl Register {
     ///
     /// Errors: as [`Register::read`]; after `Retry` it may or may not have taken effect. `Invalid`: the store has no conditional
     /// puts.
-    pub fn write<'a>(&'a self, bytes: Bytes, over: Option<&'a Version>) -> Pending<'a, Written> {
+    pub async fn write(&self, bytes: Bytes, over: Option<&Version>) -> Result<Written, StoreError> {
         let mode = match over {
             None => PutMode::Create,
             Some(version) => PutMode::Update(UpdateVersion {
@@ -118,20 +119,21 @@ impl Register {
             let version = stored.map(|it| self.version(it.e_tag, it.version));
             Ok(version.map_or(Written::Conflict, Written::Done))
         })
+        .await
     }
 
     /// Removes it; it may be gone already.
     ///
     /// Errors: as [`Register::read`].
-    pub fn remove(&self) -> Pending<'_, ()> {
+    pub async fn remove(&self) -> Result<(), StoreError> {
         let deleted = self.requests.delete(&self.object);
-        self.within(self.options.deadline, "delete", deleted)
+        self.within(self.options.deadline, "delete", deleted).await
     }
 
     /// Whether the store keeps its word: a put over a version that never was must change nothing.
     ///
     /// Errors: `Invalid` when it does not; else as [`Register::read`].
-    pub fn check_conditions<'a>(&'a self, now: &'a Bytes) -> Pending<'a, ()> {
+    pub async fn check_conditions(&self, now: &Bytes) -> Result<(), StoreError> {
         let never = PutMode::Update(UpdateVersion {
             e_tag: Some("\"00000000000000000000000000000000\"".to_owned()),
             // GCS compares generations instead of ETags, and 0 would mean "absent".
@@ -153,6 +155,7 @@ impl Register {
                 ))),
             }
         })
+        .await
     }
 
     fn version(&self, etag: Option<String>, version: Option<String>) -> Version {

@@ -33,6 +33,13 @@ use crate::{StoreError, StoreOptions};
 /// An operation on a bucket that is in progress.
 pub(super) type Pending<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
+/// Hides the type of a public operation's future, so that its callers' futures stay small.
+pub(super) fn boxed<'a, T>(
+    operation: impl Future<Output = Result<T, StoreError>> + Send + 'a,
+) -> Pending<'a, T> {
+    Box::pin(operation)
+}
+
 /// The deadlines, the retry policy and the measurements of one user of a bucket.
 pub(super) struct Requests {
     patience: Patience,
@@ -161,15 +168,16 @@ where
 /// has one.
 ///
 /// Errors: `Denied`, `Unavailable`, `Invalid`.
-pub fn prefixes<'a>(
-    config: &'a StorageConfig,
-    options: &'a StoreOptions,
-) -> Pending<'a, Vec<String>> {
-    Box::pin(async move {
+pub async fn prefixes(
+    config: &StorageConfig,
+    options: &StoreOptions,
+) -> Result<Vec<String>, StoreError> {
+    boxed(async move {
         let client = Client::open(config, options)?;
         let cursor = Cursor::below(client.backend().prefix.as_ref()).delimited();
         let listed = Requests::unmetered(options).list(&client, cursor).await?;
         let names = listed.directories.iter().filter_map(Path::filename);
         Ok(names.map(str::to_owned).collect())
     })
+    .await
 }

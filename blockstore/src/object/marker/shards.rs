@@ -9,7 +9,7 @@ use heliofs_proto::ids::SegmentId;
 
 use super::MARKER_NAME;
 use super::claim::ShardMarker;
-use crate::object::requests::Pending;
+use crate::object::requests::boxed;
 use crate::{Bucket, Kind, StoreError};
 
 /// Only segments get the storage class, so a probe needs a segment's name. No volume reaches this id.
@@ -20,26 +20,28 @@ impl Bucket {
     ///
     /// Errors: `NotFound` when nobody has claimed it; `AlreadyExists` when another volume has;
     /// `Invalid` when the volume has left it, or when it is another shard; `Denied`, `Unavailable`.
-    pub fn check_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
-        Box::pin(async move {
+    pub async fn check_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        boxed(async move {
             let checked = check_each_marker(self, uuid).await;
             // Callers recreate a missing marker, so every other error takes precedence.
             let errors = checked.into_iter().filter_map(Result::err);
             let worst = errors.min_by_key(|error| error.kind() == Kind::NotFound);
             worst.map_or(Ok(()), Err)
         })
+        .await
     }
 
     /// The uuid of the volume that has claimed the prefix, or `None` if there is no marker. If
     /// shards disagree, it is the first one's.
     ///
     /// Errors: `Invalid` for a damaged marker; the store's.
-    pub fn owner(&self) -> Pending<'_, Option<String>> {
-        Box::pin(async move {
+    pub async fn owner(&self) -> Result<Option<String>, StoreError> {
+        boxed(async move {
             let owners = on_each_shard(self, |shard| Box::pin(ShardMarker::of(shard).owner()));
             let owners: Result<Vec<_>, _> = owners.await.into_iter().collect();
             Ok(owners?.into_iter().flatten().next())
         })
+        .await
     }
 
     /// Claims the prefix for the volume with this uuid. Claiming it again is fine, and so is coming
@@ -47,8 +49,8 @@ impl Bucket {
     ///
     /// Errors: `AlreadyExists` when another volume's data is stored there; `Invalid` when the bucket
     /// is another shard; `Denied`, `Unavailable`.
-    pub fn claim_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
-        Box::pin(async move {
+    pub async fn claim_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        boxed(async move {
             if !self.reach.is_sharded() {
                 return ShardMarker::of(self).claim(uuid).await;
             }
@@ -64,13 +66,14 @@ impl Bucket {
             }
             Ok(())
         })
+        .await
     }
 
     /// Deletes the markers that name this uuid, for a claim that nothing refers to.
     ///
     /// Errors: `Denied` or `Unavailable` if one of them may remain.
-    pub fn release_marker<'a>(&'a self, uuid: &'a str) -> Pending<'a, ()> {
-        Box::pin(async move {
+    pub async fn release_marker(&self, uuid: &str) -> Result<(), StoreError> {
+        boxed(async move {
             let (checked, mut outcome) = (check_each_marker(self, uuid).await, Ok(()));
             for (shard, checked) in self.shards().into_iter().zip(checked) {
                 match checked {
@@ -84,25 +87,27 @@ impl Bucket {
             }
             outcome
         })
+        .await
     }
 
     /// The volume with this uuid has its objects in the bucket at `to` from now on: nobody who still
     /// uses this one stores more here.
-    pub fn leave<'a>(&'a self, uuid: &'a str, to: &'a str) -> Pending<'a, ()> {
-        Box::pin(async move {
+    pub async fn leave(&self, uuid: &str, to: &str) -> Result<(), StoreError> {
+        boxed(async move {
             let left = on_each_shard(self, |shard| {
                 let marker = ShardMarker::of(shard).encode(uuid, Some(to));
                 shard.put(MARKER_NAME, marker)
             });
             left.await.into_iter().collect()
         })
+        .await
     }
 
     /// Whether `other` is this very bucket under another address.
     ///
     /// Errors: `Invalid` if that is true of some shards only; the store's.
-    pub fn is_same_as<'a>(&'a self, other: &'a Self, uuid: &'a str) -> Pending<'a, bool> {
-        Box::pin(async move {
+    pub async fn is_same_as(&self, other: &Self, uuid: &str) -> Result<bool, StoreError> {
+        boxed(async move {
             let (ours, theirs) = (self.shards(), other.shards());
             let pairs = ours.iter().zip(&theirs);
             let compared: Vec<_> = pairs
@@ -117,16 +122,17 @@ impl Bucket {
                 )),
             }
         })
+        .await
     }
 
     /// Whether the credentials can store objects in every shard.
-    pub fn check_writes(&self) -> Pending<'_, ()> {
-        Box::pin(async move { probe(self, &format!("{MARKER_NAME}-writable")).await })
+    pub async fn check_writes(&self) -> Result<(), StoreError> {
+        boxed(async move { probe(self, &format!("{MARKER_NAME}-writable")).await }).await
     }
 
     /// Whether every shard accepts a segment with the volume's encryption and storage class.
-    pub fn check_segment_writes(&self) -> Pending<'_, ()> {
-        Box::pin(async move { probe(self, &PROBE.object_name()).await })
+    pub async fn check_segment_writes(&self) -> Result<(), StoreError> {
+        boxed(async move { probe(self, &PROBE.object_name()).await }).await
     }
 }
 

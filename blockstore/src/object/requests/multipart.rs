@@ -19,6 +19,10 @@ pub struct Upload {
     session: Mutex<Session>,
 }
 
+// The session is only ever replaced as a whole, so a panic cannot leave it inconsistent.
+impl std::panic::UnwindSafe for Upload {}
+impl std::panic::RefUnwindSafe for Upload {}
+
 /// An upload as the store knows it.
 #[derive(Clone, Debug)]
 struct Session {
