@@ -391,7 +391,11 @@ async fn a_redirect_is_followed_and_a_silent_leader_is_left() {
     // The first falls silent, with its connection open; the second takes over.
     *second.refuse.lock() = None;
     let begun = Instant::now();
-    let resumed = second.line().await;
+    let mut resumed = second.line().await;
+    // The attach asks several nodes, and its request to this one may arrive only now.
+    if resumed.hello.session == 0 {
+        resumed = second.line().await;
+    }
     assert_eq!(resumed.hello.session, SESSION);
     assert!(
         begun.elapsed() < Duration::from_secs(3),
