@@ -81,6 +81,23 @@ fn sleeps(thread: &Pid) -> bool {
     stat.is_ok_and(|it| it.contains(") S ") || it.contains(") D "))
 }
 
+/// The kernel's `filemap_read` takes a page first and the size afterwards. A reader that is preempted
+/// in between can see zeros whatever the mount does, so this runs `read` at real-time priority.
+#[allow(unsafe_code, reason = "nix does not wrap sched_setscheduler")]
+fn unpreempted<T>(read: impl FnOnce() -> T) -> T {
+    let schedule = |policy, sched_priority| {
+        let parameters = libc::sched_param { sched_priority };
+        // SAFETY: the call only reads `parameters`.
+        let result = unsafe { libc::sched_setscheduler(0, policy, &raw const parameters) };
+        // A container may forbid it, which only makes the test stricter.
+        assert!(result == 0 || nix::errno::Errno::last_raw() == libc::EPERM);
+    };
+    schedule(libc::SCHED_FIFO, 1);
+    let result = read();
+    schedule(libc::SCHED_OTHER, 0);
+    result
+}
+
 #[test]
 #[ignore = "needs root, FUSE and SeaweedFS"]
 fn locked_appends_from_two_mounts_survive_readers_without_the_lock() {
@@ -108,8 +125,15 @@ fn locked_appends_from_two_mounts_survive_readers_without_the_lock() {
                     match index < 4 {
                         true => drop(file.metadata().unwrap()),
                         false => {
-                            let length = file.read_at(&mut bytes, 0).unwrap();
-                            assert!(!bytes[start..length].contains(&0));
+                            let length = unpreempted(|| file.read_at(&mut bytes, 0)).unwrap();
+                            let appended = &bytes[start..length];
+                            assert!(
+                                !appended.contains(&0),
+                                "zeros from {:?} to {:?} of {}",
+                                appended.iter().position(|it| *it == 0),
+                                appended.iter().rposition(|it| *it == 0),
+                                appended.len()
+                            );
                         }
                     }
                     std::thread::sleep(Duration::from_micros(200));
