@@ -96,7 +96,7 @@ impl Bucket {
         boxed(async move {
             let left = on_each_shard(self, |shard| {
                 let marker = ShardMarker::of(shard).encode(uuid, Some(to));
-                shard.put(MARKER_NAME, marker)
+                boxed(shard.put(MARKER_NAME, marker))
             });
             left.await.into_iter().collect()
         })
