@@ -61,7 +61,10 @@ impl Adapter {
         let fs = self.fs.clone();
         self.run_recorded(request, async move {
             match fs.refresher().clone().answer_probe(probe, true).await {
-                Ok((entry, to)) => reply::attr(reply, to)(&fs, Ok(entry)),
+                // The kernel takes this reply even after an invalidation, so it must not cache it.
+                Ok((entry, to)) => reply::with_lifetime(&fs, &entry, None, to, |_, attr| {
+                    reply.attr(&Duration::ZERO, attr);
+                }),
                 Err(error) => reply.error(reply::errno(error)),
             }
         });

@@ -59,6 +59,8 @@ pub(crate) struct View {
     /// Its size is at most this.
     most: u64,
     pub(crate) access: Option<Access>,
+    /// The permissions that are on their way to the kernel under the inode lock.
+    access_if_taken: Option<Access>,
     is_doubted: bool,
     version: Version,
     /// The last size that the mount itself has tried to give to the kernel.
@@ -87,6 +89,7 @@ impl Default for View {
             least: 0,
             most: u64::MAX,
             access: None,
+            access_if_taken: None,
             is_doubted: true,
             version: Version::default(),
             offered: 0,
@@ -191,6 +194,7 @@ impl View {
     pub(crate) fn replaced(&mut self, attr: &v1::Attr) {
         self.extending(attr.size);
         (self.least, self.most, self.access) = (attr.size, attr.size, access(attr));
+        self.access_if_taken = None;
     }
 
     /// The kernel may or may not get `size`.
@@ -220,14 +224,18 @@ impl View {
         }
         self.widen(attr.size);
         self.most_if_taken = attr.size;
+        self.access_if_taken = access(attr).filter(|_| under_lock);
         if under_lock {
-            (self.least, self.access) = (attr.size, access(attr));
+            self.least = attr.size;
+            // A permission check takes no lock, so it may still find the former ones.
+            self.access = self.access.filter(|_| self.has_access(attr));
         }
         true
     }
 
     /// The kernel has taken `attr`, which was read after `since`.
     pub(crate) fn confirm(&mut self, attr: &v1::Attr, since: Version) {
+        self.access = self.access_if_taken.take().or(self.access);
         if !self.has_changed_locally(since) {
             self.access = access(attr);
             // A short read or another offer may have lowered the size again.

@@ -75,3 +75,15 @@ fn a_short_read_waits_until_the_kernel_is_seen_to_have_the_smaller_size() {
     view.widen(80);
     assert!(!view.hides(10, Some(10)));
 }
+
+#[test]
+fn new_permissions_count_only_once_the_kernel_has_taken_them() {
+    let (mut view, mut private) = (View::of(&sized(100)), sized(100));
+    private.mode = 0o600;
+    let since = view.version();
+    assert!(view.offer(&private, since, true));
+    assert!(view.needs_refresh(&private) && view.needs_refresh(&sized(100)));
+    view.extended(100);
+    view.confirm(&private, since);
+    assert!(!view.needs_refresh(&private));
+}
