@@ -4,8 +4,10 @@ mod crash;
 mod deployments;
 mod giving_up;
 mod losses;
+mod random_crashes;
 mod session;
 mod soak;
+mod survival;
 mod without_resend;
 
 use crate::support;

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread::{Scope, ScopedJoinHandle};
 
@@ -11,7 +11,8 @@ use nix::fcntl::{FallocateFlags, PosixFadviseAdvice, fallocate, posix_fadvise};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::gettid;
 
-use super::losses::{appender, losses};
+use super::losses::{appender, losses, unsynced};
+use super::survival::{defer, drop_requests};
 use super::{SOON, UNFLUSHED, VOLUME, cluster, errno, is_locked, lock_waiter, read_at, upgrade};
 use crate::support::{Mount, Process, noise, wait_for};
 
@@ -94,29 +95,15 @@ fn readers_continue_after_a_crash_and_handles_that_lost_something_fail() {
     assert_eq!(fs::read(other.join("dirty")).unwrap(), b"again");
 }
 
-/// The bucket is away, so that a file can be closed but not flushed.
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_file_that_was_closed_and_lost_is_not_silently_synced_continued_or_published() {
+fn a_file_that_lost_data_is_not_silently_synced_continued_or_published() {
     let cluster = cluster();
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    for name in ["good", "synced", "renamed", "log"] {
-        let mut file = File::create_new(mount.join(name)).unwrap();
-        file.write_all(b"old").unwrap();
-        file.sync_all().unwrap();
-    }
-    let bucket = cluster.directory.join("bucket");
-    let away = bucket.with_extension("away");
-    fs::rename(&bucket, &away).unwrap();
-    fs::write(&bucket, "not a directory").unwrap();
-    for name in ["synced", "renamed", "log"] {
-        fs::write(mount.join(name), noise(300_000, 1)).unwrap();
-    }
-    mount.process.freeze();
-    fs::remove_file(&bucket).unwrap();
-    fs::rename(&away, &bucket).unwrap();
-    kill(mount.process.pid(), Signal::SIGCONT).unwrap();
+    fs::write(mount.join("good"), "old").unwrap();
+    let open = unsynced(&mount, ["synced", "renamed", "log"], "old");
     mount.crash_worker();
+    drop(open);
 
     let synced = appender(&mount.join("synced"));
     assert_eq!(errno(synced.sync_all()), EIO);
@@ -142,31 +129,40 @@ fn a_file_that_was_closed_and_lost_is_not_silently_synced_continued_or_published
     assert!(!unmounted.err.contains("/good"), "{unmounted:?}");
 }
 
-/// The node is frozen and then killed, so that it never gets the deferred creates.
+/// Damages the record of the deferred operations, as a stray write of the worker would.
+fn damage_operation_log(mount: &Mount) {
+    let magic = u64::from_be_bytes(*b"HELIOQ01").to_ne_bytes();
+    let is_memory = |target: PathBuf| target.to_string_lossy().starts_with("/memfd:heliofs");
+    let log = fs::read_dir(format!("/proc/{}/fd", mount.process.pid()))
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| fs::read_link(path).is_ok_and(is_memory))
+        .map(|path| File::options().read(true).write(true).open(path).unwrap())
+        .find(|file| read_at(file, 0, 8).is_ok_and(|head| head == magic));
+    log.unwrap().write_all_at(&[0xff; 8], 0).unwrap();
+}
+
 #[test]
 #[ignore = "needs root and FUSE"]
 fn an_append_does_not_silently_start_a_file_again_whose_creation_was_lost() {
     let mut cluster = cluster();
-    let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
-    let directory = mount.join("d");
-    fs::create_dir(&directory).unwrap();
-    append(&directory.join("first")).unwrap();
-    File::open(&directory).unwrap().sync_all().unwrap();
-    cluster.nodes[0].process.as_ref().unwrap().freeze();
-    fs::create_dir_all(directory.join("sub/deep")).unwrap();
-    for name in ["log", "rewritten", "sub/deep/nested"] {
-        File::create_new(directory.join(name)).unwrap();
-    }
-    kill(mount.worker(), Signal::SIGKILL).unwrap();
-    cluster.kill_node(0);
-    cluster.start_node(0);
-    mount.process.wait_for_line("recovered from a crash");
+    // Otherwise `source` could lose an update of its access time.
+    let mount = Mount::of(&cluster, VOLUME, &["-o", "noatime"]);
+    let directory = mount.join(defer(&cluster, &mount, |directory| {
+        fs::create_dir_all(directory.join("sub/deep")).unwrap();
+        for name in ["log", "rewritten", "sub/deep/nested"] {
+            File::create_new(directory.join(name)).unwrap();
+        }
+    }));
+    drop_requests(&mut cluster, &mount);
+    damage_operation_log(&mount);
+    mount.crash_worker();
     assert!(!directory.join("log").exists());
     // The loss stays known to later workers.
     mount.crash_worker();
     upgrade(&mount, &[]);
 
-    append(&directory.join("first")).unwrap();
+    append(&directory.join("source")).unwrap();
     append(&directory.join("unrelated")).unwrap();
     fs::write(directory.join("rewritten"), "whole").unwrap();
     assert_eq!(errno(append(&directory.join("log"))), EIO);

@@ -28,8 +28,13 @@ pub(super) fn losses(path: &Path, flags: &[&str]) -> Value {
         .collect()
 }
 
-/// Commits the files with `content`, and then appends to them without a sync.
-fn unsynced<const N: usize>(mount: &Mount, names: [&str; N], content: &str) -> [File; N] {
+/// Commits the files with `content`, and then appends to them without a sync. A crash loses that
+/// as long as they stay open.
+pub(super) fn unsynced<const N: usize>(
+    mount: &Mount,
+    names: [&str; N],
+    content: &str,
+) -> [File; N] {
     let files = names.map(|name| {
         let mut file = File::create(mount.join(name)).unwrap();
         file.write_all(content.as_bytes()).unwrap();
@@ -44,12 +49,13 @@ fn unsynced<const N: usize>(mount: &Mount, names: [&str; N], content: &str) -> [
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_file_that_lost_closed_data_cannot_be_read_until_the_loss_is_cleared() {
+fn a_file_that_lost_data_cannot_be_read_until_the_loss_is_cleared() {
     let cluster = cluster();
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
     fs::create_dir(mount.join("d")).unwrap();
-    drop(unsynced(&mount, ["d/rows", "removed", "updated"], ""));
+    let open = unsynced(&mount, ["d/rows", "removed", "updated"], "");
     mount.crash_worker();
+    drop(open);
 
     let rows = mount.join("d/rows");
     assert_eq!(errno(fs::read(&rows)), EIO);
@@ -171,7 +177,7 @@ fn sqlite_recovers_at_its_first_start_after_a_crash() {
 
 #[test]
 #[ignore = "needs root and FUSE"]
-fn a_lock_holder_learns_that_a_file_which_it_closed_under_the_lock_is_lost() {
+fn a_lock_holder_learns_that_a_file_which_it_wrote_under_the_lock_is_lost() {
     let cluster = cluster();
     let mount = Mount::of(&cluster, VOLUME, &UNFLUSHED);
     let lock = File::create_new(mount.join("lock")).unwrap();
@@ -179,8 +185,9 @@ fn a_lock_holder_learns_that_a_file_which_it_closed_under_the_lock_is_lost() {
     let shared = File::create_new(mount.join("shared")).unwrap();
     shared.lock().unwrap();
     shared.lock_shared().unwrap();
-    drop(unsynced(&mount, ["balance"], "100"));
+    let open = unsynced(&mount, ["balance"], "100");
     mount.crash_worker();
+    drop(open);
     // Nothing was lost under this write lock.
     shared.lock().unwrap();
     shared.unlock().unwrap();
